@@ -1,19 +1,22 @@
-//! An application that writes and is killed, a mirror in it, and a cluster that is killed, frozen and started again: at the end
-//! everything that was acknowledged is on the cluster, in order, and nothing is there twice.
+//! An application that writes and is killed and frozen, a mirror in it, and a cluster that is killed, frozen and cut off: at the end
+//! everything that was acknowledged is on the cluster, in order, nothing is there twice, and no mirror has given up.
 //!
-//! It runs for as many seconds as `THALWEG_SOAK` says, ten minutes with `THALWEG_LONG`, and otherwise not at all.
+//! It runs for as many seconds as `THALWEG_SOAK` says, ten minutes with `THALWEG_LONG`, and otherwise not at all. A run that fails
+//! keeps its directories.
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
 #[path = "kafka/mod.rs"]
 mod kafka;
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use kafka::Kafka;
+use kafka::relay::Lost;
 use thalweg::kafka::MirrorConfig;
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
@@ -32,6 +35,10 @@ impl Dice {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
     }
+
+    fn sleep(&mut self, ms_max: u64) {
+        std::thread::sleep(Duration::from_millis(self.below(ms_max)));
+    }
 }
 
 /// The application: sends `life, number` for as long as it lives, and prints each number that is acknowledged.
@@ -43,15 +50,20 @@ fn application(arguments: &str) {
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
         made => drop(made.unwrap()),
     }
-    let mirror = broker.mirror(MirrorConfig::new(address)).unwrap();
+    // In every other life most troubles outlast a transaction.
+    let timeout = ["60000", "6000"][life.parse::<usize>().unwrap() % 2];
+    let mirror = broker.mirror(MirrorConfig::new(address).property("transaction.timeout.ms", timeout)).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     std::thread::scope(|scope| {
-        scope.spawn(|| mirror.run().unwrap());
+        scope.spawn(|| {
+            eprintln!("the mirror has ended: {:?}", mirror.run().map_err(|error| error.to_string()));
+            std::process::exit(1)
+        });
         let mut out = std::io::stdout().lock();
         for number in 0.. {
             producer.send(ProducerRecord::new("t", &format!("{life} {number}"))).unwrap().wait().unwrap();
             writeln!(out, "{number}").unwrap();
-            if number % 100 == 0 {
+            if number % 20 == 0 {
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -67,17 +79,59 @@ fn start(data: &Path, address: &str, life: usize) -> Child {
         .unwrap()
 }
 
+/// Has something go wrong for a while, and says what.
+fn disturb(kafka: &Kafka, application: &Child, dice: &mut Dice) -> &'static str {
+    let signal = |name: &str| {
+        assert!(Command::new("kill").args([name, &application.id().to_string()]).status().unwrap().success())
+    };
+    match dice.below(10) {
+        0 => {
+            kafka.kill();
+            dice.sleep(20_000);
+            assert!(kafka.again());
+            "cluster killed"
+        }
+        1 | 2 => {
+            kafka.signal("STOP");
+            dice.sleep(40_000);
+            kafka.signal("CONT");
+            "cluster frozen"
+        }
+        3..7 => {
+            let ways = [
+                (Lost::Requests, "requests cut off"),
+                (Lost::Answers, "answers cut off"),
+                (Lost::Both, "both ways cut off"),
+            ];
+            let (lost, name) = ways[dice.below(3) as usize];
+            kafka.relay().cut(lost);
+            let ms_max = [2_000, 10_000, 20_000, 80_000][dice.below(4) as usize];
+            dice.sleep(ms_max);
+            kafka.relay().mend();
+            name
+        }
+        7 | 8 => {
+            signal("-STOP");
+            dice.sleep(20_000);
+            signal("-CONT");
+            "application frozen"
+        }
+        _ => "undisturbed",
+    }
+}
+
 #[test]
 fn nothing_is_lost_or_there_twice() {
     if let Some(arguments) = std::env::var_os(CHILD) {
         return application(arguments.to_str().unwrap());
     }
     let Some(seconds) = seconds() else { return };
-    let Some(kafka) = Kafka::start() else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let (data, end) = (dir.path().join("data"), Instant::now() + Duration::from_secs(seconds));
+    let Some(kafka) = Kafka::behind_relay() else { return };
+    let dir = tempfile::tempdir().unwrap().keep();
+    println!("the application is in {}", dir.display());
+    let (data, end) = (dir.join("data"), Instant::now() + Duration::from_secs(seconds));
     let (mut dice, mut acknowledged) = (Dice(1), Vec::new());
-    let (mut kills, mut freezes) = (0, 0);
+    let (mut troubles, mut given_up) = (BTreeMap::<_, u32>::new(), 0);
     while Instant::now() < end {
         let mut child = start(&data, &kafka.address(), acknowledged.len());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -85,50 +139,40 @@ fn nothing_is_lost_or_there_twice() {
             let numbers = lines.map_while(Result::ok).filter_map(|line| line.parse::<u64>().ok());
             numbers.last().map_or(0, |last| last + 1)
         });
-        std::thread::sleep(Duration::from_millis(500 + dice.below(15_000)));
-        match dice.below(4) {
-            0 => {
-                kafka.kill();
-                std::thread::sleep(Duration::from_millis(dice.below(20_000)));
-                assert!(kafka.again());
-                kills += 1;
-            }
-            1 => {
-                kafka.signal("STOP");
-                std::thread::sleep(Duration::from_millis(dice.below(40_000)));
-                kafka.signal("CONT");
-                freezes += 1;
-            }
-            _ => {}
-        }
-        std::thread::sleep(Duration::from_millis(dice.below(5_000)));
+        dice.sleep(10_000);
+        let trouble = disturb(&kafka, &child, &mut dice);
+        *troubles.entry(trouble).or_default() += 1;
+        dice.sleep(12_000);
         child.kill().unwrap();
-        child.wait().unwrap();
-        acknowledged.push(reading.join().unwrap());
+        given_up += u32::from(child.wait().unwrap().code().is_some());
+        let count = reading.join().unwrap();
+        println!("life {}: {trouble}, {count} acknowledged", acknowledged.len());
+        acknowledged.push(count);
     }
     let broker = Broker::open(&data).unwrap();
     let mirror = broker.mirror(MirrorConfig::new(kafka.address()).patience(Duration::from_secs(120))).unwrap();
     mirror.run_once().unwrap();
-    // A Kafka that was often killed and frozen can leave its readers without an answer until it starts again.
-    kafka.kill();
-    assert!(kafka.again());
+    println!("{} records were left for the last run", mirror.stats().handed_over);
+    broker.close().unwrap();
 
     let (mut lost, mut twice, mut next) = (0, 0, vec![0; acknowledged.len()]);
-    let found = kafka.records("t", 0);
-    for seen in &found {
+    let mut found = 0;
+    kafka.read("t", 0, |seen| {
+        found += 1;
         let text = std::str::from_utf8(seen.value.as_deref().unwrap()).unwrap();
         let (life, number) = text.split_once(' ').unwrap();
         let (life, number): (usize, u64) = (life.parse().unwrap(), number.parse().unwrap());
         lost += number.saturating_sub(next[life]);
         twice += u64::from(number < next[life]);
         next[life] = next[life].max(number + 1);
-    }
+    });
     lost += acknowledged.iter().zip(&next).map(|(sent, there)| sent.saturating_sub(*there)).sum::<u64>();
     println!(
-        "{} lives, {kills} kills and {freezes} freezes of the cluster: {} acknowledged, {} handed over, {twice} twice, {lost} lost",
+        "{} lives, {troubles:?}: {} acknowledged, {found} handed over, {twice} twice, {lost} lost, {given_up} gave up",
         acknowledged.len(),
         acknowledged.iter().sum::<u64>(),
-        found.len()
     );
-    assert_eq!((twice, lost), (0, 0));
+    assert_eq!((twice, lost, given_up), (0, 0, 0));
+    assert!(0 < found);
+    std::fs::remove_dir_all(dir).unwrap();
 }

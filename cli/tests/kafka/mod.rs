@@ -2,11 +2,13 @@
 
 #![allow(dead_code, reason = "each test uses a part of it")]
 
-use std::net::TcpListener;
+pub(crate) mod relay;
+
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
@@ -14,6 +16,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{Headers, Message};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use relay::Relay;
 
 const SKIPPED: i32 = 77;
 
@@ -21,6 +24,8 @@ const SKIPPED: i32 = 77;
 pub(crate) struct Kafka {
     dir: tempfile::TempDir,
     port: u16,
+    /// Through which all clients come, if there is one.
+    relay: Option<Relay>,
 }
 
 fn script(arguments: &[&str]) -> Output {
@@ -31,13 +36,27 @@ fn script(arguments: &[&str]) -> Output {
 impl Kafka {
     /// `None`, with a line that says why, where there is no Kafka.
     pub(crate) fn start() -> Option<Self> {
+        Self::start_with(|_| None)
+    }
+
+    /// One that can be cut off from its clients.
+    pub(crate) fn behind_relay() -> Option<Self> {
+        Self::start_with(|port| Some(Relay::to(port)))
+    }
+
+    fn start_with(relay: fn(u16) -> Option<Relay>) -> Option<Self> {
         static NEXT: AtomicU16 = AtomicU16::new(0);
         // The controller takes the next port.
         let first = 20_000 + std::process::id() as u16 % 500 * 20;
         let port = std::iter::repeat_with(|| first + NEXT.fetch_add(2, Ordering::Relaxed))
             .find(|port| [*port, port + 1].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
-        let kafka = Kafka { dir: tempfile::tempdir().unwrap(), port: port.unwrap() };
+        let port = port.unwrap();
+        let kafka = Kafka { dir: tempfile::tempdir().unwrap(), port, relay: relay(port) };
         kafka.again().then_some(kafka)
+    }
+
+    pub(crate) fn relay(&self) -> &Relay {
+        self.relay.as_ref().unwrap()
     }
 
     fn data(&self) -> String {
@@ -46,7 +65,13 @@ impl Kafka {
 
     /// False if it cannot run here.
     pub(crate) fn again(&self) -> bool {
-        let started = script(&["start", &self.data(), &self.port.to_string(), "auto.create.topics.enable=true"]);
+        let advertised = format!("advertised.listeners=PLAINTEXT://{}", self.address());
+        let settings = [
+            "auto.create.topics.enable=true",
+            "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
+            &advertised,
+        ];
+        let started = script(&[["start", &self.data(), &self.port.to_string()], settings].concat());
         if started.status.code() == Some(SKIPPED) {
             println!("{}", String::from_utf8_lossy(&started.stderr).trim());
             return false;
@@ -57,6 +82,10 @@ impl Kafka {
 
     pub(crate) fn kill(&self) {
         self.signal("KILL");
+        // It has its ports and the lock of its directory until it is gone.
+        while TcpStream::connect(("127.0.0.1", self.port)).is_ok() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     pub(crate) fn signal(&self, name: &str) {
@@ -67,42 +96,44 @@ impl Kafka {
     }
 
     pub(crate) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("127.0.0.1:{}", self.relay.as_ref().map_or(self.port, Relay::port))
     }
 
     fn client(&self) -> ClientConfig {
         let mut client = ClientConfig::new();
         client.set("bootstrap.servers", self.address()).set("group.id", "test");
         client.set("isolation.level", "read_committed").set("enable.partition.eof", "true");
+        // The answer to an automatic commit ends a poll at once and with nothing, as if its time were over.
+        client.set("enable.auto.commit", "false");
         client
     }
 
-    /// What is committed in a partition: key, value, headers. Where a client gets no answer, as it can be right after a change of
-    /// leaders, others are asked.
+    /// What is committed in a partition: key, value, headers.
     pub(crate) fn records(&self, topic: &str, partition: i32) -> Vec<Seen> {
-        let mut tries = (0..5).map(|_| self.ask_for_records(topic, partition));
-        tries.find_map(Result::ok).expect("no client gets an answer")
+        let mut found = Vec::new();
+        self.read(topic, partition, |seen| found.push(seen));
+        found
     }
 
-    fn ask_for_records(&self, topic: &str, partition: i32) -> Result<Vec<Seen>, ()> {
+    /// Shows each of these records. Kafka confirms a commit before it writes the marker, so this waits until no transaction is open.
+    pub(crate) fn read(&self, topic: &str, partition: i32, mut show: impl FnMut(Seen)) {
+        self.wait_for_markers(topic, partition);
         let consumer: BaseConsumer = self.client().create().unwrap();
         let mut all = TopicPartitionList::new();
         all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
         consumer.assign(&all).unwrap();
-        let mut found = Vec::new();
         loop {
-            let Some(answer) = consumer.poll(Duration::from_secs(20)) else {
+            let Some(answer) = consumer.poll(Duration::from_secs(60)) else {
                 let marks = consumer.fetch_watermarks(topic, partition, Duration::from_secs(5));
-                println!("no answer behind {} records, at {:?}: there is {marks:?}", found.len(), consumer.position());
-                return Err(());
+                panic!("no answer at {:?}: there is {marks:?}", consumer.position());
             };
             match answer {
-                Err(KafkaError::PartitionEOF(_)) => return Ok(found),
+                Err(KafkaError::PartitionEOF(_)) => return,
                 message => {
                     let message = message.unwrap();
                     let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
                     let headers = headers.map(|header| (header.key.to_owned(), header.value.map(<[u8]>::to_vec)));
-                    found.push(Seen {
+                    show(Seen {
                         key: message.key().map(<[u8]>::to_vec),
                         value: message.payload().map(<[u8]>::to_vec),
                         time: message.timestamp().to_millis(),
@@ -110,6 +141,21 @@ impl Kafka {
                     });
                 }
             }
+        }
+    }
+
+    fn wait_for_markers(&self, topic: &str, partition: i32) {
+        let readers: [BaseConsumer; 2] = ["read_uncommitted", "read_committed"]
+            .map(|level| self.client().set("isolation.level", level).create().unwrap());
+        let until = Instant::now() + Duration::from_secs(120);
+        loop {
+            let [all, stable] =
+                readers.each_ref().map(|reader| reader.fetch_watermarks(topic, partition, Duration::from_secs(10)));
+            if all.is_ok() && all == stable {
+                return;
+            }
+            assert!(Instant::now() < until, "there is {all:?}, and {stable:?} is stable");
+            std::thread::sleep(Duration::from_millis(20));
         }
     }
 
@@ -129,6 +175,10 @@ impl Kafka {
 impl Drop for Kafka {
     fn drop(&mut self) {
         let _ = script(&["stop", &self.data()]); // it ends by itself after a while, too
+        if std::thread::panicking() {
+            self.dir.disable_cleanup(true);
+            println!("Kafka's data and its log are kept in {}", self.data());
+        }
     }
 }
 
