@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use kafka::{Kafka, Seen};
-use thalweg::kafka::{Cluster, MirrorConfig};
+use thalweg::kafka::{Cluster, Mirror, MirrorConfig};
 use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 fn mirror(data: &Path, kafka: &str, arguments: &[&str]) -> Command {
@@ -157,14 +157,78 @@ fn what_the_cluster_refuses_is_told_or_put_aside() {
     assert_eq!((kafka.records("small", 0).len(), mirror.stats().put_aside), (3 + 4999, 2));
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 2);
 
+    a_record_stays_until_it_is_aside(&kafka);
+    records_without_keys_are_put_aside(&kafka);
+    records_of_a_wrong_clock_wait(&kafka);
+
     broker.create_topic("wide", 3, TopicConfig::new()).unwrap();
     kafka.create("wide", 2, &[]);
     let error = mirror.run_once().unwrap_err().to_string();
     assert!(error.contains("topic wide has 2 partitions on the cluster and 3 here"), "{error}");
     drop(mirror);
     broker.close().unwrap();
-    let output = mirror_output(&data(&dir), "127.0.0.1:1", &["--patience", "1s"]);
+    kafka.kill();
+    let output = mirror_output(&data(&dir), &kafka.address(), &["--patience", "1s"]);
     assert!(output.contains("could not") && output.lines().count() == 1, "{output}");
+}
+
+/// A broker that has `count` records of 3,000 bytes with this time in one topic.
+fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> Broker {
+    let broker = Broker::open(data(dir)).unwrap();
+    broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    let records = (0..count).map(|_| ProducerRecord::new(topic, &[7; 3000]).timestamp(time));
+    producer.send_all(records).unwrap().wait().unwrap();
+    broker
+}
+
+fn impatient(kafka: &Kafka) -> MirrorConfig {
+    MirrorConfig::new(kafka.address()).tries(1).patience(Duration::from_secs(2)).property("compression.type", "none")
+}
+
+/// Runs a mirror until it fails for this reason. On a busy machine its patience can end before.
+fn assert_fails_with(mirror: &Mirror, reason: &str) {
+    let mut errors = (0..20).map(|_| mirror.run_once().unwrap_err().to_string());
+    assert!(errors.any(|error| error.contains(reason)), "{:?}", mirror.stats());
+}
+
+fn a_record_stays_until_it_is_aside(kafka: &Kafka) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = broker_with(&dir, "tiny", 1, 1);
+    kafka.create("tiny", 1, &[("max.message.bytes", "2000")]);
+    broker.create_topic("dlq.mirror", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
+    let mirror = broker.mirror(impatient(kafka)).unwrap();
+    assert_fails_with(&mirror, "dlq.mirror");
+    broker.delete_topic("dlq.mirror").unwrap();
+    assert!((0..20).any(|_| mirror.run_once().is_ok()));
+    assert_eq!(broker.dead_letters("mirror").unwrap().len(), 1);
+}
+
+fn records_without_keys_are_put_aside(kafka: &Kafka) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = broker_with(&dir, "keyed", 100, 1);
+    kafka.create("keyed", 1, &[("cleanup.policy", "compact")]);
+    broker.mirror(MirrorConfig::new(kafka.address()).tries(1)).unwrap().run_once().unwrap();
+    assert_eq!(broker.dead_letters("mirror").unwrap().len(), 100);
+}
+
+fn records_of_a_wrong_clock_wait(kafka: &Kafka) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = broker_with(&dir, "early", 8, jiff::Timestamp::now().as_millisecond() + 3_000_000);
+    kafka.create("early", 1, &[("message.timestamp.after.max.ms", "1000")]);
+    let mirror = broker.mirror(impatient(kafka)).unwrap();
+    assert_fails_with(&mirror, "is a clock off?");
+    assert_eq!((mirror.stats().put_aside, mirror.stats().backlog), (0, 8));
+}
+
+#[test]
+fn backlog_and_lag_are_known_without_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = broker_with(&dir, "t", 5, jiff::Timestamp::now().as_millisecond() - 3_600_000);
+    // With this setting no client is made, and nobody is asked.
+    let mirror = broker.mirror(MirrorConfig::new("127.0.0.1:1").property("no.such.setting", "1")).unwrap();
+    assert_fails_with(&mirror, "no.such.setting");
+    assert_eq!((mirror.stats().backlog, mirror.stats().lag.as_secs() / 3600), (5, 1));
 }
 
 /// What a run says that fails.

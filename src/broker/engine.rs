@@ -49,6 +49,7 @@ pub(crate) struct Engine {
 pub(crate) struct MirrorCounts {
     pub(crate) handed_over: u64,
     pub(crate) backlog: u64,
+    pub(crate) lag: std::time::Duration,
     pub(crate) lost: u64,
     /// Whether nothing can be handed over at the moment.
     pub(crate) is_failing: bool,

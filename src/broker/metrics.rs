@@ -239,6 +239,12 @@ impl Found {
                 of(|counts| counts.handed_over as f64),
             ),
             (
+                "thalweg_mirror_lag_seconds",
+                Kind::Gauge,
+                "Age of the oldest record that a mirror has still to hand over",
+                of(|counts| counts.lag.as_secs_f64()),
+            ),
+            (
                 "thalweg_mirror_lost_total",
                 Kind::Counter,
                 "Offsets that were deleted before they were handed over",

@@ -386,7 +386,9 @@ impl RemoteConsumer {
                     return Err(error);
                 }
                 Some(Taken::OutOfRange) => self.reset_lost()?,
-                Some(Taken::Assigned(_) | Taken::Revoked(..)) if matches!(self.mode, Mode::Assigned) => {} // an old group's
+                Some(Taken::Assigned(_) | Taken::Revoked(..)) if matches!(self.mode, Mode::Assigned) => {
+                    self.must_read = true; // an old group's, whose answer has ended all reading
+                }
                 Some(Taken::Assigned(partitions)) => self.take_partitions(&partitions)?,
                 Some(Taken::Revoked(partitions, is_lost)) => self.give_back(&partitions, is_lost)?,
             }

@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     /// As [`Broker::create_topic`]: of the settings, `cleanup.policy`, `max.message.bytes` and `message.timestamp.type` are the
-    /// cluster's business. It decides on the number of replicas.
+    /// cluster's business. It decides on the number of replicas. The call waits for up to 10 seconds until a broker shows the topic.
     ///
     /// # Errors
     ///

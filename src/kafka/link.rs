@@ -17,6 +17,9 @@ use uuid::Uuid;
 use super::config::MirrorConfig;
 use super::copying::PLACE;
 use super::flush::flush;
+use super::refusal::is_moving;
+use super::threads::ask_until;
+use crate::clock::{Clock, SystemClock};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind};
 use crate::record::Record;
@@ -44,6 +47,9 @@ const TOLD_WITHIN: u32 = 50;
 /// Bytes of a record that librdkafka takes: the cluster knows its own limit.
 const RECORD_MAX: &str = "1000000000";
 
+/// `transaction.timeout.ms`, unless it is set: librdkafka's default.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The key under which each session makes itself known in the topic of places.
 const SESSION: &str = "session";
 
@@ -55,6 +61,10 @@ pub(super) struct Link {
     places_topic: String,
     /// Records of the transaction, for those that the cluster refuses.
     sent: usize,
+    /// After which the cluster aborts a transaction.
+    timeout: Duration,
+    /// When the last transaction began, by the clock that goes on while the machine sleeps.
+    began: Option<Duration>,
 }
 
 /// Asks a cluster, and has it make topics. A producer would have them made by looking for them.
@@ -78,8 +88,8 @@ pub(super) struct Refused {
     /// Its number in the transaction.
     pub(super) number: usize,
     pub(super) why: String,
-    /// Whether it was this record, and not another one of its batch.
-    pub(super) is_certain: bool,
+    /// Whether it was called invalid, and has no key.
+    pub(super) lacks_key: bool,
 }
 
 pub(super) type Outcome<T> = Result<T, Failure>;
@@ -87,7 +97,8 @@ pub(super) type Outcome<T> = Result<T, Failure>;
 /// What librdkafka says in between.
 #[derive(Default)]
 pub(super) struct Reports {
-    refused: Mutex<Vec<(usize, RDKafkaErrorCode)>>,
+    /// The number of each record that failed, why, and whether it has a key.
+    refused: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
     /// The last thing that went wrong with a connection.
     said: Mutex<Option<String>>,
 }
@@ -116,9 +127,9 @@ impl ProducerContext for Reports {
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {
-        if let Err((error, _)) = result {
+        if let Err((error, record)) = result {
             let code = error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Unknown);
-            self.refused.lock().push((number, code));
+            self.refused.lock().push((number, code, record.key().is_some()));
         }
     }
 }
@@ -226,7 +237,11 @@ impl Admin {
 
     /// The end of a partition.
     pub(super) fn end(&self, topic: &str, partition: i32) -> Outcome<Offset> {
-        let ends = self.reader.fetch_watermarks(topic, partition, ANSWER_MAX);
+        let ends = ask_until(
+            ANSWER_MAX,
+            |left| self.reader.fetch_watermarks(topic, partition, left),
+            |ends| !ends.as_ref().is_err_and(is_moving),
+        );
         ends.map(|(_, end)| end).map_err(|error| self.failed("look for the end of a topic", &error))
     }
 
@@ -284,10 +299,21 @@ impl Admin {
         let options = AdminOptions::new().operation_timeout(Some(ANSWER_MAX)).request_timeout(Some(ANSWER_MAX));
         let created = pollster::block_on(self.admin.create_topics([&topic], &options));
         match created.map_err(|error| self.failed("create a topic", &error))?.pop() {
-            None | Some(Ok(_)) => Ok(true),
-            Some(Err((_, RDKafkaErrorCode::TopicAlreadyExists))) => Ok(false),
+            None | Some(Ok(_)) => {
+                self.wait_for_topic(name);
+                Ok(true)
+            }
+            Some(Err((_, RDKafkaErrorCode::TopicAlreadyExists))) => {
+                self.wait_for_topic(name);
+                Ok(false)
+            }
             Some(Err((_, code))) => Err(judge(&format!("create topic {name} there"), &KafkaError::AdminOp(code), None)),
         }
+    }
+
+    /// The controller answers for a new topic before the brokers know it. It is made all the same if they take too long.
+    fn wait_for_topic(&self, name: &str) {
+        let _ = ask_until(ANSWER_MAX, |_| self.partitions(name), |found| !matches!(found, Ok(None)));
     }
 
     pub(super) fn delete(&self, name: &str) -> Outcome<()> {
@@ -312,8 +338,13 @@ impl Admin {
 impl Link {
     /// Connects, ends what an earlier session has begun, and reads what was written down last under each key.
     ///
-    /// Batches have at most `batch_bytes`: what the smallest limit of a topic is.
-    pub(super) fn open(config: &MirrorConfig, id: &str, batch_bytes: i64) -> Outcome<(Self, HashMap<String, String>)> {
+    /// Batches have at most `batch_bytes`: what the smallest limit of a topic is. `goes_on` is as for [`commit`](Link::commit).
+    pub(super) fn open(
+        config: &MirrorConfig,
+        id: &str,
+        batch_bytes: i64,
+        goes_on: impl FnMut(Option<String>) -> bool,
+    ) -> Outcome<(Self, HashMap<String, String>)> {
         let cluster = Admin::connect(&config.properties)?;
         let name = format!("thalweg-mirror-{id}");
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
@@ -327,9 +358,11 @@ impl Link {
         config.properties.iter().for_each(|(key, value)| _ = client.set(key, value));
         client.set("transactional.id", &name).set("batch.size", batch_bytes.to_string());
         let producer = client.create_with_context(Reports::default()).map_err(wrong)?;
-        let mut link = Link { producer, cluster, places_topic: name, sent: 0 };
+        let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());
+        let timeout = timeout.map_or(TRANSACTION_TIMEOUT, Duration::from_millis);
+        let mut link = Link { producer, cluster, places_topic: name, sent: 0, timeout, began: None };
         link.producer.init_transactions(ANSWER_MAX).map_err(|error| link.failed("begin", &error))?;
-        let places = link.read_places()?;
+        let places = link.read_places(goes_on)?;
         Ok((link, places))
     }
 
@@ -344,15 +377,21 @@ impl Link {
     }
 
     fn failed(&self, what: &str, error: &KafkaError) -> Failure {
+        // The cluster ends a transaction that takes too long by fencing its producer, as if another one had taken over. What
+        // really lasts shows again in the next session.
+        if self.began.is_some_and(|began| self.timeout <= SystemClock.uptime().saturating_sub(began)) {
+            let text = format!("could not {what} within transaction.timeout.ms: {error}");
+            return Failure::Passing(cluster_error(text, true));
+        }
         judge(what, error, self.said())
     }
 
     /// Reads all that is committed in the topic of places. A cluster can show less than there is for a while, as after a change of
     /// leaders: what is read is all when the mark is among it that this session writes first.
-    fn read_places(&mut self) -> Outcome<HashMap<String, String>> {
+    fn read_places(&mut self, goes_on: impl FnMut(Option<String>) -> bool) -> Outcome<HashMap<String, String>> {
         let session = Uuid::new_v4().to_string();
         self.begin()?;
-        self.commit(&[(SESSION.to_owned(), session.clone())], |_| true)?;
+        self.commit(&[(SESSION.to_owned(), session.clone())], goes_on)?;
         let failed = |error: KafkaError| self.cluster.failed("read how far it has come", &error);
         let mut all = TopicPartitionList::new();
         all.add_partition_offset(&self.places_topic, 0, At::Beginning).map_err(failed)?;
@@ -377,7 +416,7 @@ impl Link {
     }
 
     pub(super) fn begin(&mut self) -> Outcome<()> {
-        self.sent = 0;
+        (self.sent, self.began) = (0, Some(SystemClock.uptime()));
         self.producer.context().refused.lock().clear();
         *self.producer.context().said.lock() = None;
         self.producer.begin_transaction().map_err(|error| self.failed("begin", &error))
@@ -438,8 +477,8 @@ impl Link {
     /// What was refused as such ends the transaction; what may be over in a moment does, too.
     fn check_refused(&self) -> Outcome<()> {
         use RDKafkaErrorCode::{
-            InvalidMessage, InvalidMessageSize, InvalidRecord, MessageSizeTooLarge, PolicyViolation, PurgeInflight,
-            PurgeQueue,
+            InvalidMessage, InvalidMessageSize, InvalidRecord, InvalidTimestamp, MessageSizeTooLarge, PolicyViolation,
+            PurgeInflight, PurgeQueue,
         };
 
         let refused = self.producer.context().refused.lock();
@@ -449,28 +488,25 @@ impl Link {
             InvalidMessage | PolicyViolation => Some("the cluster does not take such a record"),
             _ => None,
         };
-        let records = refused.iter().filter_map(|(number, code)| {
+        let records = refused.iter().filter_map(|(number, code, has_key)| {
             let why = format!("{} ({code})", why(code)?);
-            Some(Refused { number: *number, why, is_certain: *code == InvalidRecord }) // others have another code
+            Some(Refused { number: *number, why, lacks_key: *code == InvalidRecord && !has_key })
         });
-        let mut records: Vec<_> = records.collect();
-        if let [record] = &mut records[..] {
-            record.is_certain = true; // it was alone
-        }
-        let is_purged = refused.iter().any(|(_, code)| matches!(code, PurgeQueue | PurgeInflight));
-        if !records.is_empty() || is_purged {
+        let records: Vec<_> = records.collect();
+        if !records.is_empty() {
             return Err(Failure::Refused(records));
         }
-        match refused.first() {
-            None => Ok(()),
-            Some((_, RDKafkaErrorCode::InvalidTimestamp)) => Err(Failure::Passing(cluster_error(
+        // Records are purged because of another one, which can be told after them.
+        let causes = refused.iter().map(|(_, code, _)| code).filter(|code| !matches!(code, PurgeQueue | PurgeInflight));
+        match causes.min_by_key(|code| **code != InvalidTimestamp) {
+            None if refused.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
+            None => Err(Failure::Refused(Vec::new())),
+            Some(InvalidTimestamp) => Err(Failure::Passing(cluster_error(
                 "it refuses the time of a record: is a clock off? A topic takes times up to message.timestamp.after.max.ms from \
                  the cluster's own",
                 true,
             ))),
-            Some((_, code)) => {
-                Err(judge("send", &KafkaError::MessageProduction(*code), self.producer.context().said()))
-            }
+            Some(code) => Err(judge("send", &KafkaError::MessageProduction(*code), self.producer.context().said())),
         }
     }
 
@@ -479,7 +515,7 @@ impl Link {
     pub(super) fn commit(
         &mut self,
         places: &[(String, String)],
-        goes_on: impl Fn(Option<String>) -> bool,
+        mut goes_on: impl FnMut(Option<String>) -> bool,
     ) -> Outcome<()> {
         for (key, place) in places {
             let record = BaseRecord::with_opaque_to(&self.places_topic, usize::MAX).partition(0);
@@ -497,6 +533,9 @@ impl Link {
             }
         }
         self.check_refused()?;
+        if !self.producer.context().refused.lock().is_empty() {
+            return Err(Failure::Refused(Vec::new())); // purged ones: a line of librdkafka's log counts as in flight, too
+        }
         // Whether it was committed is known when this returns, or else to the next session.
         self.producer.commit_transaction(ANSWER_MAX).map_err(|error| self.failed("commit", &error))
     }

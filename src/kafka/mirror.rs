@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use super::backlog::Backlog;
 use super::config::MirrorConfig;
 use super::copying::Copying;
 use super::groups;
@@ -49,6 +50,8 @@ pub struct Mirror {
     /// For what is put aside.
     producer: Producer,
     stats: Mutex<MirrorStats>,
+    /// Empty between runs, so that it keeps no deleted topic.
+    backlog: Mutex<Backlog>,
     /// When something was handed over last, or the run began.
     succeeded: Mutex<Instant>,
     /// Held by the thread that runs.
@@ -66,8 +69,11 @@ pub struct Mirror {
 pub struct MirrorStats {
     /// Records that were handed over by this [`Mirror`].
     pub handed_over: u64,
-    /// Offsets that are still to be handed over; 0 for copies from a cluster.
+    /// Offsets that are still to be handed over; 0 for copies from a cluster. Until a run has reached the cluster, all offsets
+    /// of its topics count. While the cluster is away it is counted again with each try.
     pub backlog: u64,
+    /// The age of the oldest of them when they were counted, by the time that the record has.
+    pub lag: Duration,
     /// Records that the cluster refused and that were put aside.
     pub put_aside: u64,
     /// Offsets that were deleted before they were handed over.
@@ -125,6 +131,7 @@ impl Broker {
             id,
             producer: self.producer(ProducerConfig::new().max_request_size(i32::MAX as usize))?,
             stats: Mutex::default(),
+            backlog: Mutex::default(),
             succeeded: Mutex::new(self.engine().clock.instant()),
             running: Mutex::default(),
             stopped: AtomicBool::new(false),
@@ -179,6 +186,7 @@ impl Mirror {
         let counts = MirrorCounts {
             handed_over: stats.handed_over,
             backlog: stats.backlog,
+            lag: stats.lag,
             lost: stats.lost,
             is_failing: stats.failure.is_some(),
         };
@@ -196,6 +204,7 @@ impl Mirror {
         self.note_success(); // patience begins here
         let outcome = self.run_sessions(end, &mut refusals);
         *self.waker.lock() = None;
+        *self.backlog.lock() = Backlog::default();
         self.stopped.store(false, Ordering::SeqCst); // at the end: a stop may come before the run
         outcome
     }
@@ -259,7 +268,10 @@ impl Mirror {
         if holds {
             space::hold(&self.engine, &self.config).map_err(Failure::Lasting)?;
         }
-        let (mut link, places) = Link::open(&self.config, &self.id, refusals.batch_bytes)?;
+        self.backlog.lock().follow_topics(&self.engine, &self.config).map_err(Failure::Lasting)?;
+        self.note_backlog();
+        let goes_on = |_| self.goes_on();
+        let (mut link, places) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
         let mut source = Source::new(places);
         *self.waker.lock() = Some(source.waker());
         let mut next_look = self.now();
@@ -302,7 +314,7 @@ impl Mirror {
         if self.config.groups {
             // The cluster shows a transaction a moment after it is committed. The next session begins after that.
             drop(link);
-            let (settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes)?;
+            let (settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
             let groups = groups::to_cluster(&self.engine, &self.config, settled.cluster(), &source)?;
             self.note(|stats| stats.groups = groups);
         }
@@ -311,12 +323,20 @@ impl Mirror {
 
     fn note_state(&self, source: &mut Source) {
         let topics: HashSet<_> = source.parts.keys().map(|name| name.topic()).collect();
-        let (topics, backlog, failure) = (topics.len() as u64, source.backlog(), source.blocked());
+        let (topics, failure) = (topics.len() as u64, source.blocked());
         let lost = std::mem::take(&mut source.lost);
         self.note(|stats| {
-            (stats.topics, stats.backlog, stats.failure) = (topics, backlog, failure);
+            (stats.topics, stats.failure) = (topics, failure);
             stats.lost += lost;
         });
+        *self.backlog.lock() = Backlog::of(source);
+        self.note_backlog();
+    }
+
+    fn note_backlog(&self) {
+        let (count, oldest) = self.backlog.lock().measure();
+        let age_ms = oldest.map_or(0, |time| self.engine.clock.now().saturating_sub(time).max(0));
+        self.note(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
 
     /// One session in which topics of the cluster are copied.
@@ -378,7 +398,12 @@ impl Mirror {
                 fetched = source.fetch(false);
                 fetched.retain(|records| 0 < transaction.room(refusals, records.partition()));
             }
+            let mut next_look = began + LOOK;
             link.commit(&source.moved().map_err(Failure::Passing)?, |said| {
+                if next_look <= self.now() {
+                    self.note_backlog();
+                    next_look = self.now() + LOOK;
+                }
                 if let Some(said) = said {
                     self.note(|stats| stats.failure = Some(cluster_error(said, true)));
                 }
@@ -386,7 +411,7 @@ impl Mirror {
             })
         })();
         if let Err(Failure::Refused(records)) = &outcome {
-            transaction.note_refused(refusals, records);
+            transaction.note_refused(source, refusals, records);
             link.abort()?;
             source.rewind();
             if records.is_empty() {
@@ -435,9 +460,10 @@ impl Mirror {
                 }
                 if let Some((count, why)) = refusals.given_up(&self.config, name, offset) {
                     let why = why.to_owned();
-                    if refusals.begin_putting_aside(name, offset) {
+                    if !refusals.is_aside(name, offset) {
                         let put = put_aside(&self.engine, &self.producer, name, &record, (count, &why));
                         put.map_err(Failure::Passing)?;
+                        refusals.note_aside(name, offset);
                         self.note(|stats| stats.put_aside += 1);
                     }
                 } else {
@@ -483,15 +509,21 @@ impl Transaction {
     }
 
     /// Notes which records it were, or of which there have to be fewer to find that out.
-    fn note_refused(&self, refusals: &mut Refusals, records: &[Refused]) {
-        let mut among: HashMap<&TopicPartition, usize> = HashMap::new();
-        for Refused { number, why, is_certain } in records {
+    fn note_refused(&self, source: &Source, refusals: &mut Refusals, records: &[Refused]) {
+        let mut among: HashMap<&TopicPartition, Vec<(Offset, &str)>> = HashMap::new();
+        for Refused { number, why, lacks_key } in records {
             let Some((partition, offset)) = self.sent.get(*number) else { continue };
-            match is_certain {
+            match *lacks_key && source.parts.get(partition).is_some_and(|part| part.needs_keys) {
                 true => refusals.note(partition, *offset, why),
-                false => *among.entry(partition).or_default() += 1,
+                false => among.entry(partition).or_default().push((*offset, why)),
             }
         }
-        among.into_iter().for_each(|(partition, count)| refusals.note_among(partition, count));
+        // Only a record that is refused alone comes with its own reason: of several with a wrong time, librdkafka says "invalid".
+        for (partition, records) in among {
+            match records[..] {
+                [(offset, why)] => refusals.note(partition, offset, why),
+                _ => refusals.note_among(partition, records.len()),
+            }
+        }
     }
 }

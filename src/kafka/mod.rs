@@ -9,6 +9,7 @@
 //! is aborted by that, reads how far it has come, and goes on there. Only when the cluster refuses records as such does the same
 //! session take its transaction back, and send fewer of them.
 
+mod backlog;
 mod cluster;
 mod config;
 mod copying;

@@ -18,8 +18,8 @@ use uuid::Uuid;
 
 use super::cluster::{Connection, NoSchemas};
 use super::link::{ANSWER_MAX, Failure, cluster_error, wrong};
-use super::refusal::{general_error, group_error};
-use super::threads::Worker;
+use super::refusal::{general_error, group_error, is_moving};
+use super::threads::{Worker, ask_until};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
@@ -69,8 +69,9 @@ struct Events {
     waiting: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
     /// The rebalance that waits for an answer: whether partitions come.
     asked: Mutex<Option<bool>>,
-    /// Whether nobody reads any more, and rebalances are answered at once.
-    is_over: AtomicBool,
+    /// Whether the application has subscribed. If not, rebalances are answered at once: librdkafka puts the end of a subscription
+    /// off while a rebalance is under way, and reads nothing while one waits.
+    is_member: AtomicBool,
     /// Reports, behind each of which there may be something else to take.
     reports: AtomicU64,
 }
@@ -91,8 +92,9 @@ impl ConsumerContext for Events {
     fn rebalance(&self, client: &BaseConsumer<Self>, what: RDKafkaRespErr, list: &mut TopicPartitionList) {
         let comes = what == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
         *self.asked.lock() = Some(comes);
-        if self.is_over.load(Ordering::Acquire) {
-            return self.refuse(client);
+        if !self.is_member.load(Ordering::Acquire) {
+            self.refuse(client);
+            return self.waiting.lock().push_back((Vec::new(), true)); // partitions that were assigned by hand have to be read anew
         }
         let names = list.elements().iter().map(|part| TopicPartition::new(part.topic(), part.partition())).collect();
         self.waiting.lock().push_back((names, comes));
@@ -154,7 +156,7 @@ impl KafkaReader {
         while !is_done() && SystemClock.instant() < until {
             let _ = self.client.poll(STEP); // which answers rebalances
         }
-        self.client.context().waiting.lock().clear();
+        let _ = self.client.poll(STEP); // a member without partitions is asked for them, too, before it leaves
     }
 
     /// What a report of the client means for a poll: most tell of what it tries again by itself, which is `None`.
@@ -242,32 +244,33 @@ impl Reader for KafkaReader {
     fn subscribe(&self, topics: &[Arc<str>]) -> Result<()> {
         topics.iter().try_for_each(|name| check_topic_name(name))?;
         let names: Vec<&str> = topics.iter().map(|name| &**name).collect();
-        self.client.subscribe(&names).map_err(|error| self.failed("subscribe", &error))
+        self.client.subscribe(&names).map_err(|error| self.failed("subscribe", &error))?;
+        self.client.context().is_member.store(true, Ordering::Release);
+        Ok(())
     }
 
     fn unsubscribe(&self) -> Result<()> {
         let (events, count) =
             (self.client.context(), |list: KafkaResult<TopicPartitionList>| list.map_or(0, |list| list.count()));
-        events.is_over.store(true, Ordering::Release);
         events.refuse(&self.client);
-        if count(self.client.subscription()) != 0 {
+        if events.is_member.swap(false, Ordering::AcqRel) {
             self.client.unsubscribe();
-            self.settle(|| self.assigned().count() == 0);
+            self.settle(|| count(self.client.subscription()) == 0 && self.assigned().count() == 0);
         }
+        events.waiting.lock().clear();
         let left = self.assigned();
         let done = match left.count() {
             0 => Ok(()),
             _ if self.is_cooperative() => self.client.incremental_unassign(&left),
             _ => self.client.unassign(),
         };
-        events.is_over.store(false, Ordering::Release);
         done.map_err(|error| self.failed("end reading", &error))
     }
 
     /// The client leaves the group when it is dropped, unless the member is static.
     fn end(&self) {
         let events = self.client.context();
-        events.is_over.store(true, Ordering::Release);
+        events.is_member.store(false, Ordering::Release);
         events.refuse(&self.client);
     }
 
@@ -365,7 +368,8 @@ impl Reader for KafkaReader {
     }
 
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
-        let found = self.client.committed_offsets(list(partitions)?, ANSWER_MAX);
+        let wanted = list(partitions)?;
+        let found = ask_until(ANSWER_MAX, |left| self.client.committed_offsets(wanted.clone(), left), is_final);
         let found = found.map_err(|error| self.failed("read what is committed", &error))?;
         let answer = |name: &TopicPartition| {
             let part = found.find_partition(name.topic(), name.partition())?;
@@ -412,7 +416,8 @@ impl Reader for KafkaReader {
         if times.is_empty() {
             return Ok(Vec::new());
         }
-        let found = self.client.offsets_for_times(list_at(times)?, ANSWER_MAX);
+        let wanted = list_at(times)?;
+        let found = ask_until(ANSWER_MAX, |left| self.client.offsets_for_times(wanted.clone(), left), is_final);
         let found = found.map_err(|error| self.failed("look for offsets", &error))?;
         let answer = |(name, _): &(TopicPartition, Timestamp)| {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
@@ -465,6 +470,14 @@ impl Reader for KafkaReader {
     }
 }
 
+/// Whether the brokers that were asked are those that know.
+fn is_final(answer: &KafkaResult<TopicPartitionList>) -> bool {
+    match answer {
+        Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_moving)),
+        Err(error) => !is_moving(error),
+    }
+}
+
 fn is_missing(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{UnknownPartition, UnknownTopic, UnknownTopicOrPartition};
     matches!(code, UnknownPartition | UnknownTopic | UnknownTopicOrPartition)
@@ -472,6 +485,6 @@ fn is_missing(code: RDKafkaErrorCode) -> bool {
 
 impl Drop for KafkaReader {
     fn drop(&mut self) {
-        self.client.context().is_over.store(true, Ordering::Release);
+        self.client.context().is_member.store(false, Ordering::Release);
     }
 }

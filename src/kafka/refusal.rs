@@ -70,6 +70,25 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
     Error::new(kind).in_partition(partition).caused_by(error.clone())
 }
 
+/// Whether a partition or a group is between two brokers, or so new that none serves it yet. Kafka's own client asks again then.
+pub(super) fn is_moving(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedLeaderEpoch, LeaderNotAvailable, NotCoordinator,
+        NotLeaderForPartition, OffsetNotAvailable, UnknownLeaderEpoch,
+    };
+    let moving = [
+        CoordinatorLoadInProgress,
+        CoordinatorNotAvailable,
+        FencedLeaderEpoch,
+        LeaderNotAvailable,
+        NotCoordinator,
+        NotLeaderForPartition,
+        OffsetNotAvailable,
+        UnknownLeaderEpoch,
+    ];
+    error.rdkafka_error_code().is_some_and(|code| moving.contains(&code))
+}
+
 /// The error of another request.
 pub(super) fn general_error(what: &str, error: &KafkaError) -> Error {
     super::link::judge(what, error, None).into_error()

@@ -76,9 +76,14 @@ impl Refusals {
         (config.tries <= *count).then_some((*count, why))
     }
 
-    /// Whether a record that is given up has yet to be put aside. Asked once.
-    pub(super) fn begin_putting_aside(&mut self, partition: &TopicPartition, offset: Offset) -> bool {
-        self.aside.insert((partition.clone(), offset))
+    /// Whether a record that is given up is in the dead-letter topic.
+    pub(super) fn is_aside(&self, partition: &TopicPartition, offset: Offset) -> bool {
+        self.aside.contains(&(partition.clone(), offset))
+    }
+
+    /// The record is in the dead-letter topic, durably: from now on it is passed over.
+    pub(super) fn note_aside(&mut self, partition: &TopicPartition, offset: Offset) {
+        self.aside.insert((partition.clone(), offset));
     }
 
     /// Everything before `offset` is on the cluster, or put aside.
@@ -143,9 +148,9 @@ mod tests {
             transactions += 1;
             if refusals.given_up(&config, &partition, next) == Some((2, "large")) {
                 assert_eq!(next, bad);
-                assert!(
-                    refusals.begin_putting_aside(&partition, next) && !refusals.begin_putting_aside(&partition, next)
-                );
+                assert!(!refusals.is_aside(&partition, next));
+                refusals.note_aside(&partition, next);
+                assert!(refusals.is_aside(&partition, next));
                 next += 1;
                 continue;
             }

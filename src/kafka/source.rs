@@ -28,6 +28,8 @@ pub(super) struct Part {
     pub(super) partition: Arc<Partition>,
     /// The topic on the cluster.
     pub(super) target: String,
+    /// Whether that topic is compacted.
+    pub(super) needs_keys: bool,
     /// Under which its place is written down there.
     key: String,
     /// Everything before is on the cluster.
@@ -105,7 +107,9 @@ impl Source {
             }
             let (target, described, count) = (config.target(topic.name()), topic.describe(), topic.partition_count());
             let there = cluster.ensure_topic(&target, count, described.config())?;
-            let limit = cluster.settings(&target)?.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
+            let settings = cluster.settings(&target)?;
+            let needs_keys = settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+            let limit = settings.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
             self.batch_bytes = self.batch_bytes.min(limit.unwrap_or(BATCH_BYTES)).max(1);
             if there < count {
                 let text = format!(
@@ -116,7 +120,7 @@ impl Source {
             for partition in topic.partitions() {
                 if !self.parts.contains_key(partition.name()) {
                     let name = partition.name();
-                    self.add(partition, target.clone(), described.id()).map_err(Failure::Lasting)?;
+                    self.add(partition, target.clone(), needs_keys, described.id()).map_err(Failure::Lasting)?;
                     let was_handed_over = self.parts.get(name).is_some_and(|part| 0 < part.handed_over);
                     if was_handed_over && cluster.end(&target, name.partition())? == 0 {
                         // Nothing may be deleted here that is not there.
@@ -132,7 +136,7 @@ impl Source {
         Ok(())
     }
 
-    fn add(&mut self, partition: &Arc<Partition>, target: String, topic_id: [u8; 16]) -> Result<()> {
+    fn add(&mut self, partition: &Arc<Partition>, target: String, needs_keys: bool, topic_id: [u8; 16]) -> Result<()> {
         let topic: String = topic_id.iter().map(|byte| format!("{byte:02x}")).collect();
         let key = format!("{topic}-{}", partition.name().partition());
         let (place, last) = self.places.get(&key).map_or((0, None), |text| read_place(text));
@@ -151,8 +155,10 @@ impl Source {
         self.fetcher.add(Arc::clone(partition), place)?;
         let partition = Arc::clone(partition);
         let name = partition.name().clone();
-        self.parts
-            .insert(name, Part { partition, target, key, handed_over: place, sent: place, last: None, blocked: None });
+        self.parts.insert(
+            name,
+            Part { partition, target, needs_keys, key, handed_over: place, sent: place, last: None, blocked: None },
+        );
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::thread;
 use std::time::Duration;
 
-use crate::clock::SystemClock;
+use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::topic::{Deadlines, Timer};
@@ -105,6 +105,20 @@ pub(super) fn keep_looking(
             look(LOOK);
         }
     })
+}
+
+/// Asks until the answer `is_final`, or `time` is over. `ask` hears how much is left of it.
+pub(super) fn ask_until<T>(time: Duration, ask: impl Fn(Duration) -> T, is_final: impl Fn(&T) -> bool) -> T {
+    let (end, mut pause) = (SystemClock.instant() + time, Duration::from_millis(5));
+    let left = || end.saturating_duration_since(SystemClock.instant());
+    loop {
+        let answer = ask(left());
+        if is_final(&answer) || left() <= pause + LOOK {
+            return answer;
+        }
+        thread::sleep(pause);
+        pause = LOOK.min(pause * 2);
+    }
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {

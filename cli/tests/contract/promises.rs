@@ -16,6 +16,7 @@ type Promise = (&'static str, fn(&Store));
 
 pub(crate) const PROMISES: &[Promise] = &[
     ("records come back as they were sent", records_come_back),
+    ("a new topic can be used at once", a_new_topic_is_there),
     ("a key has its partition", a_key_has_its_partition),
     ("a group goes on where it has committed", a_group_goes_on),
     ("commits are automatic", commits_are_automatic),
@@ -26,6 +27,7 @@ pub(crate) const PROMISES: &[Promise] = &[
     ("who has nothing to do takes over", an_idle_member_takes_over),
     ("partitions stay paused through a rebalance", pauses_stay),
     ("a subscription can end at any moment", subscriptions_can_end),
+    ("a subscription can end before the group's answer is polled", an_unpolled_subscription_ends),
     ("a flush ends lingering", a_flush_ends_lingering),
     ("a listener can seek and commit", a_listener_can_seek),
     ("commits can be left to themselves", commits_in_the_background),
@@ -92,6 +94,15 @@ fn records_come_back(store: &Store) {
     producer.close().unwrap();
     let closed = producer.send(ProducerRecord::new(&topic, "a")).unwrap_err();
     assert_eq!(*closed.kind(), ErrorKind::Closed);
+}
+
+fn a_new_topic_is_there(store: &Store) {
+    let mut consumer = store.consumer(ConsumerConfig::new());
+    for _ in 0..10 {
+        let last = [TopicPartition::new(store.topic(8).as_str(), 7)];
+        consumer.assign(&last).unwrap();
+        assert_eq!(consumer.end_offsets(&last).unwrap(), last.map(|partition| (partition, 0)));
+    }
 }
 
 fn a_key_has_its_partition(store: &Store) {
@@ -315,6 +326,23 @@ fn subscriptions_can_end(store: &Store) {
     consumer.close().unwrap();
 }
 
+fn an_unpolled_subscription_ends(store: &Store) {
+    let (topic, other) = (store.topic(1), store.topic_with(&["b"]));
+    for strategy in [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky] {
+        let config = group(&format!("{topic}-{}", strategy.name())).partition_assignment_strategy([strategy]);
+        let mut consumer = store.consumer(config.clone());
+        consumer.subscribe(&[&topic]).unwrap();
+        let _ = consumer.poll(Duration::ZERO).unwrap();
+        std::thread::sleep(Duration::from_millis(300)); // a cluster mostly answers meanwhile
+        consumer.unsubscribe().unwrap();
+        consumer.assign(&[TopicPartition::new(other.as_str(), 0)]).unwrap();
+        assert_eq!(values(&mut consumer, 1), ["b"]);
+        let mut next = [store.consumer(config)];
+        next[0].subscribe(&[&topic]).unwrap();
+        poll_until(&mut next, |members| members[0].assignment().len() == 1);
+    }
+}
+
 fn a_flush_ends_lingering(store: &Store) {
     let topic = store.topic(1);
     let config = ProducerConfig::new().linger(LONG * 2).delivery_timeout(LONG * 10);
@@ -409,12 +437,13 @@ fn mistakes_are_told(store: &Store) {
     let topic = store.topic(1);
     let again = store.create(&topic, 1).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::TopicAlreadyExists { .. }), "{again}");
-    let config = ProducerConfig::new().max_block(Duration::from_millis(200)).max_request_size(10_000);
+    let config = ProducerConfig::new().max_block(Duration::from_millis(200));
     let producer = store.try_producer(config).unwrap();
     let missing = producer.send(ProducerRecord::new("nowhere", "v")).unwrap().wait().unwrap_err();
     assert!(matches!(missing.kind(), ErrorKind::Timeout { .. }), "{missing}");
     let beyond = producer.send(ProducerRecord::new(&topic, "v").partition(7)).unwrap().wait().unwrap_err();
     assert!(matches!(beyond.kind(), ErrorKind::Timeout { .. }), "{beyond}");
+    let producer = store.try_producer(ProducerConfig::new().max_request_size(10_000)).unwrap(); // with time to find the topic
     let large = producer.send(ProducerRecord::new(&topic, &vec![7; 20_000])).unwrap().wait().unwrap_err();
     assert!(matches!(large.kind(), ErrorKind::RecordTooLarge { limit: 10_000, .. }), "{large}");
     let negative = producer.send(ProducerRecord::new(&topic, "v").partition(-1)).unwrap_err();
