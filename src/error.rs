@@ -230,11 +230,37 @@ pub enum ErrorKind {
         /// The epoch known to the partition.
         current: i16,
     },
-    /// A batch outside a transaction, of a producer that has one open in the partition.
+    /// The state of the producer's transaction does not allow it: a batch outside the one that is open, or for a partition that is
+    /// not in it, or an end other than the one that is decided.
     InvalidTxnState {
         /// The producer.
         producer_id: i64,
     },
+    /// A newer producer has the same `transactional.id`. This one is out for good: close it.
+    ProducerFenced {
+        /// `transactional.id`.
+        transactional_id: String,
+    },
+    /// The `transactional.id` is not this producer's, as after `transactional.id.expiration.ms` without use. Close the producer.
+    InvalidProducerIdMapping {
+        /// `transactional.id`.
+        transactional_id: String,
+    },
+    /// A transaction of this `transactional.id` is being ended, or waits for a backup to be over. Call again.
+    ConcurrentTransactions {
+        /// `transactional.id`.
+        transactional_id: String,
+    },
+    /// `transaction.timeout.ms` is 0, or above the broker's `transaction.max.timeout.ms`.
+    InvalidTransactionTimeout,
+    /// The transaction cannot be committed: [abort](crate::Producer::abort_transaction) it, and begin another. What has failed in
+    /// it is the error's source.
+    TransactionAbortable {
+        /// Why.
+        reason: &'static str,
+    },
+    /// The record was not written, because its transaction was aborted before.
+    TransactionAborted,
     /// This version cannot do that.
     UnsupportedVersion {
         /// What was asked for.
@@ -453,6 +479,7 @@ impl Error {
             | ErrorKind::BufferExhausted { .. }
             | ErrorKind::RebalanceInProgress { .. }
             | ErrorKind::RetriableCommitFailed
+            | ErrorKind::ConcurrentTransactions { .. }
             | ErrorKind::Cluster { is_retriable: true, .. } => true,
             ErrorKind::Io { .. } => self.io_source().is_some_and(is_passing),
             _ => false,
@@ -493,6 +520,11 @@ impl Error {
             ErrorKind::OutOfOrderSequence { .. } => 45,
             ErrorKind::InvalidProducerEpoch { .. } => 47,
             ErrorKind::InvalidTxnState { .. } => 48,
+            ErrorKind::InvalidProducerIdMapping { .. } => 49,
+            ErrorKind::InvalidTransactionTimeout => 50,
+            ErrorKind::ConcurrentTransactions { .. } => 51,
+            ErrorKind::ProducerFenced { .. } => 90,
+            ErrorKind::TransactionAbortable { .. } => 120,
             ErrorKind::StorageFull | ErrorKind::StoreFull { .. } | ErrorKind::Storage { .. } | ErrorKind::Io { .. } => {
                 56
             }
@@ -514,6 +546,7 @@ impl Error {
             | ErrorKind::RecordDeserialization { .. }
             | ErrorKind::Closed
             | ErrorKind::Wakeup
+            | ErrorKind::TransactionAborted
             | ErrorKind::DirectoryLocked { .. }
             | ErrorKind::NotADataDirectory { .. }
             | ErrorKind::NoOffsetForPartition { .. } => -1,
@@ -639,8 +672,22 @@ impl fmt::Display for ErrorKind {
                 write!(f, "producer {producer_id} has epoch {current} by now, not {epoch}")
             }
             ErrorKind::InvalidTxnState { producer_id } => {
-                write!(f, "producer {producer_id} has a transaction open, and the batch is in none")
+                write!(f, "the state of the transaction of producer {producer_id} does not allow that")
             }
+            ErrorKind::ProducerFenced { transactional_id } => {
+                write!(f, "a newer producer has the transactional.id {transactional_id}: close this one")
+            }
+            ErrorKind::InvalidProducerIdMapping { transactional_id } => {
+                write!(f, "the transactional.id {transactional_id} has expired or is another's: make a new producer")
+            }
+            ErrorKind::ConcurrentTransactions { transactional_id } => {
+                write!(f, "a transaction of {transactional_id} is being ended or waits for a backup: call again")
+            }
+            ErrorKind::InvalidTransactionTimeout => {
+                f.write_str("transaction.timeout.ms must be from 1 to the broker's transaction.max.timeout.ms")
+            }
+            ErrorKind::TransactionAbortable { reason } => write!(f, "the transaction has to be aborted: {reason}"),
+            ErrorKind::TransactionAborted => f.write_str("the record's transaction was aborted before it was written"),
             ErrorKind::UnsupportedVersion { feature } => write!(f, "not in this version: {feature}"),
             ErrorKind::NoOffsetForPartition { partitions } => {
                 f.write_str("no committed offset and auto.offset.reset is none, for")?;

@@ -53,7 +53,6 @@
 //! # Limits
 //!
 //! - One process writes to a directory at a time.
-//! - There are no transactions, except that those in logs from Kafka are read at either [`IsolationLevel`].
 //! - It is made for Linux and local file systems. macOS and Windows are for development: see [`manual::systems`].
 //!
 //! # Features
@@ -104,6 +103,7 @@ mod store;
 mod sync;
 mod sys;
 mod topic;
+mod transaction;
 pub mod typed;
 mod types;
 

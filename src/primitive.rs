@@ -182,8 +182,12 @@ impl<'a> Reader<'a> {
     /// The count of an array that cannot be null; its elements follow. Nobody vouches for the count: read elements
     /// until they are all there or one fails, and reserve nothing.
     pub(crate) fn array_count(&mut self) -> Result<usize, Malformed> {
-        let count = self.long_len()?;
-        not_null(count)?.ok_or(NULL)
+        self.nullable_array_count()?.ok_or(NULL)
+    }
+
+    /// As [`array_count`](Reader::array_count), of one that can be null.
+    pub(crate) fn nullable_array_count(&mut self) -> Result<Option<usize>, Malformed> {
+        not_null(self.long_len()?)
     }
 
     /// The end of a struct: hands each tag with its bytes to `field`, which ignores the tags it does not know.

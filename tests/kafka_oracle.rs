@@ -229,6 +229,43 @@ fn kafka_reads_on_when_thalweg_has_compacted(kafka: &Kafka, copy: &Path) {
 }
 
 #[test]
+fn kafka_reads_the_transactions_that_thalweg_wrote() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.create_topic("t", 2, TopicConfig::new().internal_segment_bytes(500)).unwrap();
+    let group = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap().group_metadata().unwrap();
+    let producers = ["a", "b"].map(|id| broker.producer(ProducerConfig::new().transactional_id(id)).unwrap());
+    producers
+        .iter()
+        .for_each(|producer| producer.init_transactions().and_then(|()| producer.begin_transaction()).unwrap());
+    for (number, producer) in (0..20).zip(producers.iter().cycle()) {
+        if number % 3 == 0 { producer.abort_transaction() } else { producer.commit_transaction() }.unwrap();
+        producer.begin_transaction().unwrap();
+        for partition in 0..2 {
+            producer.send(ProducerRecord::new("t", &number.to_string()).partition(partition)).unwrap().wait().unwrap();
+        }
+        let offsets = [(TopicPartition::new("t", 0), OffsetAndMetadata::new(number))];
+        producer.send_offsets_to_transaction(&offsets, &group).unwrap();
+    }
+    broker.close().unwrap();
+    let state = dir.path().join("__transaction_state-47/00000000000000000000.log"); // where Kafka looks for "a"
+    let dump = ["kafka.tools.DumpLogSegments", "--transaction-log-decoder", "--files", state.to_str().unwrap()];
+    let Some(dumped) = script("run.sh", &dump).as_ref().map(text) else { return };
+    let states = (0..6).map(|state| format!(r#""transactionTimeoutMs":60000,"transactionStatus":{state}"#));
+    for part in states.chain([r#""transactionalId":"a""#, r#""topic":"t","partitionIds":[0,1]"#].map(String::from)) {
+        assert!(dumped.contains(&part), "{part}: {dumped:.3000}");
+    }
+    if std::env::var_os("THALWEG_LONG").is_none() {
+        return println!("with THALWEG_LONG a broker is given the logs, too");
+    }
+    let (kafka, logs) = (Kafka::new(), dir.path().to_str().unwrap());
+    run("check.sh", &[logs]).unwrap();
+    run("adopt.sh", &[logs, &kafka.path("data"), &kafka.port.to_string()]).unwrap();
+    kafka.list().unwrap();
+    assert!(compare(&Broker::open(dir.path()).unwrap(), kafka.dir.path(), 1 << 20) >= 40);
+}
+
+#[test]
 fn codecs_and_places_of_keys_are_those_of_kafkas_producer() {
     let kafka = Kafka::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());

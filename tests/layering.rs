@@ -13,7 +13,7 @@ const LEVELS: &[&[&str]] = &[
     &["log"],
     &["topic"],
     &["group"],
-    &["schedule", "share"],
+    &["schedule", "share", "transaction"],
     &["broker", "check"],
     &["producer", "consumer"],
     &["queue"],

@@ -17,9 +17,10 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, OpenFiles, Process, RealDisk, Reserve};
 use crate::topic::{
-    CheckpointReport, Compaction, Deadlines, FetchLimits, Flusher, Partition, RecoveryReport, Timer, TopicDescription,
-    TopicPlace, Topics,
+    CheckpointReport, Compaction, Deadlines, FetchLimits, Flusher, Partition, RecoveryReport, Task, Timer,
+    TopicDescription, TopicPlace, Topics,
 };
+use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
 
 /// A data directory that is open: topics, partitions, groups, and the threads that work for them.
@@ -155,8 +156,11 @@ impl Broker {
         // A cut can come after a close in order, too: the device may have lost what was durable.
         let is_cut = |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
         let may_have_lost = |partition: &_| !directory.clean || is_cut(partition);
+        // Before the groups are read: which of their offsets count depends on it.
+        let transactions = TransactionCoordinator::open(&topics, &clock, &lingering, &config)?;
         // By the timer whose work may take as long as the disk likes: groups are recorded.
         let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, may_have_lost)?;
+        transactions.begin(&coordinator);
         let known = (&topics, &coordinator);
         let (shares, clamped_shares) = ShareGroups::open(known, &clock, &lingering, &config, may_have_lost)?;
         let shares = Arc::new(shares);
@@ -183,6 +187,7 @@ impl Broker {
             topics,
             coordinator,
             shares,
+            transactions,
             schedule,
             clock,
             timer,
@@ -256,7 +261,8 @@ impl Broker {
     /// records that come with it. Durable when it returns; a call that is cut short leaves a directory beside, whose name
     /// is that of `target` with `.<number>.tmp` behind it and which can be removed.
     ///
-    /// Topics are created, changed and deleted before or after; whoever wants to in the middle of it waits.
+    /// Topics are created, changed and deleted before or after, and so are transactions committed; whoever wants to in the middle
+    /// of it waits.
     ///
     /// Finished segments are hard-linked if `target` lies on the same file system, and take no space of their own until
     /// they are removed here. Nothing changes them afterwards; a device that damages such a file damages both.
@@ -283,6 +289,7 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
+        let _commits = self.engine.transactions.hold_commits();
         copy_directory(&open.directory, &self.engine.topics, target.as_ref())
     }
 
@@ -359,6 +366,7 @@ impl Broker {
         self.engine.shares.close();
         self.engine.coordinator.close();
         self.engine.lingering.run_now(&*self.engine.clock); // producers hand over what they hold
+        self.engine.transactions.run(self.engine.clock.instant()); // and what they leave open is aborted
         let closed = self.engine.topics.close();
         self.engine.topics.close_files();
         self.engine.producer_ids.close();

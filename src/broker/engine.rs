@@ -14,12 +14,14 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::Process;
 use crate::topic::{Deadlines, Timer, Topics};
+use crate::transaction::TransactionCoordinator;
 
 /// What producers and consumers use of their broker. They keep it alive; the broker's close ends their work.
 pub(crate) struct Engine {
     pub(crate) topics: Arc<Topics>,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) shares: Arc<ShareGroups>,
+    pub(crate) transactions: Arc<TransactionCoordinator>,
     /// Records for later.
     pub(crate) schedule: Arc<Schedule>,
     pub(crate) clock: Arc<dyn Clock>,

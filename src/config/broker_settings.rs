@@ -493,6 +493,22 @@ settings! {
         producer_id_expiration: Duration = Duration::from_secs(24 * 3600);
         fn producer_id_expiration(idle: Duration) = in_whole_millis(idle), get_producer_id_expiration;
 
+        /// `transaction.max.timeout.ms`: the largest `transaction.timeout.ms` that a producer may have. Default 900000 (15
+        /// minutes), range 1 ms to no limit.
+        ///
+        /// Shorter: producers with long transactions are refused. Longer: one that hangs holds readers back for longer.
+        "transaction.max.timeout.ms" in "1 to 9223372036854775807 milliseconds" if |time| !time.is_zero();
+        transaction_max_timeout: Duration = Duration::from_secs(15 * 60);
+        fn transaction_max_timeout(time: Duration) = in_whole_millis(time), get_transaction_max_timeout;
+
+        /// `transactional.id.expiration.ms`: how long a `transactional.id` is remembered that has no transaction. Default 604800000
+        /// (7 days), range 1 ms to no limit. It is looked at every hour.
+        ///
+        /// Shorter: a producer that was idle for longer has to be made anew. Longer: more memory where ids come and go.
+        "transactional.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
+        transactional_id_expiration: Duration = Duration::from_secs(7 * 24 * 3600);
+        fn transactional_id_expiration(idle: Duration) = in_whole_millis(idle), get_transactional_id_expiration;
+
         /// `store.max.bytes` (not a key of Kafka's): most bytes of record batches in all logs of the data directory together,
         /// active segments and internal topics included. `None`, the default, written as -1, is no limit; range 1 to
         /// 9223372036854775807. What happens at the limit is said by [`store_full_policy`](BrokerConfig::store_full_policy).

@@ -46,6 +46,8 @@ const OTHER_VALUES: &[(&str, &str)] = &[
     ("share.coordinator.state.topic.segment.bytes", "2000000"),
     ("share.coordinator.state.topic.durability", "interval"),
     ("producer.id.expiration.ms", "3000"),
+    ("transaction.max.timeout.ms", "4000"),
+    ("transactional.id.expiration.ms", "5000"),
     ("store.max.bytes", "1000000"),
     ("store.reserve.bytes", "7"),
     ("store.full.policy", "drop-oldest"),
@@ -113,6 +115,8 @@ fn properties_and_setters_mean_the_same_fields() {
         .share_coordinator_state_topic_segment_bytes(2_000_000)
         .share_coordinator_state_topic_durability(Durability::Interval)
         .producer_id_expiration(Duration::from_secs(3))
+        .transaction_max_timeout(Duration::from_secs(4))
+        .transactional_id_expiration(Duration::from_secs(5))
         .store_max_bytes(Some(1_000_000))
         .store_reserve_bytes(7)
         .store_full_policy(StoreFullPolicy::DropOldest);
@@ -150,6 +154,8 @@ fn the_bounds_of_every_range_hold() {
         ("offsets.commit.timeout.ms", ("1", "0"), ("2147483647", "2147483648")),
         ("offsets.topic.num.partitions", ("1", "0"), ("10000", "10001")),
         ("producer.id.expiration.ms", ("1", "0"), ("9223372036854775807", "9223372036854775808")),
+        ("transaction.max.timeout.ms", ("1", "0"), ("9223372036854775807", "9223372036854775808")),
+        ("transactional.id.expiration.ms", ("1", "0"), ("9223372036854775807", "9223372036854775808")),
         ("store.max.bytes", ("1", "0"), ("9223372036854775807", "9223372036854775808")),
     ];
     for (key, (lowest, below), (highest, above)) in bounds {

@@ -195,7 +195,8 @@ settings! {
         fn allow_auto_create_topics(allow: bool) = allow;
 
         /// `default.api.timeout.ms`: for how long [`commit_sync`](crate::Consumer::commit_sync) tries again while the disk
-        /// refuses for a reason that can pass. Default 60000 (1 minute), range 0 to 2147483647. No other call waits for that.
+        /// refuses for a reason that can pass. Default 60000 (1 minute), range 0 to 2147483647. `position` and
+        /// `committed` wait as long for a transaction that has offsets of the group.
         ///
         /// Shorter: a full disk is told of earlier. Longer: more of them are over before the application notices.
         "default.api.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;

@@ -2,15 +2,15 @@
 
 /// Which records of transactions a reader gets. Those that are in no transaction come at both levels.
 ///
-/// Nothing here writes transactions: they are in logs that Apache Kafka wrote.
+/// The [manual](crate::manual::transactions) says how they are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum IsolationLevel {
-    /// `read_uncommitted`: all, also those of transactions that were aborted.
+    /// `read_uncommitted`: all, also those of transactions that are open or were aborted.
     #[default]
     ReadUncommitted,
-    /// `read_committed`: those of committed transactions. A transaction that never ended in the log is passed over like
-    /// an aborted one, and what lies behind it is read: nobody can end it any more. Kafka's readers stop before it.
+    /// `read_committed`: those of committed transactions, up to where the oldest open one begins. One that came with a log of
+    /// Kafka's and has no end is passed over like an aborted one: nobody can end it any more.
     ///
     /// The first reader that meets a transaction has the batch headers of the whole partition read, once.
     ReadCommitted,

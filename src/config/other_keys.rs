@@ -251,9 +251,8 @@ pub(super) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect("unclean.leader.election.*"),
         no_effect("zookeeper.*"),
         // What this version does not have.
-        no_effect_because("add.partitions.to.txn.*", NO_TRANSACTIONS),
-        no_effect_because("transaction.*", NO_TRANSACTIONS),
-        no_effect_because("transactional.id.expiration.ms", NO_TRANSACTIONS),
+        no_effect_because("add.partitions.to.txn.*", OWN_COORDINATOR),
+        no_effect_because("transaction.*", OWN_COORDINATOR),
         no_effect_because("errors.deadletterqueue.*", "the application chooses the topics for its dead letters"),
         no_effect_because("group.share.*", "each ShareConsumerConfig has the settings of its group"),
         no_effect_because("share.*", "there is one copy of the state of share groups, which is in this process"),
@@ -272,7 +271,7 @@ const ONE_COPY: &str = "1, because there is one copy, which is on this machine";
 const NO_POLICY: &str = "no class, because the application decides which topics it creates";
 const DIRECTORY: &str = "the directory is an argument of Broker::open";
 const OTHER_WAY: &str = "it is about how Kafka works inside";
-const NO_TRANSACTIONS: &str = "this version has no transactions";
+const OWN_COORDINATOR: &str = "the coordinator of transactions is in this process and needs no tuning";
 
 /// Whether a topic has this value unless it is given another one.
 fn is_default(key: &str, text: &str) -> bool {

@@ -42,7 +42,7 @@ impl ProducerConfig {
     ///
     /// [`InvalidConfig`](ErrorKind::InvalidConfig) for a value that is not of the key's type or out of its range, for values
     /// that contradict each other, and for a partitioner that is not here.
-    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a `transactional.id`.
+    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a `transactional.id` with two-phase commit.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ProducerConfig::new();
         for (name, text) in keys::as_typed(properties) {
@@ -131,7 +131,18 @@ impl ProducerConfig {
         if !self.get_enable_idempotence() {
             return Err(invalid("transactional.id", id, "no value, or idempotence to be on"));
         }
-        Err(Error::new(ErrorKind::UnsupportedVersion { feature: "transactions (transactional.id)" }))
+        if self.two_phase_commit {
+            return Err(Error::new(ErrorKind::UnsupportedVersion { feature: "transaction.two.phase.commit.enable" }));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn get_transactional_id(&self) -> Option<&str> {
+        self.transactional_id.as_deref()
+    }
+
+    pub(crate) fn get_transaction_timeout(&self) -> Duration {
+        self.transaction_timeout.unwrap_or(Duration::from_secs(60))
     }
 
     /// Time that a batch may take without anything having gone wrong.

@@ -173,8 +173,8 @@ settings! {
         partitioner_rack_aware: bool = false;
         fn partitioner_rack_aware(aware: bool) = aware;
 
-        /// `transactional.id`: the name that makes a producer transactional. No default; this version refuses it with
-        /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion).
+        /// `transactional.id`: the name that makes a producer transactional. No default. Such a producer sends in
+        /// [transactions](crate::manual::transactions) only, and fences earlier ones of the same name.
         "transactional.id" in "a name that is not empty" if |id| id.as_deref() != Some("");
         transactional_id: Option<String> = None;
         fn transactional_id(id: impl Into<String>) = Some(id.into());
@@ -186,7 +186,8 @@ settings! {
         fn transaction_timeout(time: Duration) = Some(in_whole_millis(time));
 
         /// `transaction.two.phase.commit.enable`: default false; true excludes a
-        /// [`transaction_timeout`](Self::transaction_timeout). No effect without transactions.
+        /// [`transaction_timeout`](Self::transaction_timeout). Together with a `transactional.id` it is refused with
+        /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion).
         "transaction.two.phase.commit.enable" in "true or false";
         two_phase_commit: bool = false;
         fn transaction_two_phase_commit_enable(enable: bool) = enable;

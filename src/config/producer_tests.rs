@@ -298,12 +298,12 @@ fn cross_checks_of_idempotence() {
 }
 
 #[test]
-fn transactions_are_not_there() {
-    let error = read(&[("transactional.id", "x")]).unwrap_err();
+fn transactions_need_idempotence_and_have_one_phase() {
+    let error = read(&[("transactional.id", "x"), ("transaction.two.phase.commit.enable", "true")]).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }), "{error}");
-    assert!(error.to_string().contains("transactional.id"));
+    assert!(error.to_string().contains("two.phase"));
     assert_eq!(error.kafka_code(), 35);
-    assert!(ProducerConfig::new().transactional_id("x").check().is_err());
+    ProducerConfig::new().transactional_id("x").check().unwrap();
     assert!(refusal(&[("transactional.id", "x"), ("acks", "1")]).starts_with("transactional.id cannot be x"));
     let two_phase = ("transaction.two.phase.commit.enable", "true");
     read(&[two_phase]).unwrap();

@@ -136,6 +136,7 @@ impl LocalConsumer {
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
         self.engine.check_open()?;
         self.check_wakeup()?;
+        self.wait_until_stable(partitions)?;
         let committed = self.engine.coordinator.committed(self.group()?, partitions)?;
         Ok(partitions.iter().cloned().zip(committed).collect())
     }

@@ -108,8 +108,7 @@ impl Consumer {
     /// The end (exclusive) of what can be read, for each of these partitions, in their order: the offset of the next record.
     /// Positions stay as they are.
     ///
-    /// It is the same at both [isolation levels](crate::IsolationLevel), since no transaction is open for long: one without
-    /// an end counts as aborted.
+    /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted) it is where the oldest open transaction begins, if there is one.
     ///
     /// # Errors
     ///
@@ -146,7 +145,8 @@ impl LocalConsumer {
         let find = |(name, time): &(TopicPartition, Timestamp)| {
             let partition = self.engine.topics.partition(name)?;
             let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
-            let found = found.map(|found| OffsetAndTimestamp {
+            let end = partition.end_at(self.config.get_isolation_level())?;
+            let found = found.filter(|found| found.offset < end).map(|found| OffsetAndTimestamp {
                 offset: found.offset,
                 timestamp: found.timestamp,
                 leader_epoch: partition.leader_epoch_at(found.offset),
@@ -161,7 +161,7 @@ impl LocalConsumer {
     }
 
     pub(super) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.ask_each(partitions, Partition::high_watermark)
+        self.ask_each(partitions, |partition| partition.end_at(self.config.get_isolation_level()))
     }
 
     pub(super) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {

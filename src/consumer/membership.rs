@@ -7,7 +7,7 @@ use super::classic_membership::ClassicMembership;
 use super::consumer::{Consumer, on_side};
 use super::local::LocalConsumer;
 use super::reconciliation::Reconciliation;
-use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
+use crate::client::{ClusterMember, ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::config::GroupProtocol;
 use crate::error::{Error, Result};
 use crate::group::{Member, MemberSettings, Recorded, Refusal};
@@ -122,7 +122,13 @@ impl LocalConsumer {
         let identity = identity.filter(|identity| 0 <= identity.generation); // else it is about to join anew
         let (generation_id, member_id) = identity.map(|identity| (identity.generation, identity.member_id)).unzip();
         let group_instance_id = self.config.get_group_instance_id().map(str::to_owned);
-        Ok(ConsumerGroupMetadata { group_id: self.group()?.to_owned(), generation_id, member_id, group_instance_id })
+        Ok(ConsumerGroupMetadata {
+            group_id: self.group()?.to_owned(),
+            generation_id,
+            member_id,
+            group_instance_id,
+            of_cluster: ClusterMember::default(),
+        })
     }
 
     /// Whether the group has gone on without the consumer, as far as that is known.

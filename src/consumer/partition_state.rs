@@ -3,7 +3,7 @@
 use super::position::Position;
 use super::records::Origin;
 use crate::client::OffsetAndMetadata;
-use crate::config::AutoOffsetReset;
+use crate::config::{AutoOffsetReset, IsolationLevel};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::has_yet_to_begin;
 use crate::log::{Fetched, OffsetSpec, ReadAhead, RecordQueue, Records};
@@ -15,6 +15,8 @@ use crate::types::{Offset, Timestamp};
 #[derive(Debug)]
 pub(super) struct PartitionState {
     partition: Arc<Partition>,
+    /// Says where it ends.
+    level: IsolationLevel,
     position: Position,
     /// Whether the application wants no records for now.
     is_paused: bool,
@@ -32,12 +34,14 @@ impl PartitionState {
     pub(super) fn new(
         partition: Arc<Partition>,
         group: Option<&Arc<str>>,
+        level: IsolationLevel,
         position: Position,
         is_paused: bool,
     ) -> Self {
         PartitionState {
             read_mark: group.map(|group| partition.mark_for(group)),
             partition,
+            level,
             position,
             is_paused,
             buffer: None,
@@ -151,9 +155,9 @@ impl PartitionState {
         let found = match self.position {
             Position::Unknown => None,
             Position::At(..) | Position::Left(..) => Some(self.position),
-            Position::Reset(wanted) => reset(&self.partition, wanted).ok()?,
+            Position::Reset(wanted) => reset(&self.partition, self.level, wanted).ok()?,
             Position::Unchecked(offset, leader_epoch) => {
-                checked(&self.partition, (offset, leader_epoch), AutoOffsetReset::None).ok()?
+                checked(&self.partition, self.level, (offset, leader_epoch), AutoOffsetReset::None).ok()?
             }
         };
         match found? {
@@ -180,16 +184,20 @@ impl PartitionState {
         }
         let found = match self.position {
             Position::At(..) => Some(self.position),
-            Position::Unchecked(offset, leader_epoch) => checked(&self.partition, (offset, leader_epoch), policy)?,
-            Position::Reset(wanted) => reset(&self.partition, wanted)?,
-            Position::Unknown if is_new && policy != AutoOffsetReset::None => {
-                reset(&self.partition, AutoOffsetReset::Earliest)?
+            Position::Unchecked(offset, leader_epoch) => {
+                checked(&self.partition, self.level, (offset, leader_epoch), policy)?
             }
-            Position::Unknown => reset(&self.partition, policy)?,
-            Position::Left(offset, leader_epoch) => reset(&self.partition, policy)?.map(|found| match found {
-                Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
-                found => found,
-            }),
+            Position::Reset(wanted) => reset(&self.partition, self.level, wanted)?,
+            Position::Unknown if is_new && policy != AutoOffsetReset::None => {
+                reset(&self.partition, self.level, AutoOffsetReset::Earliest)?
+            }
+            Position::Unknown => reset(&self.partition, self.level, policy)?,
+            Position::Left(offset, leader_epoch) => {
+                reset(&self.partition, self.level, policy)?.map(|found| match found {
+                    Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
+                    found => found,
+                })
+            }
         };
         self.position = found.unwrap_or(self.position);
         self.mark_read(self.position.offset());
@@ -204,7 +212,7 @@ impl PartitionState {
     pub(super) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
         self.partition.note_unread();
-        let Some(to) = reset(&self.partition, policy)? else { return Err(error) };
+        let Some(to) = reset(&self.partition, self.level, policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
             // The application has seen records that are not there any more, or was told to begin where nothing is.
@@ -220,7 +228,7 @@ impl PartitionState {
     /// Number of records between the position and the end.
     pub(super) fn lag(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
-        let end = self.partition.high_watermark().ok()?;
+        let end = self.partition.end_at(self.level).ok()?;
         Some(u64::try_from(end - position.max(start)).unwrap_or(0)) // what is deleted does not come any more
     }
 
@@ -232,15 +240,15 @@ impl PartitionState {
 }
 
 /// Where `policy` leads now; `None` if it leads nowhere.
-fn reset(partition: &Partition, policy: AutoOffsetReset) -> Result<Option<Position>> {
+fn reset(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) -> Result<Option<Position>> {
     let offset = match policy {
         AutoOffsetReset::Earliest => partition.log_start()?,
-        AutoOffsetReset::Latest => partition.high_watermark()?,
+        AutoOffsetReset::Latest => partition.end_at(level)?,
         AutoOffsetReset::ByDuration(age) => {
-            let end = partition.high_watermark()?; // asked before: what comes meanwhile is young enough
+            let end = partition.end_at(level)?; // asked before: what comes meanwhile is young enough
             let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
             let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
-            partition.list_offset(since)?.map_or(end, |found| found.offset)
+            partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
         }
         AutoOffsetReset::None => return Ok(None),
     };
@@ -254,6 +262,7 @@ fn reset(partition: &Partition, policy: AutoOffsetReset) -> Result<Option<Positi
 /// Rule: KIP-320, `SubscriptionState.maybeCompleteValidation`.
 fn checked(
     partition: &Partition,
+    level: IsolationLevel,
     (offset, leader_epoch): (Offset, i32),
     policy: AutoOffsetReset,
 ) -> Result<Option<Position>> {
@@ -269,6 +278,6 @@ fn checked(
     tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "what was read is gone: its position is reset");
     match diverges_at {
         Some(end) => Ok(Some(Position::At(end, None))),
-        None => reset(partition, policy),
+        None => reset(partition, level, policy),
     }
 }

@@ -1,15 +1,22 @@
 //! Where a partition is read on, and how that is found out.
 
+use std::collections::HashSet;
+use std::time::Duration;
+
 use super::consumer::{Consumer, on_side};
 use super::local::LocalConsumer;
 use super::partition_state::PartitionState;
 use super::records::to_commit;
 use crate::client::OffsetAndMetadata;
+use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, Waiter};
 use crate::types::{Offset, TopicPartition};
+
+/// Time between two looks at whether a transaction has ended that has offsets of the group.
+pub(super) const UNSTABLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Where a partition is read on. Only one that is [known](Position::At) is fetched from and committed; the others become
 /// known by the next `poll` or `position`.
@@ -37,6 +44,11 @@ impl Position {
             Position::At(offset, _) => Some(offset),
             _ => None,
         }
+    }
+
+    /// Whether it depends on what the group has committed.
+    pub(super) fn is_up_to_the_group(self) -> bool {
+        matches!(self, Position::Unknown | Position::Left(..))
     }
 
     /// What is committed for it.
@@ -92,6 +104,9 @@ impl LocalConsumer {
             return Ok(offset);
         }
         self.check_wakeup()?;
+        if self.subscription.get(partition)?.position().is_up_to_the_group() {
+            self.wait_until_stable(std::slice::from_ref(partition))?;
+        }
         let committed = self.committed_of(std::slice::from_ref(partition))?.pop().flatten();
         let policy = self.config.get_auto_offset_reset();
         let is_new = self.subscription.is_older_than(self.subscription.get(partition)?.partition());
@@ -113,6 +128,11 @@ impl LocalConsumer {
         if !self.subscription.partitions.awake().any(is_open) {
             return; // and those at rest have one
         }
+        let unstable = self.unstable();
+        let waits = |state: &PartitionState| {
+            state.position().is_up_to_the_group() && unstable.contains(state.partition().name())
+        };
+        let is_open = |state: &PartitionState| is_open(state) && !waits(state);
         let open = self.subscription.partitions.iter().filter(|state| is_open(state)).map(PartitionState::partition);
         let is_new = |partition: &Arc<Partition>| self.subscription.is_older_than(partition);
         let (names, are_new): (Vec<_>, Vec<_>) =
@@ -160,6 +180,28 @@ impl LocalConsumer {
         for state in self.subscription.partitions.iter_mut().filter(|state| is_sought(state)) {
             let _ = state.resolve(None, policy, false);
         }
+    }
+
+    /// Waits, for up to `default.api.timeout.ms`, until no open transaction has an offset of the group for these partitions.
+    pub(super) fn wait_until_stable(&self, partitions: &[TopicPartition]) -> Result<()> {
+        let deadline = SystemClock.instant() + self.config.get_default_api_timeout();
+        while let Some(partition) = self.unstable().into_iter().find(|partition| partitions.contains(partition)) {
+            let now = SystemClock.instant();
+            if deadline <= now {
+                let what =
+                    "a transaction with an offset of the group did not end within default.api.timeout.ms".to_owned();
+                return Err(Error::new(ErrorKind::Timeout { what }).in_partition(&partition));
+            }
+            Waiter::default().wait_until(Some(now + UNSTABLE_PAUSE));
+            self.engine.check_open()?;
+            self.check_wakeup()?;
+        }
+        Ok(())
+    }
+
+    /// Where the committed offset may be about to change: who began there would process records a second time (KIP-447).
+    fn unstable(&self) -> HashSet<TopicPartition> {
+        self.config.get_group_id().map(|group| self.engine.coordinator.unstable(group)).unwrap_or_default()
     }
 
     fn committed_of(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {

@@ -9,6 +9,7 @@ use super::partitions::Partitions;
 use super::position::Position;
 use super::since::Since;
 use crate::client::{OffsetAndMetadata, TopicPattern};
+use crate::config::IsolationLevel;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::{Partition, Topic, is_internal};
@@ -34,6 +35,7 @@ pub(super) enum Mode {
 pub(super) struct Subscription {
     /// That of the consumer, if it has one.
     group: Option<Arc<str>>,
+    level: IsolationLevel,
     mode: Mode,
     /// The topics subscribed to, sorted, whether they are there or not.
     topics: Vec<Arc<str>>,
@@ -52,8 +54,8 @@ pub(super) struct Subscription {
 
 impl Subscription {
     /// That of a consumer which wants nothing yet, and reads for a group, if it has one.
-    pub(super) fn of(group: Option<Arc<str>>) -> Self {
-        Subscription { group, ..Subscription::default() }
+    pub(super) fn of(group: Option<Arc<str>>, level: IsolationLevel) -> Self {
+        Subscription { group, level, ..Subscription::default() }
     }
 
     /// Wants other topics, from this version of the broker's on. What was fetched is not for the application any more.
@@ -77,7 +79,7 @@ impl Subscription {
         for state in self.partitions.iter_mut().filter(|state| state.is_gone()) {
             if let Some(partition) = find(state.partition().name()) {
                 tracing::info!(partition = %partition.name(), "the topic was made anew: the new one is read");
-                *state = PartitionState::new(partition, self.group.as_ref(), Position::Unknown, false);
+                *state = PartitionState::new(partition, self.group.as_ref(), self.level, Position::Unknown, false);
             }
         }
         self.left.forget_gone(find);
@@ -122,7 +124,7 @@ impl Subscription {
     /// Wants nothing any more. What is left is where it was.
     pub(super) fn end(&mut self) -> Self {
         self.keep(|_| false);
-        Subscription { left: std::mem::take(&mut self.left), ..Subscription::of(self.group.clone()) }
+        Subscription { left: std::mem::take(&mut self.left), ..Subscription::of(self.group.clone(), self.level) }
     }
 
     /// Whether a group shares out the partitions.
@@ -160,7 +162,7 @@ impl Subscription {
         let paused: HashSet<_> = self.paused.drain(..).map(|partition| Arc::as_ptr(&partition)).collect();
         self.partitions.extend(new.map(|partition| {
             let (position, is_paused) = (self.left.take(&partition), paused.contains(&Arc::as_ptr(&partition)));
-            PartitionState::new(partition, self.group.as_ref(), position, is_paused)
+            PartitionState::new(partition, self.group.as_ref(), self.level, position, is_paused)
         }));
     }
 

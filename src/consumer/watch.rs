@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use super::fetcher::Short;
 use super::local::LocalConsumer;
+use super::position::UNSTABLE_PAUSE;
 use crate::broker::Engine;
 use crate::sync::Arc;
 use crate::topic::{Parked, Partition, Ticket};
@@ -46,7 +47,9 @@ impl LocalConsumer {
     pub(super) fn watch(&self, Short { found, missing }: &Short, deadline: Option<Instant>) -> Watch {
         let (engine, waiter) = (&self.engine, self.waiting.waiter());
         let proof = self.membership.as_ref().map(|_| engine.clock.instant() + self.config.get_max_poll_interval() / 2);
-        let dues = [deadline, self.waiting.fetch_until(), self.auto_commit.next_due(), proof];
+        let is_unstable = self.subscription.partitions.awake().any(|state| state.position().is_up_to_the_group());
+        let stable = is_unstable.then(|| engine.clock.instant() + UNSTABLE_PAUSE);
+        let dues = [deadline, self.waiting.fetch_until(), self.auto_commit.next_due(), proof, stable];
         // Where nothing will come any more there is nothing to wait for.
         let waits = found.iter().filter(|(_, partition, _)| partition.check_goes_on().is_ok());
         let waits = waits.map(|(_, partition, fetched)| (Arc::clone(partition), Some(fetched)));

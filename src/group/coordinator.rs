@@ -299,7 +299,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// `UnknownTopicOrPartition`, and `InconsistentTopicId` for an offset that was found in an earlier topic of the name.
-    fn find_topics(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
+    pub(super) fn find_topics(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
         let find = |(name, offset): &(TopicPartition, OffsetAndMetadata)| {
             let topic_id = self.topics.partition(name)?.topic_id();
             offset.check_topic(name, topic_id).map(|()| topic_id)
@@ -451,7 +451,7 @@ impl CoordinatorState {
 
 /// Commits with the ids of the topics that they are for, both in the same order: an offset means nothing in a later topic of the
 /// name.
-fn in_their_topics(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
+pub(super) fn in_their_topics(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
     for (record, id) in records.iter_mut().zip(topic_ids) {
         if let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = record {
             committed.topic_id = Some(id.into_bytes());

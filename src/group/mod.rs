@@ -26,6 +26,7 @@ mod machine;
 mod member;
 mod modern;
 mod offsets_log;
+mod pending;
 mod preparation;
 mod progress;
 mod protocol;
@@ -35,17 +36,19 @@ mod record;
 mod recorded;
 mod share;
 mod timer;
+mod transactional;
 
 pub(crate) use administration::SHARE_PROTOCOL_TYPE;
 pub(crate) use beginnings::has_yet_to_begin;
 pub(crate) use coordinator::Coordinator;
 pub use description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
-pub(crate) use event::{Answer, Joined, JoinedMember, Protocol, Refusal};
+pub(crate) use event::{Answer, Joined, JoinedMember, MemberIdentity, Protocol, Refusal};
 pub(crate) use member::{Call, Member, MemberSettings};
 pub(crate) use protocol::{Assignment, Subscription};
 pub(crate) use read_only::RecordedGroups;
 pub(crate) use record::{SharedTopic, TopicIdPartition, partition_for_group};
 pub(crate) use recorded::Recorded;
+pub(crate) use transactional::TransactionalCommit;
 
 /// Decodes a record and, if it can be written, checks that it reads as the same again. For the fuzzer.
 #[cfg(fuzzing)]

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use super::record::{CoordinatorRecord, partition_for_group};
 use crate::clock::Clock;
-use crate::config::{BrokerConfig, CleanupPolicy, IsolationLevel, TopicConfig};
+use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Appended;
-use crate::record::{BatchBuilder, Compression};
+use crate::record::{BatchBuilder, Compression, ProducerEpoch};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, OFFSETS_TOPIC, Partition, Topic, Topics};
+use crate::topic::{OFFSETS_TOPIC, Partition, Topic, Topics};
 use crate::types::{Durability, Offset, Timestamp};
 
 /// Segments of the topic, the smallest there are (Kafka's have 100 MiB): the active one is never compacted, and every open
@@ -63,6 +63,11 @@ impl OffsetsLog {
             Err(_) => return Ok(()),
         };
         for partition in topic.partitions() {
+            if partition.last_stable_offset().ok() < partition.high_watermark().ok() {
+                let reason = "a transaction with offsets could not be ended when the broker was opened, and nobody knows \
+                              whether they count: see to what was reported, and open it again";
+                self.failed.insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
+            }
             let Err(error) = replay(partition, &mut apply) else { continue };
             if partition.log().is_ok() && !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) {
                 return Err(error);
@@ -140,6 +145,17 @@ impl OffsetsLog {
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
     ) -> (Vec<Offset>, Result<()>) {
+        self.append_for(None, partition, records, synced_by_caller)
+    }
+
+    /// As [`append`](OffsetsLog::append), in the transaction of a producer, if there is one.
+    pub(super) fn append_for(
+        &self,
+        producer: Option<ProducerEpoch>,
+        partition: &Arc<Partition>,
+        records: &[CoordinatorRecord],
+        synced_by_caller: bool,
+    ) -> (Vec<Offset>, Result<()>) {
         let mut offsets = Vec::with_capacity(records.len());
         let mut left = records;
         while !left.is_empty() {
@@ -149,7 +165,7 @@ impl OffsetsLog {
                 bytes <= BATCH_BYTES
             };
             let (batch, rest) = left.split_at(left.iter().take_while(fits).count().max(1));
-            match self.append_batch(partition, batch, synced_by_caller) {
+            match self.append_batch(producer, partition, batch, synced_by_caller) {
                 Ok(appended) => offsets.extend(appended.base_offset..appended.end),
                 Err(error) => return (offsets, Err(error)),
             }
@@ -160,6 +176,7 @@ impl OffsetsLog {
 
     fn append_batch(
         &self,
+        producer: Option<ProducerEpoch>,
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
@@ -176,6 +193,10 @@ impl OffsetsLog {
                 .encode(&mut key, &mut value)
                 .map_err(|unwritable| Error::illegal_argument(format!("the group cannot be recorded: {unwritable}")))?;
             batch.push(now, Some(&key), has_value.then_some(value.as_slice()), std::iter::empty());
+        }
+        if let Some(producer) = producer {
+            batch.set_producer(producer.id, producer.epoch, 0); // always 0, as in Kafka
+            batch.set_transactional(true);
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
             Error::illegal_argument(format!("the records of the group do not fit into one batch: {malformed}"))
@@ -239,8 +260,8 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
 
 /// Reads some records, and returns the offset behind them.
 fn read(partition: &Partition, offset: Offset, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<Offset> {
-    let committed = FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
-    let records = partition.fetch(offset, &committed)?.decode(true)?;
+    let bytes_max = partition.fetch_limits().bytes_max.min(SEGMENT_BYTES as usize);
+    let records = partition.log()?.fetch_committed_so_far(offset, bytes_max)?.decode(true)?;
     for record in &records {
         let key = record.key().unwrap_or_default();
         let decoded = CoordinatorRecord::decode(key, record.value()).map_err(|malformed| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::event::Now;
 use super::machine::GroupMachine;
+use super::pending::Pending;
 use super::record::CoordinatorRecord;
 use crate::error::Result;
 use crate::sync::Arc;
@@ -58,7 +59,11 @@ impl Recorded {
 /// Commits that are in the log, or may be, and do not count yet: by partition of the topic, in the order of its log. Where a
 /// log has failed they stay: the next open finds out about them.
 #[derive(Debug, Default)]
-pub(super) struct Unsettled(BTreeMap<i32, Queue>);
+pub(super) struct Unsettled {
+    queues: BTreeMap<i32, Queue>,
+    /// Those that wait for the end of a transaction, and not for a sync.
+    pub(super) pending: Pending,
+}
 
 #[derive(Debug)]
 struct Queue {
@@ -77,26 +82,27 @@ impl Unsettled {
         now: Now,
     ) {
         let number = partition.name().partition();
-        let is_first = !self.0.contains_key(&number);
+        let is_first = !self.queues.contains_key(&number);
         let settled = if is_first { settled_end(partition) } else { Offset::MIN }; // those before go first
         for (offset, record) in records {
+            self.pending.supersede(&record);
             let is_commit = matches!(record, CoordinatorRecord::OffsetCommit { .. });
             if offset < settled || !is_commit && offset < Offset::MAX {
                 machine.apply(record, now);
                 continue;
             }
             let queue = || Queue { partition: Arc::clone(partition), records: VecDeque::new() };
-            self.0.entry(number).or_insert_with(queue).records.push_back((offset, record));
+            self.queues.entry(number).or_insert_with(queue).records.push_back((offset, record));
         }
     }
 
     /// Hands to `machine` what counts by now.
     pub(super) fn settle(&mut self, machine: &mut GroupMachine, now: impl FnOnce() -> Now) {
-        if self.0.is_empty() {
+        if self.queues.is_empty() {
             return;
         }
         let now = now();
-        self.0.retain(|_, queue| {
+        self.queues.retain(|_, queue| {
             let settled = settled_end(&queue.partition);
             while queue.records.front().is_some_and(|(offset, _)| *offset < settled)
                 && let Some((_, record)) = queue.records.pop_front()
@@ -111,7 +117,7 @@ impl Unsettled {
     pub(super) fn of_group(&self, group: &str) -> Option<Recorded> {
         let is_of_group =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|(name, _)| name == group);
-        self.0.values().find_map(|queue| {
+        self.queues.values().find_map(|queue| {
             let (offset, _) = queue.records.iter().rev().find(|(_, record)| is_of_group(record))?;
             Some(Recorded { partition: Arc::clone(&queue.partition), end: offset.saturating_add(1) })
         })
@@ -119,8 +125,9 @@ impl Unsettled {
 
     /// Group and partition of each commit that is not settled.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
-        let records = self.0.values().flat_map(|queue| &queue.records);
-        records.filter_map(|(_, record)| record.committed_partition())
+        let records = self.queues.values().flat_map(|queue| &queue.records);
+        let pending = self.pending.keys().map(|(group, partition)| (group, partition.clone()));
+        records.filter_map(|(_, record)| record.committed_partition()).chain(pending)
     }
 }
 

@@ -20,7 +20,7 @@ use super::cluster::{Connection, NoSchemas};
 use super::link::{ANSWER_MAX, Failure, cluster_error, wrong};
 use super::refusal::{general_error, group_error, is_moving};
 use super::threads::{Worker, ask_until};
-use crate::client::OffsetAndMetadata;
+use crate::client::{ClusterMember, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{Reader, Received, StillValid, Taken};
@@ -383,21 +383,16 @@ impl Reader for KafkaReader {
         answers.map_err(|_| cluster_error("the metadata of a committed offset are no text: commit it again", false))
     }
 
+    fn member(&self) -> ClusterMember {
+        ClusterMember(self.client.group_metadata().map(|member| Arc::new(member) as _))
+    }
+
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         is_valid: StillValid,
     ) -> Result<Arc<Outcome<Result<()>>>> {
-        let all = list(offsets.iter().map(|(name, _)| name))?;
-        for (name, offset) in offsets {
-            if offset.metadata().contains('\0') {
-                return Err(Error::illegal_argument("the metadata of an offset have a NUL in them").in_partition(name));
-            }
-            if let Some(mut part) = all.find_partition(name.topic(), name.partition()) {
-                part.set_metadata(offset.metadata());
-                let _ = part.set_offset(At::Offset(offset.offset())); // it is not negative
-            }
-        }
+        let all = list_to_commit(offsets)?;
         let outcome = Arc::<Outcome<Result<()>>>::default();
         let (done, client, group) = (Arc::clone(&outcome), Arc::clone(&self.client), Arc::clone(&self.group));
         self.commits.do_later(move || {
@@ -487,4 +482,18 @@ impl Drop for KafkaReader {
     fn drop(&mut self) {
         self.client.context().is_member.store(false, Ordering::Release);
     }
+}
+
+pub(super) fn list_to_commit(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<TopicPartitionList> {
+    let all = list(offsets.iter().map(|(name, _)| name))?;
+    for (name, offset) in offsets {
+        if offset.metadata().contains('\0') {
+            return Err(Error::illegal_argument("the metadata of an offset have a NUL in them").in_partition(name));
+        }
+        if let Some(mut part) = all.find_partition(name.topic(), name.partition()) {
+            part.set_metadata(offset.metadata());
+            let _ = part.set_offset(At::Offset(offset.offset())); // it is not negative
+        }
+    }
+    Ok(all)
 }

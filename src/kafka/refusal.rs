@@ -4,6 +4,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 use super::link::{Failure, cluster_error};
 use crate::error::{Error, ErrorKind};
+use crate::producer::Step;
 use crate::types::TopicPartition;
 
 impl Failure {
@@ -87,6 +88,29 @@ pub(super) fn is_moving(error: &KafkaError) -> bool {
         UnknownLeaderEpoch,
     ];
     error.rdkafka_error_code().is_some_and(|code| moving.contains(&code))
+}
+
+/// The error of a step of a transaction.
+pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) -> Error {
+    use RDKafkaErrorCode::{
+        Conflict, Fenced, FencedInstanceId, IllegalGeneration, InvalidTransactionTimeout, OperationTimedOut,
+        ProducerFenced, State, UnknownMemberId,
+    };
+    let is_abortable = matches!(error, KafkaError::Transaction(error) if error.txn_requires_abort());
+    let kind = match (error.rdkafka_error_code(), step) {
+        (Some(Fenced | ProducerFenced), _) => ErrorKind::ProducerFenced { transactional_id: id.to_owned() },
+        (Some(UnknownMemberId | IllegalGeneration | FencedInstanceId), Step::SendOffsets(_, group)) => {
+            return group_error("commit", &group.group_id, error);
+        }
+        _ if is_abortable => ErrorKind::TransactionAbortable { reason: "the cluster has refused a part of it" },
+        (Some(InvalidTransactionTimeout), _) => ErrorKind::InvalidTransactionTimeout,
+        (Some(State | Conflict), _) => return Error::illegal_state(format!("the call is out of order: {error}")),
+        (Some(OperationTimedOut), _) => {
+            ErrorKind::Timeout { what: "the cluster did not answer within max.block.ms; call again".to_owned() }
+        }
+        _ => return general_error("go on with the transaction", error),
+    };
+    Error::new(kind).caused_by(error.clone())
 }
 
 /// The error of another request.

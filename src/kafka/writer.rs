@@ -11,13 +11,14 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, Pur
 use super::cluster::{Connection, NoSchemas};
 use super::flush::flush;
 use super::link::{Failure, wrong};
-use super::refusal::record_error;
+use super::reader::list_to_commit;
+use super::refusal::{record_error, transaction_error};
 use super::threads::keep_looking;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
-use crate::error::Result;
-use crate::producer::{Delivery, PartitionCount, Writer};
+use crate::error::{Error, ErrorKind, Result};
+use crate::producer::{Delivery, PartitionCount, Step, Writer};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::{Deadlines, Outcome};
@@ -37,6 +38,7 @@ const SETTINGS: &[(&str, &str, u64)] = &[
     ("retries", "retries", 0),
     ("retry.backoff.max.ms", "retry.backoff.max.ms", 1),
     ("retry.backoff.ms", "retry.backoff.ms", 1),
+    ("transactional.id", "transactional.id", 0),
 ];
 
 /// What a record takes of the memory, if it is small.
@@ -53,6 +55,8 @@ pub(super) struct KafkaWriter {
     generations: Mutex<Vec<Generation>>,
     /// `max.request.size`.
     size_max: usize,
+    /// Empty where there is none.
+    transactional_id: String,
 }
 
 impl std::fmt::Debug for KafkaWriter {
@@ -66,6 +70,8 @@ impl std::fmt::Debug for KafkaWriter {
 struct Deliveries {
     /// Settled by the next one, if somebody waits for memory.
     room: Mutex<Option<Arc<Outcome<()>>>>,
+    /// Whether a transaction has begun and the producer is not being closed: what is purged then goes with its transaction.
+    is_in_transaction: AtomicBool,
     size_max: usize,
 }
 
@@ -98,6 +104,11 @@ impl ProducerContext for Deliveries {
         };
         delivery.settle(match result {
             Ok(message) => Ok(metadata(message)),
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::PurgeQueue), _))
+                if self.is_in_transaction.load(Ordering::Acquire) =>
+            {
+                Err(Error::new(ErrorKind::TransactionAborted))
+            }
             Err((error, message)) => {
                 let partition = TopicPartition::new(message.topic(), message.partition());
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
@@ -121,13 +132,20 @@ impl KafkaWriter {
         client.set("queue.buffering.max.messages", messages.to_string());
         client
             .set("queue.buffering.max.kbytes", (config.get_buffer_memory() / 1024).clamp(1, 2_000_000_000).to_string());
+        let transactional_id = config.get_transactional_id().unwrap_or_default().to_owned();
+        if !transactional_id.is_empty() {
+            // librdkafka takes no less, and lets no record take longer than its transaction.
+            let timeout = config.get_transaction_timeout().max(Duration::from_secs(1));
+            client.set("transaction.timeout.ms", timeout.as_millis().to_string());
+            client.set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().to_string());
+        }
         let deliveries = Deliveries { size_max, ..Deliveries::default() };
         let made = BaseProducer::from_config_and_context(&client, deliveries);
         let client = Arc::new(made.map_err(|error| wrong(error).into_error())?);
         let (is_over, own) = (Arc::default(), Arc::clone(&client));
         keep_looking("thalweg-kafka-sent", &is_over, move |time| own.poll(time))?;
         let generations = Mutex::new(vec![Generation::default()]);
-        Ok(KafkaWriter { client, connection, is_over, generations, size_max })
+        Ok(KafkaWriter { client, connection, is_over, generations, size_max, transactional_id })
     }
 }
 
@@ -163,6 +181,9 @@ impl Writer for KafkaWriter {
         match taken {
             Ok(()) => Ok(true),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::State), _)) => {
+                Err(Error::illegal_state("no transaction takes records: begin one, after an abort if one has failed"))
+            }
             Err((error, _)) => {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
                 Err(record_error(&TopicPartition::new(record.topic, partition), size, self.size_max, &error))
@@ -191,7 +212,34 @@ impl Writer for KafkaWriter {
         true
     }
 
+    fn transact(&self, step: Step<'_>, timeout: Duration) -> Result<()> {
+        let (client, timeout) = (&self.client, timeout.min(Duration::from_millis(i32::MAX as u64)));
+        let done = match step {
+            Step::Init => client.init_transactions(timeout),
+            Step::Begin => {
+                client.context().is_in_transaction.store(true, Ordering::Release);
+                client.begin_transaction()
+            }
+            Step::SendOffsets(offsets, group) => {
+                let Some(member) = group.of_cluster.0.as_ref().and_then(|member| member.downcast_ref()) else {
+                    return Err(Error::illegal_argument(
+                        "the offsets of a broker's consumer cannot be in a transaction of a cluster",
+                    ));
+                };
+                if let Some((name, _)) = offsets.iter().find(|(_, offset)| offset.offset() < 0) {
+                    return Err(Error::illegal_argument("a committed offset cannot be negative").in_partition(name));
+                }
+                client.send_offsets_to_transaction(&list_to_commit(offsets)?, member, timeout)
+            }
+            Step::Commit if self.flush(Some(SystemClock.instant() + timeout)) => client.commit_transaction(timeout),
+            Step::Commit => Err(KafkaError::Flush(RDKafkaErrorCode::OperationTimedOut)),
+            Step::Abort => client.abort_transaction(timeout),
+        };
+        done.map_err(|error| transaction_error(&self.transactional_id, step, &error))
+    }
+
     fn purge(&self) {
+        self.client.context().is_in_transaction.store(false, Ordering::Release);
         self.client.purge(PurgeConfig::default().queue().inflight());
         flush(&self.client, STEP); // each is told
     }

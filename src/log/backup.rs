@@ -92,9 +92,11 @@ impl Log {
         for (at, segment) in segments.iter().enumerate() {
             let may_link = segments.get(at + 1).is_some_and(|next| next.base() <= recovery_point);
             let len = if segment.base() == end_base { end.file_pos } else { segment.visible().file_pos };
-            self.copy_segment(segment, len, target, may_link, &mut copied).map_err(|error| {
-                Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
-            })?;
+            self.copy_segment(segment, len, target, may_link, &mut copied)
+                .and_then(|()| self.copy_aborted_index(segment.base(), end.offset, target))
+                .map_err(|error| {
+                    Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
+                })?;
         }
         self.copy_snapshot(target, first_base, end.offset)
             .map_err(|error| Error::io("copy the producers to", target, error).in_partition(self.partition()))?;

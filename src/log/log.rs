@@ -7,6 +7,7 @@ use super::housekeeping::Housekeeping;
 use super::inherited::Inherited;
 use super::leader_epochs::LeaderEpochs;
 use super::lock_order::{Ordered, Place};
+use super::open_transactions::OpenTransactions;
 use super::producers::Producers;
 use super::reader_view::ReaderView;
 use super::seal::{Anchor, Seal};
@@ -43,6 +44,7 @@ pub(crate) struct Log {
     pub(super) following: Option<Mutex<Following>>,
     /// What is not committed, once a reader had to know.
     pub(super) transactions: TransactionList,
+    pub(super) open_transactions: OpenTransactions,
     /// End (exclusive) of what all share groups are done with, durably. Set by those who look after the groups; a stale value keeps
     /// a segment for longer.
     pub(super) shared_below: AtomicI64,
@@ -65,7 +67,7 @@ pub(crate) struct LogPlace {
     pub(crate) uses_reserve: bool,
     pub(crate) config: TopicConfig,
     /// As [`Checkpoint::gaps_below`](super::Checkpoint) had it when the log was opened: everything until that has been read.
-    /// Only below it there can be what others wrote, such as transactions.
+    /// Only below it there can be what others wrote, such as transactions that never end.
     pub(crate) gaps_below: Offset,
 }
 
@@ -123,6 +125,7 @@ impl Log {
             epochs: start.epochs,
             following: None,
             transactions: TransactionList::default(),
+            open_transactions: OpenTransactions::new(end.offset),
             shared_below: AtomicI64::new(0),
             failure,
             place,

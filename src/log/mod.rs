@@ -6,13 +6,14 @@
 //! |---|---|
 //! | `<base>.log`, `.index`, `.timeindex` | the segments, see [`crate::segment`] |
 //! | `<offset>.snapshot` | what is known of idempotent producers, see [`producers`] |
+//! | `<base>.txnindex` | aborted transactions, see [`aborted_index`] |
 //! | `leader-epoch-checkpoint` | the leader epochs, see [`leader_epochs`] |
 //! | `thalweg-checkpoint`, and `.copy` | how far everything is known to be durable, see [`checkpoint`] |
 //! | `<base>.log.<position>.corrupt`, `<base>.log.corrupt` | what recovery cut off and could not account for |
 //!
 //! # Invariants
 //!
-//! - log start <= high watermark <= log end; durable <= log end.
+//! - log start <= last stable offset <= high watermark <= log end; durable <= log end.
 //! - A record is visible below the high watermark only, and the high watermark follows the promise of the topic's
 //!   durability: the log end in modes `os` and `interval`, the durable end in mode `fsync`.
 //! - The segment list is immutable and swapped as a whole; segments are sorted by base and do not overlap.
@@ -29,6 +30,7 @@
 //!
 //! It neither spawns threads nor asks for the time, and knows nothing of topics and groups.
 
+mod aborted_index;
 mod backup;
 mod batch_check;
 mod checkpoint;
@@ -56,6 +58,7 @@ mod lock_order;
 mod log;
 mod lookup;
 mod made_records;
+mod open_transactions;
 mod partition_recovery;
 #[cfg(test)]
 mod preallocate_tests;

@@ -192,6 +192,8 @@ impl Log {
         let Some(states) = writer.producers().states.as_ref().filter(|_| has_id) else { return Ok(None) };
         match states.check(batch) {
             Check::Append => Ok(None),
+            // Offsets that the engine writes for a producer are not numbered.
+            _ if batch.is_transactional() && self.place.uses_reserve => Ok(None),
             Check::Duplicate(original) => Ok(Some(original)),
             Check::Refuse(kind) => Err(Error::new(kind).in_partition(self.partition())),
         }
@@ -332,13 +334,22 @@ impl Log {
 
     /// The last batch of every producer that is remembered.
     pub(super) fn last_of_producers(&self, now: Timestamp) -> Result<HashMap<i64, LastOfProducer, RandomState>> {
+        self.look_at_producers(now, ProducerStates::last_of_each)
+    }
+
+    /// Every producer that is remembered, by id.
+    pub(crate) fn producers(&self, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
+        self.look_at_producers(now, |states| states.sorted().into_iter().map(|(id, state)| (id, *state)).collect())
+    }
+
+    fn look_at_producers<T: Default>(&self, now: Timestamp, look: impl FnOnce(&ProducerStates) -> T) -> Result<T> {
         let mut writer = self.writer.lock();
         if writer.producers().states.is_none()
             && (!writer.producers().files.is_empty() || writer.producers().may_be_lost)
         {
             self.load_producers(&mut writer, now)?;
         }
-        Ok(writer.producers().states.as_ref().map(ProducerStates::last_of_each).unwrap_or_default())
+        Ok(writer.producers().states.as_ref().map(look).unwrap_or_default())
     }
 
     /// What is known of producers, as a snapshot would have it.

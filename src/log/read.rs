@@ -29,6 +29,7 @@ pub struct Fetched {
     offset: Offset,
     next_offset: Offset,
     high_watermark: Offset,
+    pub(super) last_stable: Offset,
     log_start: Offset,
     gaps_below: Offset,
     /// Why there is not more.
@@ -65,6 +66,8 @@ impl FetchBudget {
 pub(crate) enum Stop {
     /// There is nothing more to see yet.
     End,
+    /// What comes next waits for the end of a transaction.
+    Transaction,
     /// The next batch was too much.
     Budget,
     /// What comes next cannot be read.
@@ -118,11 +121,11 @@ impl Fetched {
         self.high_watermark
     }
 
-    /// End (exclusive) of what readers of committed records could see at the time of the fetch. It is the
-    /// [high watermark](Fetched::high_watermark), since nothing here writes transactions: one that has no end will never have
-    /// one, and is passed over.
+    /// End (exclusive) of what readers of committed records could see at the time of the fetch: where the oldest open transaction
+    /// begins, else the [high watermark](Fetched::high_watermark). A [`ReadOnlyBroker`](crate::ReadOnlyBroker) knows of open
+    /// transactions only at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), once a fetch has met one.
     pub fn last_stable_offset(&self) -> Offset {
-        self.high_watermark
+        self.last_stable
     }
 
     /// The first offset that could be read at the time of the fetch.
@@ -162,6 +165,18 @@ impl Fetched {
             Some(Slice { segment: SliceOf::Mapped(segment), range }) => Some((segment, range.end)),
             _ => None,
         }
+    }
+
+    /// Says so if it has come as far as an open transaction lets a reader of committed records.
+    pub(super) fn held_back(self) -> Self {
+        let is_held = self.last_stable <= self.next_offset && self.last_stable < self.high_watermark;
+        if is_held { self.stopped_by(Stop::Transaction) } else { self }
+    }
+
+    /// With the batches of `front` alone, which are those of its own that are stable.
+    pub(super) fn cut_to(self, front: Fetched) -> Self {
+        let Fetched { slices, next_offset, behind, .. } = front;
+        Fetched { slices, next_offset, behind, stop: Stop::Transaction, ..self }
     }
 
     fn stopped_by(mut self, stop: Stop) -> Self {
@@ -237,12 +252,14 @@ impl Log {
         if let Some(damaged) = self.view.damaged().iter().find(|damaged| (damaged.from..damaged.to).contains(&offset)) {
             return Err(damaged.error.clone());
         }
+        let high_watermark = self.at_least_damaged(end.offset).max(log_start);
         let mut fetched = Fetched {
             partition: self.partition().clone(),
             slices: Pieces::new(),
             offset,
             next_offset: offset,
-            high_watermark: self.at_least_damaged(end.offset).max(log_start),
+            high_watermark,
+            last_stable: high_watermark,
             log_start,
             gaps_below: self.gaps_below(),
             stop: Stop::End,
@@ -250,6 +267,9 @@ impl Log {
             position: view.position(end_base, end.file_pos),
             transactions: None,
         };
+        if self.open_transactions.has_any() {
+            fetched.last_stable = self.open_transactions.stable_below(high_watermark).max(log_start);
+        }
         if end_offset < offset {
             fetched.position = self.position_of(view, offset).unwrap_or(fetched.position);
         }

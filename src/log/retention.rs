@@ -270,6 +270,7 @@ impl Log {
         drop(sealing);
         let mut removed = Removed::default();
         for segment in gone {
+            self.remove_aborted_index(segment.base());
             segment.remove_files().map_err(|error| {
                 Error::io("remove the segment", &segment.path(), error).in_partition(self.partition())
             })?;

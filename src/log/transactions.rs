@@ -3,20 +3,20 @@
 //! Records of aborted transactions are in the log like all others; only a marker behind them says that they do not count.
 //! Kafka hands the list of aborted transactions to its readers with every fetch, out of `.txnindex` files. Here one walk
 //! over the batch headers of the log makes the list, when a reader first meets a transactional batch: index files are no
-//! evidence, and a log that has no transactions is never walked. A transaction can only be where others wrote, below the
-//! offset from which on there are no gaps (`gaps_below` of [`LogPlace`](super::LogPlace)).
+//! evidence, and a log that has no transactions is never walked. Later readers go on where the walk has stopped, also in a log
+//! that another process writes.
 //!
 //! # Invariants
 //!
-//! - The list never changes, since nothing here writes transactions: all that a log has were there when it was opened,
-//!   and how they ended is in the log. What is appended later, here or by the process that is followed, belongs to none.
-//! - A transaction without a marker can never be decided. It counts as not committed and is passed over, instead of
-//!   stopping readers in front of it for ever: the last stable offset of a log is its high watermark.
+//! - A transaction without a marker stops readers in front of it, if it began at or above `gaps_below` of
+//!   [`LogPlace`](super::LogPlace): it was written here, and will be ended. Compaction never moves that offset past it.
+//! - One that began below came with a log from elsewhere, and can never be decided. It counts as not committed and is passed
+//!   over.
 //! - Where the walk meets damage, nothing is guessed: a batch whose marker may lie there has no known outcome.
 //!
 //! Retention may have taken the beginning of a transaction, or all of it but its marker: what is left has the same outcome.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::record::{Batch, BatchHeader, Batches, Compression, ControlType, Malformed, RecordIter};
 use crate::segment::{End, ReadFailure, Segment, SegmentReader, follows};
-use crate::sync::{Arc, Mutex, OnceLock};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
 /// What is known of a batch.
@@ -52,11 +52,9 @@ pub(super) enum Fate {
     Undecided,
 }
 
-/// The transactions of a log that are not committed.
-#[derive(Debug, Default)]
+/// The transactions in a part of a log that are not committed.
+#[derive(Debug)]
 pub(super) struct Transactions {
-    /// Base of the first segment that was walked; nothing is known of what lies before.
-    from: Offset,
     /// Sorted by producer, then by offset. Those of one producer do not overlap.
     spans: Vec<Span>,
     /// Offsets that the walk could not see.
@@ -75,36 +73,6 @@ struct Span {
 }
 
 impl Transactions {
-    /// Walks the segments of `view` that others can have written. `damaged` is what cannot be read in them. The error
-    /// names the segment that the system does not let be read.
-    fn of(
-        view: &View,
-        gaps_below: Offset,
-        damaged: &[DamagedRange],
-    ) -> std::result::Result<Self, (Arc<Segment>, io::Error)> {
-        let from = view.segments().first().map_or(0, |segment| segment.base());
-        let mut walk = Walk { gaps_below, open: HashMap::new(), list: Transactions { from, ..Self::default() } };
-        let mut segments = view.segments().iter().peekable();
-        while let Some(segment) = segments.next().filter(|segment| segment.base() < gaps_below) {
-            let next_base = segments.peek().map(|next| next.base());
-            let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
-            let reader = segment.reader().map_err(|error| (Arc::clone(segment), error))?;
-            let walked = walk.segment(&reader, (segment.base(), segment.written()), next_base);
-            if let Some(offset) = walked.map_err(|error| (Arc::clone(segment), error))? {
-                walk.skip(offset..to_next.end);
-            }
-            // In the view a segment ends where its damage begins.
-            let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
-            unread.for_each(|damaged| walk.skip(damaged.from..damaged.to));
-        }
-        Ok(walk.finish())
-    }
-
-    /// Whether the segment that holds `offset` was there when the list was made.
-    pub(super) fn reaches_back_to(&self, offset: Offset) -> bool {
-        self.from <= offset
-    }
-
     /// What is known of `batch`, which is transactional and no marker.
     pub(super) fn outcome(&self, batch: &Batch<'_>) -> Outcome {
         if self.unseen.iter().any(|unseen| unseen.contains(&batch.base_offset())) {
@@ -154,24 +122,94 @@ impl Fetched {
     }
 }
 
-/// One walk over a log.
+/// The walk over a log, as far as it has come.
+#[derive(Debug, Default)]
 struct Walk {
     /// Below it there may be gaps in the offsets.
     gaps_below: Offset,
+    /// Everything below was walked.
+    end: Offset,
     /// The first offset of each producer's transaction that goes on.
     open: HashMap<i64, Offset>,
-    list: Transactions,
+    /// Transactions that have ended otherwise than by a commit, in the order of their ends.
+    ended: VecDeque<Span>,
+    /// Most offsets between the beginning and the end of one of these.
+    longest: Offset,
+    /// Offsets that it could not see.
+    unseen: Vec<Range<Offset>>,
 }
 
 impl Walk {
-    /// Walks one segment. Returns the offset from which on nothing is known up to the next segment, if there is one.
+    /// Goes on to the high watermark of `view`, which is not older than that of the last call. `damaged` is what cannot be read.
+    /// The error names the segment that the system does not let be read.
+    fn catch_up(
+        &mut self,
+        view: &View,
+        gaps_below: Offset,
+        damaged: &[DamagedRange],
+    ) -> std::result::Result<(), (Arc<Segment>, io::Error)> {
+        let first_base = view.segments().first().map_or(0, |segment| segment.base());
+        let (last_base, last_end) = view.high_watermark();
+        let is_overtaken = self.end < gaps_below && self.gaps_below < Offset::MAX && self.end < last_end.offset;
+        if self.end < first_base || (is_overtaken && !self.open.is_empty()) {
+            *self = Walk { end: first_base, ..Walk::default() }; // markers may be gone that it has not seen
+        }
+        self.gaps_below = gaps_below;
+        self.ended.drain(..self.ended.partition_point(|span| span.last < first_base));
+        let mut segments = view.segments_from(self.end).iter().peekable();
+        while let Some(segment) = segments.next().filter(|segment| segment.base() <= last_base) {
+            let is_last = segment.base() == last_base;
+            let end = if is_last { last_end } else { segment.visible() };
+            let next_base = segments.peek().map(|next| next.base()).filter(|_| !is_last);
+            let to = next_base.unwrap_or(end.offset);
+            if to <= self.end {
+                continue;
+            }
+            let walked = segment.reader().and_then(|reader| self.segment(&reader, (segment.base(), end), next_base));
+            if let Some(offset) = walked.map_err(|error| (Arc::clone(segment), error))? {
+                self.skip(offset..to);
+            }
+            // In the view a segment ends where its damage begins.
+            let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
+            let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
+            unread.for_each(|damaged| self.skip(damaged.from..damaged.to));
+            self.end = to;
+        }
+        Ok(())
+    }
+
+    /// Where the oldest transaction begins that is still to be ended.
+    fn first_open(&self) -> Option<Offset> {
+        self.open.values().copied().filter(|first| self.gaps_below <= *first).min()
+    }
+
+    /// What is not committed among `offsets`; `None` if all is.
+    fn within(&self, offsets: Range<Offset>) -> Option<Transactions> {
+        let ended = self.ended.range(self.ended.partition_point(|span| span.last < offsets.start)..).copied();
+        let ended = ended.take_while(|span| span.last.saturating_sub(self.longest) < offsets.end);
+        let (last, outcome) = (Offset::MAX, Outcome::NotCommitted);
+        let open = self.open.iter().map(|(&producer_id, &first)| Span { producer_id, first, last, outcome });
+        let mut spans: Vec<_> = ended.chain(open).filter(|span| span.first < offsets.end).collect();
+        spans.sort_unstable_by_key(|span| (span.producer_id, span.first));
+        (!spans.is_empty() || !self.unseen.is_empty()).then(|| Transactions { spans, unseen: self.unseen.clone() })
+    }
+
+    /// Walks what is left of one segment. Returns the offset from which on nothing is known up to the next segment, if there is
+    /// one.
     fn segment(
         &mut self,
         segment: &SegmentReader,
         (base, end): (Offset, End),
         next_base: Option<Offset>,
     ) -> io::Result<Option<Offset>> {
-        let (mut file_pos, mut expected, mut headers) = (0, base, segment.headers(end));
+        let (mut file_pos, mut expected, mut headers) = (0, base.max(self.end), segment.headers(end));
+        if base < expected {
+            file_pos = match segment.find(expected, end) {
+                Ok(found) => found.map_or(end.file_pos, |(file_pos, _)| file_pos),
+                Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
+                Err(ReadFailure::Io(error)) => return Err(error),
+            };
+        }
         loop {
             let batch = match headers.at(file_pos) {
                 Ok(Some(batch)) => batch,
@@ -193,6 +231,7 @@ impl Walk {
             }
             file_pos += batch.size() as FilePos;
             expected = batch.next_offset();
+            self.end = expected;
         }
         let ends_there = next_base.is_none_or(|base| expected == base || base <= self.gaps_below);
         Ok(Some(expected).filter(|_| !ends_there))
@@ -216,26 +255,22 @@ impl Walk {
         let first = self.open.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
-            self.list.spans.push(Span { producer_id, first, last, outcome: Outcome::NotCommitted });
+            self.note_ended(Span { producer_id, first, last, outcome: Outcome::NotCommitted });
         }
         Ok(())
     }
 
     /// Goes on behind `unseen`: whatever goes on at its beginning may have ended in it.
     fn skip(&mut self, unseen: Range<Offset>) {
-        self.end_open(unseen.start, Outcome::Unknown);
-        self.list.unseen.push(unseen);
+        for (producer_id, first) in std::mem::take(&mut self.open) {
+            self.note_ended(Span { producer_id, first, last: unseen.start, outcome: Outcome::Unknown });
+        }
+        self.unseen.push(unseen);
     }
 
-    fn finish(mut self) -> Transactions {
-        self.end_open(Offset::MAX, Outcome::NotCommitted);
-        self.list.spans.sort_unstable_by_key(|span| (span.producer_id, span.first));
-        self.list
-    }
-
-    fn end_open(&mut self, last: Offset, outcome: Outcome) {
-        let open = self.open.drain().map(|(producer_id, first)| Span { producer_id, first, last, outcome });
-        self.list.spans.extend(open);
+    fn note_ended(&mut self, span: Span) {
+        self.longest = self.longest.max(span.last.saturating_sub(span.first));
+        self.ended.push_back(span);
     }
 }
 
@@ -254,52 +289,100 @@ pub(super) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Option<Contr
 /// Where a log keeps its list.
 #[derive(Debug, Default)]
 pub(super) struct TransactionList {
-    /// Set once, by the walk; a reader that does not see it yet waits for the walk.
-    pub(super) made: OnceLock<Arc<Transactions>>,
-    /// Held by the one reader that walks.
-    walking: Mutex<()>,
+    /// Whether the walk has begun. Set once; who does not see it yet looks at what it has fetched.
+    is_made: AtomicBool,
+    walk: Mutex<Walk>,
+}
+
+impl TransactionList {
+    pub(super) fn is_made(&self) -> bool {
+        self.is_made.load(Ordering::Relaxed)
+    }
 }
 
 impl Log {
-    /// As [`fetch`](Log::fetch); with `ReadCommitted` what was fetched decodes to committed records only. The first fetch
-    /// that meets a transactional batch walks the whole log, and others that do wait for it.
+    /// As [`fetch`](Log::fetch); with `ReadCommitted` it ends at the last stable offset, and what was fetched decodes to committed
+    /// records only. The first fetch that meets a transactional batch walks the whole log, and others that do wait for it.
     ///
     /// # Errors
     ///
     /// Those of [`fetch`](Log::fetch), and what the system refuses when it has to open the other segments.
     pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
-        if level == IsolationLevel::ReadUncommitted || self.place.gaps_below <= offset {
-            return self.fetch(offset, budget);
+        match level {
+            IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
+            IsolationLevel::ReadCommitted => self.fetch_by(|view| self.fetch_stable(view, offset, budget)),
         }
-        self.fetch_by(|view| {
-            let fetched = self.fetch_in(view, offset, budget)?;
-            self.isolate(fetched, view) // None where segments went before the list was made
+    }
+
+    /// What is committed by now, also behind transactions that go on: for those who read a log once, for its state.
+    pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
+        let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
+        self.fetch_by(|view| self.isolate(self.fetch_in(view, offset, budget)?, view))
+    }
+
+    /// End (exclusive) of what readers of committed records see. A log that another process writes is walked for it.
+    pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
+        let mut stable = self.open_transactions.stable_below(self.high_watermark());
+        if self.is_followed() {
+            stable = stable.min(self.walked(|walk, _| walk.first_open())?.unwrap_or(stable));
+        }
+        Ok(stable.max(self.log_start()))
+    }
+
+    /// What becomes of a batch's records, as far as its transaction has a say in it.
+    pub(super) fn fate(&self, batch: &Batch<'_>) -> Result<Fate> {
+        if !batch.is_transactional() {
+            return Ok(Fate::Counts);
+        }
+        let list = self.walked(|walk, _| walk.within(batch.base_offset()..batch.next_offset()))?;
+        Ok(list.map_or(Fate::Counts, |list| list.fate(batch)))
+    }
+
+    #[inline(never)]
+    fn fetch_stable(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
+        let only = |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
+        if self.open_transactions.has_any() {
+            // Who waits in front of one looks again with every append: nothing is read for that.
+            let nothing = only(0)?;
+            if nothing.last_stable <= offset {
+                return Ok(Some(nothing.held_back()));
+            }
+        }
+        let Some(fetched) = self.isolate(self.fetch_in(view, offset, budget)?, view)? else { return Ok(None) };
+        if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable {
+            return Ok(Some(fetched.held_back()));
+        }
+        let batches = fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes()));
+        let stable =
+            batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable));
+        let front = only(stable.map(|(_, batch)| batch.size()).sum())?;
+        Ok(Some(fetched.cut_to(front)))
+    }
+
+    /// Lets `fetched` know what is not committed, if it may need that. `None` if the log has other segments than those of `view`
+    /// by now: the list says nothing of what is gone.
+    pub(super) fn isolate(&self, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
+        let is_plain = !self.is_followed() && self.open_transactions.has_had_none_from(fetched.offset());
+        if is_plain || !(self.transactions.is_made() || has_transaction(&fetched)) {
+            return Ok(Some(fetched));
+        }
+        self.walked(|walk, walked| {
+            fetched.transactions = walk.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
+            if let Some(first) = walk.first_open() {
+                fetched.last_stable = fetched.last_stable.min(first).max(fetched.log_start());
+            }
+            std::ptr::eq(view, walked).then_some(fetched)
         })
     }
 
-    /// Lets `fetched` know what is not committed, if it may need that. `None` if the list does not reach back to it.
-    pub(super) fn isolate(&self, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
-        let list = match self.transactions.made.get() {
-            Some(list) => Arc::clone(list),
-            None if has_transaction(&fetched) => self.transactions(view)?,
-            None => return Ok(Some(fetched)),
-        };
-        if !list.reaches_back_to(fetched.offset()) {
-            return Ok(None);
-        }
-        fetched.transactions = Some(list);
-        Ok(Some(fetched))
-    }
-
-    /// The list, made from `view` unless somebody else has made it.
-    pub(super) fn transactions(&self, view: &View) -> Result<Arc<Transactions>> {
-        let _walking = self.transactions.walking.lock();
-        if let Some(list) = self.transactions.made.get() {
-            return Ok(Arc::clone(list));
-        }
-        let walked = Transactions::of(view, self.gaps_below(), self.view.damaged());
-        let list = walked.map_err(|(segment, error)| self.unreadable(&segment, 0, Unreadable::Io(error)))?;
-        Ok(Arc::clone(self.transactions.made.get_or_init(|| Arc::new(list))))
+    /// Shows the walk to `look` when it has reached the high watermark, with the segments that it knows.
+    fn walked<T>(&self, look: impl FnOnce(&Walk, &View) -> T) -> Result<T> {
+        let mut walk = self.transactions.walk.lock();
+        self.transactions.is_made.store(true, Ordering::Relaxed);
+        let view = self.view.load_full();
+        walk.catch_up(&view, self.gaps_below(), self.view.damaged())
+            .map_err(|(segment, error)| self.unreadable(&segment, 0, Unreadable::Io(error)))?;
+        Ok(look(&walk, &view))
     }
 }
 

@@ -172,6 +172,40 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    fn owner_and_follower_show_what_is_committed_below_the_oldest_open_transaction(
+        steps in vec((0..3i64, 0..9u8, 1..4usize, any::<bool>()), 1..50),
+        segment_bytes in 400..3000u64,
+        budget in 1..1500usize,
+    ) {
+        let mut script = Script::new(segment_bytes);
+        let follower = Log::open_read_only(place(script.dir.path(), segment_bytes)).unwrap();
+        for (producer, action, count, reads) in steps {
+            match action {
+                0 | 1 => script.end(producer, ControlType::Commit),
+                2 | 3 => script.end(producer, ControlType::Abort),
+                4 => script.plain(-1, count),
+                5 => _ = script.log.delete_records(script.log.last_stable_offset().unwrap() / 2, 0).unwrap(),
+                _ => script.send(producer, Compression::None, count),
+            }
+            let open = script.fates.iter().find(|(_, fate)| *fate == Fate::Open);
+            let stable = script.log.log_start()..open.map_or(script.log.log_end(), |(offset, _)| *offset);
+            let expected: Vec<_> = script.committed().into_iter().filter(|offset| stable.contains(offset)).collect();
+            for log in [&script.log, &follower].into_iter().filter(|_| reads) {
+                let (mut offset, mut shown) = (stable.start, Vec::new());
+                loop {
+                    let fetched = log.fetch_isolated(IsolationLevel::ReadCommitted, offset, FetchBudget::new(budget)).unwrap();
+                    shown.extend(offsets(&fetched.decode(true).unwrap()));
+                    offset = fetched.next_offset();
+                    if fetched.is_empty() {
+                        break;
+                    }
+                }
+                prop_assert_eq!((&shown, offset, log.last_stable_offset().unwrap()), (&expected, stable.end, stable.end));
+            }
+        }
+    }
+
+    #[test]
     fn exactly_what_was_committed_is_shown(
         steps in vec((0..4i64, 0..9u8, 1..4usize), 1..70),
         later in vec((-1..3i64, 1..3usize), 0..5),
@@ -217,7 +251,7 @@ fn the_list_is_made_when_a_transaction_is_met_and_only_then() {
     script.send(5, Compression::None, 1);
     script.end(5, ControlType::Abort);
     script.import();
-    let is_made = |script: &Script| script.log.transactions.made.get().is_some();
+    let is_made = |script: &Script| script.log.transactions.is_made();
     assert_eq!(script.fetch(0, 300).decode(true).unwrap().len(), 6);
     let all = script.log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
     assert_eq!((all.len(), is_made(&script)), (41, false));
@@ -226,12 +260,12 @@ fn the_list_is_made_when_a_transaction_is_met_and_only_then() {
 }
 
 #[test]
-fn a_log_of_its_own_is_never_walked() {
+fn a_log_without_transactions_is_never_walked() {
     let mut script = Script::new(400);
     script.import();
-    script.send(5, Compression::None, 1); // which nothing but this test does
+    script.plain(5, 1);
     assert_eq!(script.fetch(0, 1 << 20).decode(true).unwrap().len(), 1);
-    assert!(script.log.transactions.made.get().is_none());
+    assert!(!script.log.transactions.is_made());
 }
 
 /// A reader of the segments as they were, while others have the list without the first of them.
@@ -247,7 +281,8 @@ fn a_list_that_does_not_reach_back_is_not_used() {
     let base = bases(&script.log)[1];
     script.log.delete_records(base, 0).unwrap();
     script.send(2, Compression::None, 1);
-    assert!(script.log.transactions(&script.log.view.load()).unwrap().reaches_back_to(base));
+    script.fetch(base, 1 << 20);
+    assert!(script.log.transactions.is_made());
     assert!(script.log.isolate(early, &before).unwrap().is_none(), "has to be fetched again");
     let again = script.log.fetch_isolated(IsolationLevel::ReadCommitted, 0, FetchBudget::new(1 << 20)).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");

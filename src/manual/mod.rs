@@ -80,6 +80,11 @@ pub mod queue {}
 #[doc = include_str!("schedule.md")]
 pub mod schedule {}
 
+/// How to write to several partitions, and commit offsets, all or nothing.
+///
+#[doc = include_str!("transactions.md")]
+pub mod transactions {}
+
 /// All keys with their defaults and values.
 ///
 #[doc = include_str!("settings.md")]

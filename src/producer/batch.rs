@@ -35,6 +35,14 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
+    /// Why it failed, if it did.
+    pub(super) fn error(&self) -> Option<&Error> {
+        match self {
+            Outcome::Whole(appended) => appended.as_ref().err(),
+            Outcome::Split(pieces) => pieces.iter().find_map(|(_, appended)| appended.as_ref().err()),
+        }
+    }
+
     /// How many of the batch's `count` records failed.
     pub(super) fn errors(&self, count: i32) -> i32 {
         match self {
@@ -109,10 +117,7 @@ impl SentBatch {
 
     /// Why it failed, if it did.
     pub(super) fn error(&self) -> Option<&Error> {
-        match self.outcome.get()? {
-            Outcome::Whole(appended) => appended.as_ref().err(),
-            Outcome::Split(pieces) => pieces.iter().find_map(|(_, appended)| appended.as_ref().err()),
-        }
+        self.outcome.get()?.error()
     }
 
     /// How many of its `count` records failed.

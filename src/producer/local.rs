@@ -73,10 +73,14 @@ impl LocalProducer {
     }
 
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
-        self.shared.check_open()?;
+        self.shared.check_send()?;
         let mut sent = SentAll::new();
+        let refused = |error| {
+            self.shared.note_failure(&error);
+            Ack::refused(error)
+        };
         if !self.shared.interceptors.is_empty() {
-            records.into_iter().for_each(|record| sent.push(self.send(record).unwrap_or_else(Ack::refused), &[]));
+            records.into_iter().for_each(|record| sent.push(self.send(record).unwrap_or_else(refused), &[]));
             return Ok(sent);
         }
         // All at once: what makes them is the application's code, which may send, too.
@@ -84,7 +88,7 @@ impl LocalProducer {
         let (mut rest, mut missing) = (&*records, HashSet::new());
         while let Some((ack, followers)) = self.shared.send_run(rest, &mut missing) {
             let (run, behind) = rest.split_at(1 + followers);
-            sent.push(ack.unwrap_or_else(Ack::refused), run.get(1..).unwrap_or_default());
+            sent.push(ack.unwrap_or_else(refused), run.get(1..).unwrap_or_default());
             rest = behind;
         }
         Ok(sent)

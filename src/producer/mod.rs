@@ -38,6 +38,8 @@ mod shared;
 mod split;
 mod stats;
 mod topic_queues;
+mod transactional;
+mod transactions;
 
 pub use self::ack::Ack;
 #[cfg(feature = "kafka")]
@@ -49,6 +51,8 @@ pub(crate) use self::remote::{PartitionCount, Writer};
 pub use self::send_all::SentAll;
 pub use self::send_future::SendFuture;
 pub use self::stats::ProducerStats;
+#[cfg(feature = "kafka")]
+pub(crate) use self::transactions::Step;
 pub use crate::client::{
     OwnedRecord, Partitioner, ProducerInterceptor, ProducerRecord, RecordMetadata, RoundRobinPartitioner,
 };

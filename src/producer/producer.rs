@@ -104,7 +104,8 @@ impl Producer {
     /// # Errors
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative partition or timestamp,
-    /// [`Closed`](ErrorKind::Closed).
+    /// [`Closed`](ErrorKind::Closed). With a `transactional.id`: [`IllegalState`](ErrorKind::IllegalState) outside a
+    /// transaction, and the error of one that has failed.
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         on_side!(&self.side, send(record))
     }

@@ -16,6 +16,7 @@ use super::producer::{Producer, Side, TrySendError};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::{Counters, ProducerStats};
+use super::transactions::{Step, has_failed, not_transactional};
 use crate::client::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
@@ -47,6 +48,9 @@ pub(crate) trait Writer: fmt::Debug + Send + Sync {
     /// Waits until all that was taken is settled. False if that is not so at `deadline`.
     fn flush(&self, deadline: Option<Instant>) -> bool;
 
+    /// Has the cluster take a step of a transaction, within `timeout`.
+    fn transact(&self, step: Step<'_>, timeout: Duration) -> Result<()>;
+
     /// Gives up what is not settled.
     fn purge(&self);
 
@@ -66,6 +70,8 @@ pub(super) struct RemoteProducer {
     interceptors: Interceptors,
     topics: Arc<KnownTopics>,
     closed: AtomicBool,
+    /// The first record of the transaction that was refused here, of which the cluster's client knows nothing.
+    refused: Mutex<Option<Error>>,
     made: Instant,
     sent: Arc<Counts>,
     writer: Box<dyn Writer>,
@@ -116,6 +122,7 @@ impl Producer {
                 topics: Arc::new(KnownTopics { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
                 config,
                 closed: AtomicBool::new(false),
+                refused: Mutex::default(),
                 made: SystemClock.instant(),
                 sent: Arc::default(),
                 writer,
@@ -143,13 +150,31 @@ impl RemoteProducer {
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
         self.check_open()?;
         let mut sent = SentAll::new();
-        records.into_iter().for_each(|record| sent.push(self.send(record).unwrap_or_else(Ack::refused), &[]));
+        records
+            .into_iter()
+            .for_each(|record| sent.push(self.send(record).unwrap_or_else(|error| self.refuse(error)), &[]));
         Ok(sent)
     }
 
     pub(super) fn partitions_for(&self, name: &str) -> Result<Vec<TopicPartition>> {
         let topic = pollster::block_on(self.topic(name, None, self.deadline()))?;
         Ok((0..topic.partitions).map(|number| TopicPartition::new(name, number)).collect())
+    }
+
+    pub(super) fn transact(&self, step: Step<'_>) -> Result<()> {
+        self.check_open()?;
+        self.config.get_transactional_id().ok_or_else(not_transactional)?;
+        if is_in_callback() {
+            return Err(Error::illegal_state("a callback cannot lead a transaction: it would wait for itself"));
+        }
+        if let (Step::Commit, Some(error)) = (step, self.refused.lock().clone()) {
+            return Err(has_failed(error));
+        }
+        self.writer.transact(step, self.config.get_max_block())?;
+        if let Step::Begin | Step::Abort = step {
+            *self.refused.lock() = None;
+        }
+        Ok(())
     }
 
     pub(super) fn schedule(&self, _: ProducerRecord<'_>, _: Timestamp) -> Result<ScheduleAck> {
@@ -234,12 +259,22 @@ impl RemoteProducer {
     /// What `send` returns, and what comes with the acknowledgement.
     fn acknowledge(&self, sent: Result<Ack>) -> Result<Ack> {
         match sent {
-            Err(error) if !matches!(error.kind(), ErrorKind::Closed | ErrorKind::IllegalArgument { .. }) => {
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    ErrorKind::Closed | ErrorKind::IllegalArgument { .. } | ErrorKind::IllegalState { .. }
+                ) =>
+            {
                 self.sent.errors.fetch_add(1, Ordering::Relaxed);
-                Ok(Ack::refused(error))
+                Ok(self.refuse(error))
             }
             sent => sent,
         }
+    }
+
+    fn refuse(&self, error: Error) -> Ack {
+        self.refused.lock().get_or_insert_with(|| error.clone());
+        Ack::refused(error)
     }
 
     async fn place(&self, record: &ProducerRecord<'_>, waits: bool) -> Result<Ack> {

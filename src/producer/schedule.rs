@@ -5,7 +5,7 @@ use super::partitioner::choose;
 use super::producer::{Producer, on_side};
 use super::shared::Shared;
 use crate::client::ProducerRecord;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
 use crate::types::Timestamp;
 
@@ -52,6 +52,11 @@ impl LocalProducer {
     pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let shared = self.shared();
         shared.check_open()?;
+        if shared.transactional.is_some() {
+            return Err(Error::illegal_state(
+                "a record for later is in no transaction: use a producer without a transactional.id",
+            ));
+        }
         if shared.interceptors.is_empty() {
             return shared.schedule(&record, at);
         }

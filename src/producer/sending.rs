@@ -201,7 +201,7 @@ impl Shared {
     /// What `send` refuses by itself. Returns the record's time.
     #[inline]
     pub(super) fn begin(&self, record: &ProducerRecord<'_>) -> Result<Timestamp> {
-        self.check_open()?;
+        self.check_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
             return Err(Error::illegal_argument(format!("a partition cannot be negative, as {partition} is")));
         }
@@ -223,6 +223,7 @@ impl Shared {
             Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::IllegalArgument { .. }) => Err(error),
             Err(error) => {
                 self.stats.note_refused();
+                self.note_failure(&error);
                 Ok(Ack::refused(error))
             }
         }
@@ -385,6 +386,7 @@ impl Shared {
         let error = Error::new(ErrorKind::Closed);
         self.queues.take_all().iter().for_each(|queue| queue.retire(self, &error));
         self.memory.wake_all(); // nobody may give it back
+        self.abandon_transaction();
     }
 
     /// Writes what is in memory, as far as nobody else is at it.
@@ -420,11 +422,16 @@ impl Shared {
         Error::new(ErrorKind::Timeout { what }).caused_by(missing)
     }
 
+    /// Has everything in `queues` written. Returns whether all was settled by `deadline`.
+    pub(super) fn settle(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> bool {
+        let left: Vec<_> = queues.iter().filter_map(|queue| queue.write_out(self)).collect();
+        left.iter().map(|batch| batch.wait_settled(deadline)).fold(true, |all, one| all & one)
+    }
+
     /// Has everything in `queues` written and made as durable as it is to be. Returns whether all was settled by `deadline`.
     pub(super) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let began = self.engine.clock.instant();
-        let left: Vec<_> = queues.iter().filter_map(|queue| queue.write_out(self)).collect();
-        let settled = left.iter().map(|batch| batch.wait_settled(deadline)).fold(true, |all, one| all & one);
+        let settled = self.settle(queues, deadline);
         let mut targets = Vec::new();
         let mut outcome = Ok(());
         let written = queues.iter().filter_map(|queue| queue.written());

@@ -9,6 +9,7 @@ use super::memory::Memory;
 use super::missing_topics::MissingTopics;
 use super::stats::Counters;
 use super::topic_queues::TopicQueues;
+use super::transactional::Transactional;
 use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -31,6 +32,9 @@ pub(super) struct Shared {
     pub(super) interceptors: Interceptors,
     pub(super) missing: MissingTopics,
     producer_id: OnceLock<i64>,
+    pub(super) transactional: Option<Transactional>,
+    /// Whether it is closed or transactional, so that others pay for one look with each record. Set after `closed`.
+    may_refuse: AtomicBool,
     /// Set by `close`; a `send` that does not see it yet is as if it had come before.
     closed: AtomicBool,
 }
@@ -51,6 +55,8 @@ impl Shared {
             interceptors: Interceptors::new(&config),
             missing: MissingTopics::default(),
             producer_id: OnceLock::new(),
+            transactional: config.get_transactional_id().map(Transactional::new),
+            may_refuse: AtomicBool::new(config.get_transactional_id().is_some()),
             closed: AtomicBool::new(false),
             engine,
             config,
@@ -74,9 +80,35 @@ impl Shared {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
+    /// As [`check_open`](Shared::check_open), and refuses a record for which there is no transaction.
+    #[inline]
+    pub(super) fn check_send(&self) -> Result<()> {
+        self.engine.check_open()?;
+        if self.may_refuse.load(Ordering::Acquire) { self.check_send_closely() } else { Ok(()) }
+    }
+
+    #[cold]
+    fn check_send_closely(&self) -> Result<()> {
+        self.check_open()?;
+        self.transactional.as_ref().map_or(Ok(()), Transactional::check_send)
+    }
+
+    /// A record fails, and with it its transaction, if it is in one.
+    #[cold]
+    pub(super) fn note_failure(&self, error: &Error) {
+        self.transactional.iter().for_each(|transactional| transactional.note_failure(error));
+    }
+
+    /// Has what is open of a transaction aborted.
+    pub(super) fn abandon_transaction(&self) {
+        self.transactional.iter().for_each(|transactional| transactional.abandon(self));
+    }
+
     /// Takes no more records. Returns whether it was open.
     pub(super) fn close(&self) -> bool {
-        !self.closed.swap(true, Ordering::AcqRel)
+        let was_open = !self.closed.swap(true, Ordering::AcqRel);
+        self.may_refuse.store(true, Ordering::Release);
+        was_open
     }
 
     /// Time between two looks at batches that wait too long.
@@ -147,6 +179,7 @@ impl Task for Shared {
             self.memory.wake_all(); // nobody gets into a batch any more
             self.queues.all().iter().for_each(|queue| queue.run_due(self, now));
             self.memory.wake_all(); // nobody may give it back
+            self.abandon_transaction();
             return None;
         }
         while let Some(queue) = self.dues.take(now) {

@@ -12,6 +12,13 @@ use super::malformed::Malformed;
 /// The version that is written.
 const VERSION: i16 = 0;
 
+/// Whose transaction it is: a producer, as the batches name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ProducerEpoch {
+    pub(crate) id: i64,
+    pub(crate) epoch: i16,
+}
+
 /// The types of control records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ControlType {

@@ -89,7 +89,7 @@ pub(crate) use builder::BatchFields;
 pub(crate) use builder::seal;
 pub(crate) use builder::{BatchBuilder, assign, stamp_log_append_time, store};
 pub(crate) use compress::{InflateBuffer, Inflater};
-pub(crate) use control::{ControlType, EndTransaction};
+pub(crate) use control::{ControlType, EndTransaction, ProducerEpoch};
 pub(crate) use crc::crc32c;
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;

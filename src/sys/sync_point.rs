@@ -119,6 +119,8 @@ sync_points! {
     Repair,
     /// Names of files that a repair has written, renamed or removed.
     RepairName,
+    /// An entry in the index of aborted transactions, before its marker: a Kafka broker that is given the log would show the records.
+    AbortedIndex,
 }
 
 impl std::fmt::Display for SyncPoint {

@@ -9,7 +9,7 @@ use super::report::CheckpointReport;
 use super::topic::Topic;
 use super::topic_copy::topic_copy_path;
 use super::topic_file::partition_metadata;
-use super::topic_name::{OFFSETS_TOPIC, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC};
+use super::topic_name::{OFFSETS_TOPIC, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use super::topics::Topics;
 use crate::error::{Error, Result};
 use crate::log::copy_file;
@@ -20,7 +20,7 @@ impl Topics {
     ///
     /// The committed offsets and the state of share groups go first: each was written for records that could be read by then,
     /// and what can be read only grows, so none lies behind the end of a partition that is copied later. Schemas go last: each
-    /// was there before the records that name it.
+    /// was there before the records that name it. So does the state of transactions, for the epochs of their producers.
     ///
     /// Scheduled records are copied before the topics that they are for: one that moves meanwhile is in both, and the other way
     /// round it would be in none. How far they have been sent is committed, and so copied before them. A later commit could say
@@ -49,7 +49,7 @@ impl Topics {
         let turn = |topic: &Topic| match &**topic.name() {
             OFFSETS_TOPIC | SHARE_STATE_TOPIC => 0,
             SCHEDULE_TOPIC => 1,
-            SCHEMAS_TOPIC => 3,
+            SCHEMAS_TOPIC | TRANSACTION_STATE_TOPIC => 3,
             _ => 2,
         };
         for at in 0..4 {

@@ -106,6 +106,8 @@ impl<P: Borrow<Partition>> Parked<P> {
         for place in &places {
             let waiters = place.partition.borrow().fetches();
             match place.from {
+                // A marker of a few bytes can bring any number.
+                Some(from) if place.is_held => waiters.add(from.saturating_add(1), waiter),
                 Some(from) if is_alone => waiters.add(from.saturating_add(missing), waiter),
                 Some(from) => waiters.add_part(from, waiter),
                 None => waiters.add_for_all(waiter),
@@ -139,13 +141,16 @@ struct Place<P> {
     offset: Offset,
     /// The end of what was found, in bytes: what comes behind it is waited for. `None` where more would not be returned.
     from: Option<i64>,
+    /// Whether it waits for the end of a transaction.
+    is_held: bool,
 }
 
 impl<P: Borrow<Partition>> Place<P> {
     fn new(partition: P, found: Option<&Fetched>) -> Self {
-        let Some(found) = found else { return Place { partition, offset: Offset::MAX, from: None } };
-        let from = Some(found.position()).filter(|_| found.stop() == Stop::End);
-        Place { partition, offset: found.offset(), from }
+        let Some(found) = found else { return Place { partition, offset: Offset::MAX, from: None, is_held: false } };
+        let is_held = found.stop() == Stop::Transaction;
+        let from = Some(found.position()).filter(|_| is_held || found.stop() == Stop::End);
+        Place { partition, offset: found.offset(), from, is_held }
     }
 
     /// Does what an append would do now.

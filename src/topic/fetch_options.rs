@@ -73,8 +73,8 @@ impl FetchOptions {
         self
     }
 
-    /// `isolation.level`: which records of transactions [`decode`](crate::Fetched::decode) shows. It does not change which
-    /// batches are returned. Default `read_uncommitted`.
+    /// `isolation.level`: which records of transactions [`decode`](crate::Fetched::decode) shows. At `read_committed` the
+    /// batches end at the last stable offset. Default `read_uncommitted`.
     pub fn isolation_level(mut self, level: IsolationLevel) -> Self {
         self.isolation_level = level;
         self

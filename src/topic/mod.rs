@@ -98,8 +98,8 @@ pub(crate) use topic::{Topic, no_partition};
 pub(crate) use topic_copy::{count_partitions, read_topic_copy};
 pub(crate) use topic_file::{TopicFile, TopicState, id_in_partition_metadata, id_text};
 pub(crate) use topic_name::{
-    OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, check_topic_name,
-    is_internal, is_kafkas_own_topic, parse_partition_dir, settings_of_unknown,
+    OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
+    check_topic_name, is_internal, is_kafkas_own_topic, parse_partition_dir, settings_of_unknown,
 };
 pub(crate) use topic_place::{TopicPlace, is_leftover};
 pub use topics::MAX_PARTITIONS;

@@ -14,7 +14,7 @@ use super::administration::check_partition_count;
 use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_file::{TopicFile, TopicState};
-use super::topic_name::holds_state;
+use super::topic_name::{holds_state, is_kafkas_own_topic};
 use super::topics::Topics;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -43,6 +43,9 @@ impl Topics {
             known => return known,
         }
         making.check_open()?;
+        if is_kafkas_own_topic(name) {
+            self.place.set_kafkas_aside(name)?;
+        }
         let made = Some(Default::default());
         let file = TopicFile { state: TopicState::Live, id: Uuid::new_v4(), partitions, made, config };
         let partition = |number| self.place.partition_not_made(&TopicPartition::new(name, number), &file);

@@ -174,6 +174,25 @@ impl Partition {
         Ok(self.looked_at()?.high_watermark())
     }
 
+    /// End (exclusive) of what can be read at [`ReadCommitted`](IsolationLevel::ReadCommitted): where the oldest open
+    /// [transaction](crate::manual::transactions) begins, else the high watermark. For a
+    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker) the first call reads all batch headers of the partition.
+    ///
+    /// # Errors
+    ///
+    /// As [`log_start`](Partition::log_start).
+    pub fn last_stable_offset(&self) -> Result<Offset> {
+        self.looked_at()?.last_stable_offset()
+    }
+
+    /// End (exclusive) of what can be read at `level`.
+    pub(crate) fn end_at(&self, level: IsolationLevel) -> Result<Offset> {
+        match level {
+            IsolationLevel::ReadUncommitted => self.high_watermark(),
+            IsolationLevel::ReadCommitted => self.last_stable_offset(),
+        }
+    }
+
     /// The offset that the next record will get.
     ///
     /// # Errors

@@ -22,6 +22,9 @@ pub(crate) const SCHEMAS_TOPIC: &str = "__thalweg_schemas";
 /// The topic that holds how far share groups have come.
 pub(crate) const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
+/// The topic that holds the state of transactions.
+pub(crate) const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
+
 /// The topic that holds records until their time has come.
 pub(crate) const SCHEDULE_TOPIC: &str = "__schedule";
 
@@ -41,13 +44,13 @@ pub(crate) fn holds_state(topic: &str) -> bool {
 
 /// Whether the last record of each key is all that the engine needs of the topic.
 fn is_compacted(topic: &str) -> bool {
-    topic == OFFSETS_TOPIC || topic == SCHEMAS_TOPIC
+    topic == OFFSETS_TOPIC || topic == SCHEMAS_TOPIC || topic == TRANSACTION_STATE_TOPIC
 }
 
 /// Whether a log of this name is what a Kafka broker keeps for itself: the metadata of the cluster and of tiered storage, and the
-/// state of transactions. Nobody but a broker can do anything with them.
+/// state of its transactions. Nobody but that broker can do anything with them.
 pub(crate) fn is_kafkas_own_topic(name: &str) -> bool {
-    ["__cluster_metadata", "__transaction_state", "__remote_log_metadata"].contains(&name)
+    ["__cluster_metadata", TRANSACTION_STATE_TOPIC, "__remote_log_metadata"].contains(&name)
 }
 
 /// The settings of a topic that has come without any, or lost them: nothing is removed until somebody decides.

@@ -8,13 +8,15 @@ use super::file_names::PARTITION_METADATA;
 use super::topic_copy::count_partitions;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_name::{
-    OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, is_kafkas_own_topic, parse_partition_dir, settings_of_unknown,
+    OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, is_kafkas_own_topic,
+    parse_partition_dir, settings_of_unknown,
 };
 use super::topic_place::TopicPlace;
 use super::topics::MAX_PARTITIONS;
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::CHECKPOINT_FILE;
 use crate::segment::SegmentFile;
-use crate::sys::DiskEntry;
+use crate::sys::{DiskEntry, SyncPoint};
 use crate::types::TopicPartition;
 
 impl TopicPlace {
@@ -22,7 +24,10 @@ impl TopicPlace {
     /// a log, or a Kafka broker keeps them for itself.
     pub(super) fn file_of_logs(&self, name: &str, there: &[i32]) -> Result<Option<TopicFile>> {
         let mut is_log = false;
-        let candidates = if is_kafkas_own_topic(name) { &[] } else { there };
+        let is_ours = |number: &i32| {
+            self.disk.entry(&self.partition_dir(&TopicPartition::new(name, *number)).join(CHECKPOINT_FILE)).is_ok()
+        };
+        let candidates = if is_kafkas_own_topic(name) && !there.iter().any(is_ours) { &[] } else { there };
         for number in candidates {
             let partition = TopicPartition::new(name, *number);
             let dir = self.partition_dir(&partition);
@@ -46,10 +51,26 @@ impl TopicPlace {
         Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, made, config }))
     }
 
+    /// Frees the name of a topic that a Kafka broker has kept for itself. Its directories stay, under the names that Kafka gives to
+    /// those that it has no use for.
+    pub(super) fn set_kafkas_aside(&self, name: &str) -> Result<()> {
+        let refused = |error| Error::io("set Kafka's own logs aside in", &self.dir, error);
+        let entries = self.disk.list(&self.dir).map_err(refused)?;
+        let Some(there) = partition_directories(&entries).remove(name) else { return Ok(()) };
+        for partition in there.into_iter().map(|number| TopicPartition::new(name, number)) {
+            let aside = self.dir.join(format!("{partition}.{}-stray", Uuid::new_v4().simple()));
+            self.disk.rename(&self.partition_dir(&partition), &aside).map_err(refused)?;
+        }
+        self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(refused)
+    }
+
     /// The first partition of a topic whose partitions are made [on demand](super::on_demand), if its file is still to come. There
     /// has been no record in it.
     pub(super) fn being_made(&self, name: &str, there: &[i32]) -> Option<TopicPartition> {
-        let ([first], OFFSETS_TOPIC | SHARE_STATE_TOPIC | SCHEDULE_TOPIC) = (there, name) else { return None };
+        let ([first], OFFSETS_TOPIC | SHARE_STATE_TOPIC | SCHEDULE_TOPIC | TRANSACTION_STATE_TOPIC) = (there, name)
+        else {
+            return None;
+        };
         let partition = TopicPartition::new(name, *first);
         self.is_leftover(&self.partition_dir(&partition), None).unwrap_or(false).then_some(partition)
     }

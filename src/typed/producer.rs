@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::fmt;
 
 use super::Record;
-use crate::client::ProducerRecord;
+use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::{Ack, Producer as RawProducer, ScheduleAck};
 use crate::serialization::{AddedHeaders, Serializer, SerializerError};
 use crate::sync::Arc;
-use crate::types::{RecordPart, Timestamp};
+use crate::types::{RecordPart, Timestamp, TopicPartition};
 
 /// Sends records with keys of type `K` and values of type `V`, which may be unsized: `Producer<str, Order>`.
 ///
@@ -97,6 +97,55 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     /// As there.
     pub fn flush(&self) -> Result<()> {
         self.raw.flush()
+    }
+
+    /// As [`init_transactions`](crate::Producer::init_transactions) of the producer below.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn init_transactions(&self) -> Result<()> {
+        self.raw.init_transactions()
+    }
+
+    /// As [`begin_transaction`](crate::Producer::begin_transaction) of the producer below.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn begin_transaction(&self) -> Result<()> {
+        self.raw.begin_transaction()
+    }
+
+    /// As [`send_offsets_to_transaction`](crate::Producer::send_offsets_to_transaction) of the producer below.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn send_offsets_to_transaction(
+        &self,
+        offsets: &[(TopicPartition, OffsetAndMetadata)],
+        group: &ConsumerGroupMetadata,
+    ) -> Result<()> {
+        self.raw.send_offsets_to_transaction(offsets, group)
+    }
+
+    /// As [`commit_transaction`](crate::Producer::commit_transaction) of the producer below.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn commit_transaction(&self) -> Result<()> {
+        self.raw.commit_transaction()
+    }
+
+    /// As [`abort_transaction`](crate::Producer::abort_transaction) of the producer below.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn abort_transaction(&self) -> Result<()> {
+        self.raw.abort_transaction()
     }
 
     /// [Closes](crate::Producer::close) the producer below, or only flushes it if others have it still.

@@ -84,6 +84,7 @@ mod stats;
 mod store_full;
 mod takeover;
 mod topics;
+mod transactions;
 mod typed;
 mod typed_consumer;
 mod unfinished;

@@ -247,7 +247,9 @@ fn bad_settings_are_refused() {
     let broker = store.open_with_topic(1, fast());
     let error = broker.producer(ProducerConfig::new().max_request_size(1 << 31)).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::InvalidConfig { key, .. } if key == "max.request.size"));
-    let error = broker.producer(ProducerConfig::new().transactional_id("x")).unwrap_err();
+    let error = broker
+        .producer(ProducerConfig::new().transactional_id("x").transaction_two_phase_commit_enable(true))
+        .unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }));
     // The least that Kafka allows takes no record.
     let nothing = broker.producer(ProducerConfig::new().max_request_size(0)).unwrap();

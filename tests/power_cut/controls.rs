@@ -23,6 +23,7 @@ const NOT_SHOWN: &[(SyncPoint, &str)] = &[
     (SyncPoint::ProducerIdsName, "a test of its own has what it takes: see the module `producer_ids`"),
     (SyncPoint::Clocks, "a test of its own sets the clock: see the module `clock_watch`"),
     (SyncPoint::ClocksName, "a test of its own sets the clock: see the module `clock_watch`"),
+    (SyncPoint::AbortedIndex, "only Kafka reads it: see the module `transactions` of the tests `engine`"),
     (SyncPoint::Repair, "a repair works on the real disk"),
     (SyncPoint::RepairName, "a repair works on the real disk"),
 ];

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use thalweg::serialization::{StringDeserializer, StringSerializer};
 use thalweg::{
-    AssignmentStrategy, AsyncCommitter, AutoOffsetReset, Consumer, ConsumerConfig, ErrorKind, ListenerResult,
-    OffsetAndMetadata, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener, TopicPartition, typed,
+    AssignmentStrategy, AsyncCommitter, AutoOffsetReset, Consumer, ConsumerConfig, ErrorKind, IsolationLevel,
+    ListenerResult, OffsetAndMetadata, Producer, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener,
+    TopicPartition, typed,
 };
 
 use crate::store::{Store, group};
@@ -37,6 +38,8 @@ pub(crate) const PROMISES: &[Promise] = &[
     ("positions outside of the log follow the policy", lost_positions_are_reset),
     ("records have types", records_have_types),
     ("tasks can wait", tasks_can_wait),
+    ("a transaction counts as a whole or not at all", transactions_are_whole),
+    ("a transactional id belongs to its newest producer", zombies_are_fenced),
 ];
 
 const LONG: Duration = Duration::from_secs(30);
@@ -522,4 +525,57 @@ fn tasks_can_wait(store: &Store) {
         consumer.commit_async().await.unwrap();
         consumer.close_async().await.unwrap();
     });
+}
+
+fn transactional(store: &Store, id: &str) -> Producer {
+    let producer = store.try_producer(ProducerConfig::new().transactional_id(id)).unwrap();
+    assert!(matches!(producer.begin_transaction().unwrap_err().kind(), ErrorKind::IllegalState { .. }));
+    producer.init_transactions().unwrap();
+    producer
+}
+
+fn reading_committed(store: &Store, topic: &str) -> Consumer {
+    let config = group(topic).isolation_level(IsolationLevel::ReadCommitted).enable_auto_commit(false);
+    let mut consumer = store.consumer(config);
+    consumer.subscribe(&[topic]).unwrap();
+    consumer
+}
+
+fn transactions_are_whole(store: &Store) {
+    let (input, output) = (store.topic_with(&["a", "b", "c"]), store.topic(1));
+    let (producer, mut consumer) = (transactional(store, &input), reading_committed(store, &input));
+    let read = [TopicPartition::new(input.as_str(), 0)];
+    for (value, next) in values(&mut consumer, 3).iter().zip(1..) {
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new(&output, value)).unwrap().wait().unwrap();
+        let offsets = [(read[0].clone(), OffsetAndMetadata::new(next))];
+        producer.send_offsets_to_transaction(&offsets, &consumer.group_metadata().unwrap()).unwrap();
+        if value == "b" {
+            producer.send(ProducerRecord::new(&output, &vec![0; 2 << 20])).unwrap().detach();
+            let error = producer.commit_transaction().unwrap_err();
+            assert!(matches!(error.kind(), ErrorKind::TransactionAbortable { .. }), "{error}");
+            producer.abort_transaction().unwrap();
+        } else {
+            producer.commit_transaction().unwrap();
+        }
+        let committed = consumer.committed(&read).unwrap().remove(0).1.unwrap().offset();
+        assert_eq!(committed, if value == "b" { 1 } else { next });
+    }
+    let error = producer.send(ProducerRecord::new(&output, "outside")).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
+    assert_eq!(values(&mut reading_committed(store, &output), 2), ["a", "c"]);
+}
+
+fn zombies_are_fenced(store: &Store) {
+    let topic = store.topic(1);
+    let [zombie, newest] = ["zombie", "newest"].map(|value| {
+        let producer = transactional(store, &topic);
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new(&topic, value)).unwrap().wait().unwrap();
+        producer
+    });
+    let error = zombie.commit_transaction().unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::ProducerFenced { .. }), "{error}");
+    newest.commit_transaction().unwrap();
+    assert_eq!(values(&mut reading_committed(store, &topic), 1), ["newest"]);
 }

@@ -68,7 +68,13 @@ impl RemoteConsumer {
         self.check_open()?;
         let group_instance_id = self.config.get_group_instance_id().map(str::to_owned);
         let group_id = self.group()?.to_owned();
-        Ok(ConsumerGroupMetadata { group_id, generation_id: None, member_id: None, group_instance_id })
+        Ok(ConsumerGroupMetadata {
+            group_id,
+            generation_id: None,
+            member_id: None,
+            group_instance_id,
+            of_cluster: self.reader.member(),
+        })
     }
 
     pub(in crate::consumer) fn metrics(&self) -> ConsumerMetrics {

@@ -1,6 +1,6 @@
 //! What a consumer needs of a cluster.
 
-use crate::client::OffsetAndMetadata;
+use crate::client::{ClusterMember, OffsetAndMetadata};
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
@@ -34,6 +34,9 @@ pub(crate) trait Reader: Send + Sync {
 
     /// What has come, if anything has.
     fn take(&self, record: &mut dyn FnMut(Received<'_>)) -> Taken;
+
+    /// What it is in its group now.
+    fn member(&self) -> ClusterMember;
 
     /// What the group has committed.
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>>;

@@ -77,9 +77,10 @@ impl Log {
         if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
     }
 
-    /// The segments that no append and no crash changes any more, with the base of the next one each.
+    /// The segments that no append, no crash and no end of a transaction changes any more, with the base of the next one each.
     pub(super) fn finished<'a>(&self, view: &'a View) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> {
-        let end = self.housekeeping.recovery_point().min(view.high_watermark().1.offset);
+        let stable = self.open_transactions.stable_below(view.high_watermark().1.offset);
+        let end = self.housekeeping.recovery_point().min(stable);
         let next_bases = view.segments().iter().skip(1).map(|next| next.base());
         view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
     }

@@ -137,13 +137,4 @@ impl Log {
         let broken = batch.for_each_record(inflater, visit)?;
         Ok(broken.map_or(ControlFlow::Continue(()), ControlFlow::Break))
     }
-
-    /// What becomes of a batch's records, as far as its transaction has a say in it.
-    pub(super) fn fate(&self, batch: &Batch<'_>) -> Result<Fate, Halt> {
-        if !batch.is_transactional() {
-            return Ok(Fate::Counts);
-        }
-        let transactions = self.transactions(&self.view.load_full())?;
-        Ok(transactions.fate(batch))
-    }
 }

@@ -5,7 +5,7 @@ use std::io;
 use super::Writer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
-use crate::record::{self, Batch};
+use crate::record::{self, Batch, BatchHeader};
 use crate::segment::Segment;
 use crate::sys::{WriteFailure, is_out_of_handles};
 use crate::types::{Offset, Timestamp, TimestampType};
@@ -40,7 +40,7 @@ impl Log {
             return Ok(appended);
         }
         let reserve = &self.place.reserve;
-        if self.place.uses_reserve {
+        if self.place.uses_reserve || is_marker(batch) {
             return reserve.with(|| self.append_once(batch, now), |error| *error.kind() == ErrorKind::StorageFull);
         }
         // What there is belongs to others first.
@@ -61,7 +61,7 @@ impl Log {
         if writer.closed {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
-        self.check_size(batch.len())?; // under the lock, so that the settings stay what they are
+        self.check_size(batch)?; // under the lock, so that the settings stay what they are
         let base_offset = writer.active.written().offset;
         record::assign(batch, base_offset, self.epochs.latest());
         let batch = Batch::first(batch)
@@ -90,7 +90,9 @@ impl Log {
             return Err(Error::illegal_state("there is no segment to append to").in_partition(self.partition()));
         };
         writing.make_room().map_err(|error| self.not_opened(active, error))?;
-        active.append(writing, &batch).map_err(|failure| self.write_failed(active, must_roll, failure))?;
+        let mut write =
+            || active.append(writing, &batch).map_err(|failure| self.write_failed(active, must_roll, failure));
+        if batch.is_transactional() { self.write_transactional(active, &batch, write) } else { write() }?;
         self.place.usage.add_appended(batch.size() as u64);
         first_append.get_or_insert(now);
         producers.note(&batch, now);
@@ -103,10 +105,11 @@ impl Log {
         Ok(Appended { base_offset, end, log_append_time, rolled: rolled || begins_segment, is_duplicate: false })
     }
 
-    fn check_size(&self, size: usize) -> Result<()> {
+    fn check_size(&self, batch: &[u8]) -> Result<()> {
+        let size = batch.len();
         let segment = usize::try_from(self.config().get_segment_bytes()).unwrap_or(usize::MAX);
         let limit = self.config().get_max_message_bytes().min(segment);
-        if size <= limit {
+        if size <= limit || is_marker(batch) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
@@ -160,6 +163,11 @@ impl Log {
         let unsynced = self.log_end().saturating_sub(self.durable());
         u64::try_from(unsynced).unwrap_or(0) >= self.config().get_flush_messages()
     }
+}
+
+/// Whether it ends a transaction. Neither a full disk nor a setting may refuse that: readers wait for it.
+fn is_marker(batch: &[u8]) -> bool {
+    BatchHeader::of_whole(batch).is_some_and(BatchHeader::is_control)
 }
 
 /// Held while a batch is being appended: a panic in between leaves it unknown what is in the file. An append by a thread

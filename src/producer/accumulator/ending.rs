@@ -65,6 +65,7 @@ impl PartitionQueue {
                 _ => Error::new(ErrorKind::Timeout { what: DELIVERY.to_owned() }),
             };
             let error = error.in_partition(&self.name);
+            shared.note_failure(&error);
             if batch.settle(Outcome::Whole(Err(error))) {
                 self.tell_of(&batch);
             }

@@ -18,6 +18,8 @@ use crate::types::Compression;
 pub(super) struct Writer {
     /// Once a batch was written.
     pub(super) identity: Option<Identity>,
+    /// In its place for a transactional producer, whose records never go alone.
+    in_transactions: Option<Identity>,
     pub(super) retrying: Option<Retrying>,
     pub(super) alone_pause: Pause,
 }
@@ -194,6 +196,16 @@ impl PartitionQueue {
         limits: &BatchLimits,
         append: impl FnOnce(&mut [u8]) -> Result<Appended>,
     ) -> Result<Appended> {
+        if let Some(transactional) = &shared.transactional {
+            let producer = transactional.producer();
+            let known = writer.in_transactions.filter(|it| (it.producer_id, it.epoch) == (producer.id, producer.epoch));
+            let first = Identity { producer_id: producer.id, epoch: producer.epoch, sequence: 0 };
+            let identity = writer.in_transactions.insert(known.unwrap_or(first));
+            identity.sign(builder);
+            builder.set_transactional(true);
+            let append = |bytes: &mut [u8]| transactional.append(shared, producer, &self.name, || append(bytes));
+            return self.pack(shared, builder, limits, append).inspect(|_| identity.go_on(builder.count()));
+        }
         let identity = match writer.identity {
             None if shared.config.get_enable_idempotence() => {
                 let identity = Identity { producer_id: shared.producer_id()?, epoch: 0, sequence: 0 };
@@ -205,6 +217,31 @@ impl PartitionQueue {
             identity.sign(builder);
         }
         let count = builder.count();
+        let appended = self.pack(shared, builder, limits, append);
+        if let Some(identity) = &mut writer.identity {
+            match &appended {
+                Ok(_) => identity.go_on(count),
+                // The log knows of batches that this producer does not: a new epoch begins at 0.
+                Err(error) if matches!(error.kind(), ErrorKind::OutOfOrderSequence { .. }) => {
+                    writer.identity = match identity.epoch.checked_add(1) {
+                        Some(epoch) => Some(Identity { epoch, sequence: 0, ..*identity }),
+                        None => Some(Identity { producer_id: shared.new_producer_id()?, epoch: 0, sequence: 0 }),
+                    };
+                }
+                Err(_) => {}
+            }
+        }
+        appended
+    }
+
+    /// Compresses a batch, if it is to be, and has it appended.
+    fn pack(
+        &self,
+        shared: &Shared,
+        builder: &mut BatchBuilder,
+        limits: &BatchLimits,
+        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
+    ) -> Result<Appended> {
         let is_packed = limits.compression != Compression::None;
         let mut packed = if is_packed { shared.memory.packed() } else { Vec::new() };
         builder.swap_packed(&mut packed);
@@ -224,19 +261,6 @@ impl PartitionQueue {
         if is_packed {
             shared.memory.give_back_packed(packed);
         }
-        if let Some(identity) = &mut writer.identity {
-            match &appended {
-                Ok(_) => identity.go_on(count),
-                // The log knows of batches that this producer does not: a new epoch begins at 0.
-                Err(error) if matches!(error.kind(), ErrorKind::OutOfOrderSequence { .. }) => {
-                    writer.identity = match identity.epoch.checked_add(1) {
-                        Some(epoch) => Some(Identity { epoch, sequence: 0, ..*identity }),
-                        None => Some(Identity { producer_id: shared.new_producer_id()?, epoch: 0, sequence: 0 }),
-                    };
-                }
-                Err(_) => {}
-            }
-        }
         appended
     }
 }
@@ -249,6 +273,7 @@ fn next_sequence(sequence: i32, count: i32) -> i32 {
 /// Sets the outcome of a batch of `count` records, unless it has one, and counts what failed of it.
 pub(super) fn settle(shared: &Shared, batch: &SentBatch, outcome: Option<Outcome>, count: i32) {
     if let Some(outcome) = outcome {
+        outcome.error().into_iter().for_each(|error| shared.note_failure(error));
         batch.settle(outcome);
     }
     shared.stats.note_settled(|| shared.name(), batch, count);

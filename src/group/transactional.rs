@@ -1,0 +1,72 @@
+//! Committing offsets in a transaction.
+
+use std::collections::HashSet;
+
+use super::coordinator::{Coordinator, in_their_topics};
+use super::event::{MemberIdentity, Refusal};
+use super::modern::BrokerTopics;
+use crate::client::OffsetAndMetadata;
+use crate::error::Result;
+use crate::record::ProducerEpoch;
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::TopicPartition;
+
+/// Offsets that count if a transaction is committed.
+#[derive(Debug)]
+pub(crate) struct TransactionalCommit<'a> {
+    pub(crate) group: &'a str,
+    /// `None` for a consumer with assigned partitions.
+    pub(crate) member: Option<MemberIdentity>,
+    /// Whether it may be a member without saying which, as Kafka's clients before KIP-447.
+    pub(crate) may_be_nameless: bool,
+    pub(crate) offsets: &'a [(TopicPartition, OffsetAndMetadata)],
+}
+
+impl Coordinator {
+    /// The partition that has the offsets of `group`, made if there is none. The caller holds no lock.
+    pub(crate) fn offsets_partition(&self, group: &str) -> Result<Arc<Partition>> {
+        self.log.partition(group)
+    }
+
+    /// Appends offsets to the group's `partition`, which is in the producer's transaction. They are synced with its commit.
+    pub(crate) fn commit_in_transaction(
+        &self,
+        producer: ProducerEpoch,
+        partition: &Arc<Partition>,
+        commit: &TransactionalCommit<'_>,
+    ) -> std::result::Result<(), Refusal> {
+        let TransactionalCommit { group, ref member, may_be_nameless, offsets } = *commit;
+        let (mut state, now) = (self.state(), self.now());
+        let topic_ids = self.find_topics(offsets).map_err(Refusal::Unwritten)?;
+        let machine = &mut state.machine;
+        let records = match machine.commit(group, member.as_ref(), offsets, &BrokerTopics::new(&self.topics), now) {
+            // Whoever gets the partitions waits for the end of the transaction.
+            Err(Refusal::RebalanceInProgress) => machine.commit_records(group, offsets, now),
+            Err(Refusal::UnknownMemberId) if member.is_none() && may_be_nameless => {
+                machine.commit_records(group, offsets, now)
+            }
+            checked => checked,
+        };
+        let records = in_their_topics(records?, topic_ids);
+        let (appended, outcome) = self.log.append_for(Some(producer), partition, &records, false);
+        records.into_iter().take(appended.len()).for_each(|record| state.unsettled.pending.add(producer.id, record));
+        outcome.map_err(Refusal::Unwritten)
+    }
+
+    /// The markers behind a producer's offsets are durable.
+    pub(crate) fn end_transaction(&self, producer_id: i64, commits: bool) {
+        let (mut state, now) = (self.state(), self.now());
+        for record in state.unsettled.pending.end(producer_id, commits) {
+            state.machine.apply(record, now);
+        }
+    }
+
+    /// The partitions for which `group` has an offset in an open transaction. To be asked before the committed offsets are: the
+    /// transaction may end in between.
+    pub(crate) fn unstable(&self, group: &str) -> HashSet<TopicPartition> {
+        let state = self.state();
+        let of_group = state.unsettled.pending.keys().filter(|(name, _)| *name == group);
+        of_group.map(|(_, partition)| partition.clone()).collect()
+    }
+}

@@ -1,0 +1,160 @@
+//! The records of `__transaction_state` (Kafka's `TransactionLogKey.json` and `TransactionLogValue.json`).
+//!
+//! ```text
+//! key    i16 0  string transactional id
+//! value  i16 version  i64 producer id  i16 epoch  i32 timeout  i8 state  nullable [string topic, [i32 partition]]
+//!        i64 time of the update  i64 time of the beginning
+//! ```
+//!
+//! Version 0 is written. Version 1 is flexible, with tags that only Kafka's second protocol of transactions needs.
+
+use std::collections::BTreeSet;
+
+use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
+use crate::record::ProducerEpoch;
+use crate::types::{Timestamp, TopicPartition};
+
+/// How far a transaction has come, with Kafka's names and numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionState {
+    Empty = 0,
+    Ongoing = 1,
+    PrepareCommit = 2,
+    PrepareAbort = 3,
+    CompleteCommit = 4,
+    CompleteAbort = 5,
+    /// The id has expired.
+    Dead = 6,
+}
+
+impl TransactionState {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Empty,
+        Self::Ongoing,
+        Self::PrepareCommit,
+        Self::PrepareAbort,
+        Self::CompleteCommit,
+        Self::CompleteAbort,
+        Self::Dead,
+    ];
+
+    /// Whether it is decided, and markers are still to be written.
+    pub(super) fn is_prepared(self) -> bool {
+        matches!(self, Self::PrepareCommit | Self::PrepareAbort)
+    }
+}
+
+/// What is recorded of a `transactional.id`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TransactionMetadata {
+    pub(crate) producer: ProducerEpoch,
+    pub(crate) timeout_ms: i32,
+    pub(crate) state: TransactionState,
+    /// Those that need a marker.
+    pub(crate) partitions: BTreeSet<TopicPartition>,
+    pub(crate) updated: Timestamp,
+    /// When the last transaction began; -1 before the first.
+    pub(crate) began: Timestamp,
+}
+
+impl TransactionMetadata {
+    /// Of a producer that has had no transaction.
+    pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, updated: Timestamp) -> Self {
+        let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
+        TransactionMetadata { producer, timeout_ms, state, partitions, updated, began: -1 }
+    }
+
+    /// The numbers of its partitions, by topic.
+    pub(crate) fn topics(&self) -> Vec<(&str, Vec<i32>)> {
+        let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
+        for name in &self.partitions {
+            match topics.last_mut() {
+                Some((topic, numbers)) if *topic == name.topic() => numbers.push(name.partition()),
+                _ => topics.push((name.topic(), vec![name.partition()])),
+            }
+        }
+        topics
+    }
+
+    pub(super) fn encode(&self) -> Result<Vec<u8>, TooLong> {
+        let (mut value, topics) = (Vec::new(), self.topics());
+        let mut writer = Writer::new(&mut value, Encoding::Classic);
+        writer.i16(0);
+        writer.i64(self.producer.id);
+        writer.i16(self.producer.epoch);
+        writer.i32(self.timeout_ms);
+        writer.i8(self.state as i8);
+        match self.state {
+            TransactionState::Empty => writer.i32(-1),
+            _ => writer.array_count(topics.len())?,
+        }
+        for (topic, numbers) in topics {
+            writer.string(topic)?;
+            writer.array_count(numbers.len())?;
+            numbers.into_iter().for_each(|number| writer.i32(number));
+        }
+        writer.i64(self.updated);
+        writer.i64(self.began);
+        Ok(value)
+    }
+
+    /// `None` for a version or a state that is not known.
+    pub(super) fn decode(value: &[u8]) -> Result<Option<Self>, Malformed> {
+        let mut reader = Reader::new(value);
+        match reader.i16()? {
+            0 => {}
+            1 => reader.set_encoding(Encoding::Flexible),
+            _ => return Ok(None),
+        }
+        let producer = ProducerEpoch { id: reader.i64()?, epoch: reader.i16()? };
+        let (timeout_ms, code) = (reader.i32()?, reader.i8()?);
+        let mut partitions = BTreeSet::new();
+        for _ in 0..reader.nullable_array_count()?.unwrap_or(0) {
+            let topic = reader.string()?;
+            for _ in 0..reader.array_count()? {
+                partitions.insert(TopicPartition::new(topic, reader.i32()?));
+            }
+            reader.end_of_struct(|_, _| Ok(()))?;
+        }
+        let (updated, began) = (reader.i64()?, reader.i64()?);
+        let state = TransactionState::ALL.into_iter().find(|state| *state as i8 == code);
+        Ok(state.map(|state| TransactionMetadata { producer, timeout_ms, state, partitions, updated, began }))
+    }
+}
+
+pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {
+    let mut key = vec![0, 0];
+    Writer::new(&mut key, Encoding::Classic).string(id)?;
+    Ok(key)
+}
+
+/// The id; `None` for another kind of record, which is passed over.
+pub(super) fn decode_key(key: &[u8]) -> Result<Option<&str>, Malformed> {
+    let mut reader = Reader::new(key);
+    if reader.i16()? == 0 { reader.string().map(Some) } else { Ok(None) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{Batches, RecordIter};
+
+    #[test]
+    fn what_kafka_wrote_is_read_and_makes_the_round_trip() {
+        let segment = "/tests/fixtures/kafka-4.2.1/__transaction_state-0/00000000000000000000.log";
+        let bytes = std::fs::read(format!("{}{segment}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let mut states = BTreeSet::new();
+        for (_, batch) in Batches::new(&bytes).map(Result::unwrap) {
+            for record in RecordIter::new(batch, batch.records_bytes()) {
+                assert_eq!(record.key().unwrap(), encode_key("fixture").unwrap());
+                let metadata = TransactionMetadata::decode(record.value().unwrap()).unwrap().unwrap();
+                assert_eq!(metadata.timeout_ms, 60_000);
+                states.insert((metadata.state as i8, metadata.partitions.is_empty()));
+                let value = metadata.encode().unwrap();
+                assert_eq!(TransactionMetadata::decode(&value), Ok(Some(metadata)));
+                assert!((0..value.len()).all(|len| TransactionMetadata::decode(&value[..len]).is_err()));
+            }
+        }
+        assert_eq!(states, [(0, true), (1, false), (2, false), (3, false), (4, true), (5, true)].into());
+    }
+}

@@ -1,0 +1,66 @@
+//! The topic `__transaction_state`: where an id has its records, and how they get there.
+
+use std::collections::HashMap;
+
+use super::record::{TransactionMetadata, decode_key, encode_key};
+use crate::config::{CleanupPolicy, TopicConfig};
+use crate::error::{Error, ErrorKind, Result};
+use crate::group::partition_for_group;
+use crate::record::{BatchBuilder, Compression};
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition, TRANSACTION_STATE_TOPIC, Topics};
+use crate::types::{Durability, Offset};
+
+/// As in Kafka. Only those are made that are needed.
+const PARTITIONS: i32 = 50;
+
+/// The smallest there are: the active segment is never compacted, and every open reads it.
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+/// The partition that has the records of `id`, made if there is none. The caller holds no lock.
+pub(super) fn partition_of(topics: &Topics, id: &str) -> Result<Arc<Partition>> {
+    let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
+    let first = Some(partition_for_group(id, PARTITIONS));
+    let topic = topics.get_or_create_on_demand(TRANSACTION_STATE_TOPIC, PARTITIONS, first, config)?;
+    let partition = topic.partition(partition_for_group(id, topic.partition_count()))?;
+    topics.make(partition)?;
+    Ok(Arc::clone(partition))
+}
+
+/// Appends what is known of `id`, or that it is forgotten. Returns the offset behind the record. It is synced with the next step
+/// that has to be durable.
+pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&TransactionMetadata>) -> Result<Offset> {
+    let unwritable =
+        |why: &dyn std::fmt::Display| Error::illegal_argument(format!("the transaction cannot be recorded: {why}"));
+    let key = encode_key(id).map_err(|why| unwritable(&why))?;
+    let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
+    let mut batch = BatchBuilder::new();
+    batch.push(partition.clock().now(), Some(&key), value.as_deref(), std::iter::empty());
+    let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
+    Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
+}
+
+/// What a partition says of each id.
+pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, TransactionMetadata>> {
+    let (mut known, mut offset) = (HashMap::new(), partition.log_start()?);
+    loop {
+        let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
+        if records.next_offset() <= offset {
+            return partition.log()?.check_failure().map(|()| known);
+        }
+        for record in &records {
+            let corrupt = |why: &dyn std::fmt::Display| {
+                let kind = ErrorKind::CorruptRecord { offset: record.offset(), reason: why.to_string() };
+                Error::new(kind).in_partition(partition.name())
+            };
+            let Some(id) = decode_key(record.key().unwrap_or_default()).map_err(|why| corrupt(&why))? else { continue };
+            match record.value().map(TransactionMetadata::decode) {
+                None => known.remove(id),
+                Some(Ok(Some(metadata))) => known.insert(id.to_owned(), metadata),
+                Some(Ok(None)) => return Err(corrupt(&"the record of a transaction is of a newer version")),
+                Some(Err(why)) => return Err(corrupt(&why)),
+            };
+        }
+        offset = records.next_offset();
+    }
+}

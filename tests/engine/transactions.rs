@@ -1,0 +1,438 @@
+//! Transactions of producers in the broker's process.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
+
+use thalweg::IsolationLevel::{ReadCommitted, ReadUncommitted};
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
+use thalweg::{
+    AutoOffsetReset, Broker, BrokerConfig, CleanupPolicy, Consumer, ConsumerConfig, ErrorKind, FetchOptions,
+    IsolationLevel, Offset, OffsetAndMetadata, Partition, Producer, ProducerConfig, ProducerRecord, TopicConfig,
+};
+
+use crate::shares;
+use crate::support::{Simulated, Store, Wakes, eventually, fast, open, open_read_only, ready, send_each, tp};
+
+const LONG: Duration = Duration::from_secs(30);
+
+macro_rules! assert_fails {
+    ($result:expr, $kind:ident) => {
+        let error = $result.unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::$kind { .. }), "{error}");
+    };
+}
+
+/// A producer in its first transaction.
+fn begun(broker: &Broker, id: &str) -> Producer {
+    let producer = broker.producer(ProducerConfig::new().transactional_id(id).linger(LONG)).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    producer
+}
+
+fn write(producer: &Producer, partition: i32, value: &str) {
+    let ack = producer.send(ProducerRecord::new("t", value).key("k").partition(partition)).unwrap();
+    producer.flush().unwrap();
+    ack.wait().unwrap();
+}
+
+/// Ends a transaction and begins the next.
+fn end(producer: &Producer, commits: bool) {
+    if commits { producer.commit_transaction() } else { producer.abort_transaction() }.unwrap();
+    producer.begin_transaction().unwrap();
+}
+
+fn values(partition: &Partition, level: IsolationLevel) -> Vec<String> {
+    let fetched = partition.fetch(partition.log_start().unwrap(), &FetchOptions::new().isolation_level(level)).unwrap();
+    fetched.decode(true).unwrap().iter().map(|record| String::from_utf8_lossy(record.value().unwrap()).into()).collect()
+}
+
+fn committed(broker: &Broker, partition: i32) -> Vec<String> {
+    values(&broker.partition(&tp(partition)).unwrap(), ReadCommitted)
+}
+
+fn reader(broker: &Broker) -> Consumer {
+    let config = ConsumerConfig::new().group_id("g").enable_auto_commit(false).isolation_level(ReadCommitted);
+    broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest).default_api_timeout(Duration::ZERO)).unwrap()
+}
+
+/// Puts an offset of partition 0 into the transaction.
+fn send_offset(broker: &Broker, producer: &Producer, offset: Offset) {
+    let group = reader(broker).group_metadata().unwrap();
+    producer.send_offsets_to_transaction(&[(tp(0), OffsetAndMetadata::new(offset))], &group).unwrap();
+}
+
+fn offset(broker: &Broker) -> Option<Offset> {
+    reader(broker).committed(&[tp(0)]).unwrap()[0].1.as_ref().map(OffsetAndMetadata::offset)
+}
+
+fn names(dir: &Path, part: &str) -> Vec<String> {
+    let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name.contains(part)).collect()
+}
+
+#[test]
+fn an_open_transaction_holds_readers_back_and_its_end_decides() {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, TopicConfig::new());
+    send_each(&broker, ["before"]);
+    assert!(names(store.dir.path(), "transaction").is_empty());
+    let (one, other) = (begun(&broker, "one"), begun(&broker, "other"));
+    write(&one, 0, "aborted");
+    send_each(&broker, ["between"]);
+    write(&other, 0, "committed");
+    let elsewhere = open_read_only(store.dir.path()).unwrap();
+    let partitions = [broker.partition(&tp(0)).unwrap(), elsewhere.partition(&tp(0)).unwrap()];
+    let mut consumer = reader(&broker);
+    consumer.assign(&[tp(0)]).unwrap();
+    let mut expect = |stable, expected: &[&str]| {
+        for partition in &partitions {
+            assert_eq!(values(partition, ReadCommitted), expected);
+            assert_eq!(partition.last_stable_offset().unwrap(), stable);
+            assert_eq!(values(partition, ReadUncommitted), ["before", "aborted", "between", "committed"]);
+        }
+        consumer.seek_to_end(&[tp(0)]).unwrap();
+        assert_eq!(
+            (consumer.position(&tp(0)).unwrap(), consumer.end_offsets(&[tp(0)]).unwrap()[0].1),
+            (stable, stable)
+        );
+    };
+    expect(1, &["before"]);
+    let unsent = one.send(ProducerRecord::new("t", "never")).unwrap();
+    end(&one, false);
+    assert_fails!(unsent.wait(), TransactionAborted);
+    expect(3, &["before", "between"]);
+    end(&other, true);
+    expect(6, &["before", "between", "committed"]);
+    write(&one, 0, "left open");
+    broker.close().unwrap();
+    assert_eq!(partitions[1].last_stable_offset().unwrap(), 8, "the close has aborted it");
+    let verified = thalweg::verify(store.dir.path()).unwrap();
+    assert!(verified.findings.is_empty(), "{verified}");
+    assert_eq!(committed(&store.open(), 0), ["before", "between", "committed"]);
+}
+
+#[test]
+fn a_marker_wakes_who_waits_for_more_bytes_than_it_has() {
+    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
+    let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
+    write(&producer, 0, &"x".repeat(1000));
+    let options = FetchOptions::new().isolation_level(ReadCommitted).min_bytes(1000).max_wait(LONG);
+    let jobs = shares::jobs(&broker, shares::config().share_isolation_level(ReadCommitted));
+    let (mut fetch, mut take) = (partition.fetch_async(0, &options), Box::pin(jobs.take_async()));
+    let (fetcher, taker) = (Wakes::new(), Wakes::new());
+    assert!(fetcher.poll(&mut fetch).is_pending() && taker.poll(&mut take).is_pending());
+    assert_eq!((fetcher.count(), taker.count()), (0, 0));
+    end(&producer, true);
+    assert_eq!((fetcher.count(), taker.count()), (1, 1));
+    assert_eq!(ready(fetcher.poll(&mut fetch)).unwrap().decode(true).unwrap().len(), 1);
+    assert!(ready(taker.poll(&mut take)).unwrap().is_some());
+}
+
+#[test]
+fn a_second_producer_of_the_id_fences_the_first() {
+    let store = Store::new();
+    let broker = store.open_with_topic(2, fast());
+    let zombie = begun(&broker, "id");
+    write(&zombie, 0, "zombie");
+    let producer = begun(&broker, "id");
+    write(&producer, 0, "new");
+    zombie.send(ProducerRecord::new("t", "late").partition(1)).unwrap().detach();
+    assert_fails!(zombie.commit_transaction(), ProducerFenced);
+    assert_fails!(zombie.abort_transaction(), ProducerFenced);
+    drop(zombie);
+    end(&producer, true);
+    assert_eq!(committed(&broker, 0), ["new"]);
+    assert_eq!(broker.partition(&tp(1)).unwrap().log_end().unwrap(), 0);
+}
+
+#[test]
+fn calls_out_of_order_and_failed_records_are_told() {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, fast().max_message_bytes(75)); // less than a marker has
+    assert_fails!(broker.producer(ProducerConfig::new()).unwrap().init_transactions(), IllegalState);
+    let slow = broker.producer(ProducerConfig::new().transactional_id("id").transaction_timeout(31 * LONG)).unwrap();
+    assert_fails!(slow.begin_transaction(), IllegalState);
+    assert_fails!(slow.init_transactions(), InvalidTransactionTimeout);
+    let producer = begun(&broker, "id");
+    assert_fails!(producer.begin_transaction(), IllegalState);
+    assert_fails!(producer.schedule(ProducerRecord::new("t", "v"), 0), IllegalState);
+    write(&producer, 0, "half");
+    producer.send(ProducerRecord::new("t", &[0; 100])).unwrap().detach();
+    assert_fails!(producer.commit_transaction(), TransactionAbortable);
+    end(&producer, false);
+    write(&producer, 0, "whole");
+    producer.commit_transaction().unwrap();
+    assert_fails!(producer.send(ProducerRecord::new("t", "outside")), IllegalState);
+    assert_fails!(producer.commit_transaction(), IllegalState);
+    assert_eq!(committed(&broker, 0), ["whole"]);
+}
+
+#[test]
+fn the_clock_ends_transactions_and_ids() {
+    let world = Simulated::with_topic(1, fast());
+    let (producer, dropped) = (begun(&world.broker, "id"), begun(&world.broker, "dropped"));
+    write(&dropped, 0, "dropped");
+    send_each(&world.broker, ["first"]);
+    write(&producer, 0, "slow");
+    send_each(&world.broker, ["second"]);
+    drop(dropped);
+    world.pass(Duration::from_secs(59));
+    assert_eq!(committed(&world.broker, 0), ["first"]);
+    world.pass(Duration::from_secs(1));
+    assert_eq!(committed(&world.broker, 0), ["first", "second"]);
+    assert_fails!(producer.commit_transaction(), TransactionAbortable);
+    end(&producer, false);
+    write(&producer, 0, "third");
+    end(&producer, true);
+    world.pass(Duration::from_secs(7 * 24 * 3600));
+    producer.send(ProducerRecord::new("t", "expired")).unwrap().detach();
+    assert_fails!(producer.commit_transaction(), InvalidProducerIdMapping);
+    let producer = begun(&world.broker, "id");
+    write(&producer, 0, "fourth");
+    end(&producer, true);
+    assert_eq!(committed(&world.broker, 0), ["first", "second", "third", "fourth"]);
+}
+
+#[test]
+fn offsets_count_with_their_commit_in_the_order_of_the_log() {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, fast());
+    send_each(&broker, ["0", "1", "2"]);
+    let (one, other, mut next) = (begun(&broker, "one"), begun(&broker, "other"), reader(&broker));
+    send_offset(&broker, &one, 1);
+    send_offset(&broker, &other, 2);
+    next.assign(&[tp(0)]).unwrap();
+    assert!(next.poll(Duration::ZERO).unwrap().is_empty());
+    assert_fails!(next.position(&tp(0)), Timeout);
+    thread::scope(|scope| {
+        scope.spawn(|| [&other, &one].map(|producer| end(producer, true)));
+        assert_eq!(next.poll(LONG).unwrap().iter().map(|record| record.offset()).collect::<Vec<_>>(), [2]);
+    });
+    send_offset(&broker, &one, 0);
+    end(&one, false);
+    assert_eq!(offset(&broker), Some(2));
+    send_offset(&broker, &one, 1);
+    next.commit_sync().unwrap();
+    let seen = open_read_only(store.dir.path()).unwrap().group("g").unwrap();
+    assert_eq!(seen.offsets[0].lag(), Some(0), "also behind an open transaction");
+    end(&one, true);
+    assert_eq!(offset(&broker), Some(3));
+    broker.close().unwrap();
+    assert_eq!(offset(&store.open()), Some(3));
+}
+
+#[test]
+fn a_member_that_the_group_has_left_behind_publishes_nothing() {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, fast());
+    send_each(&broker, ["input"]);
+    let (producer, mut member) = (begun(&broker, "id"), reader(&broker));
+    member.subscribe(&["t"]).unwrap();
+    let (offsets, group) = (member.poll(LONG).unwrap().next_offsets(), member.group_metadata().unwrap());
+    write(&producer, 0, "output");
+    member.unsubscribe().unwrap();
+    assert_fails!(producer.send_offsets_to_transaction(&offsets, &group), CommitFailed);
+    assert_fails!(producer.commit_transaction(), TransactionAbortable);
+    end(&producer, false);
+    assert_eq!((committed(&broker, 0), offset(&broker)), (vec!["input".to_owned()], None));
+}
+
+#[test]
+fn compaction_stops_in_front_of_an_open_transaction_and_deletion_does_not() {
+    let config =
+        fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
+    let Simulated { broker, store, .. } = Simulated::with_topic(1, config);
+    let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
+    for (value, commits) in [("old", true), ("kept", true), ("aborted", false)] {
+        write(&producer, 0, value);
+        end(&producer, commits);
+    }
+    (0..4).for_each(|_| write(&producer, 0, "open"));
+    Background::of(&broker).run().unwrap();
+    assert_eq!(values(&partition, ReadUncommitted), ["kept", "open", "open", "open", "open"]);
+    assert_eq!(committed(&broker, 0), ["kept"]);
+    broker.alter_topic("t", fast()).unwrap();
+    assert_eq!((partition.delete_records(7).unwrap(), partition.last_stable_offset().unwrap()), (7, 7));
+    end(&producer, false);
+    assert!(committed(&broker, 0).is_empty());
+    let indexes = || names(&store.dir.path().join("t-0"), "txnindex").len();
+    assert_eq!((indexes(), partition.delete_records(11).unwrap(), indexes()), (1, 11, 0));
+    write(&producer, 0, "gone with its topic");
+    broker.delete_topic("t").unwrap();
+    end(&producer, true);
+}
+
+/// Writes transaction `number`: to partitions 1 and 2, and as the offset of partition 0.
+fn fill(broker: &Broker, producer: &Producer, number: Offset) {
+    (1..3).for_each(|partition| write(producer, partition, &number.to_string()));
+    send_offset(broker, producer, number);
+}
+
+/// The numbers of the transactions that are there, if each is there as a whole and none is open.
+fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
+    let (one, other, offset) = (committed(broker, 1), committed(broker, 2), offset(broker));
+    let numbers: Vec<Offset> = one.iter().map(|value| value.parse().unwrap()).collect();
+    let mut partitions = (1..3).map(|number| broker.partition(&tp(number)).unwrap());
+    let is_open = partitions.any(|partition| partition.last_stable_offset().unwrap() < partition.log_end().unwrap());
+    let is_whole = one == other && offset == numbers.last().copied() && !is_open;
+    is_whole.then_some(numbers).ok_or_else(|| format!("{one:?}, {other:?}, offset {offset:?}, open: {is_open}"))
+}
+
+/// A broker with an input in partition 0, in a topic that promises no syncs.
+fn with_input() -> Simulated {
+    let world = Simulated::new(BrokerConfig::new().store_reserve_bytes(0).offsets_topic_num_partitions(1));
+    world.broker.create_topic("t", 3, fast()).unwrap();
+    let input = ProducerRecord::new("t", "input").partition(0).durability(thalweg::Durability::Fsync);
+    world.broker.producer(ProducerConfig::new()).unwrap().send_all(vec![input; 9]).unwrap().wait().unwrap();
+    world
+}
+
+/// Cuts the power at every operation of three transactions, of which the second is aborted.
+fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
+    let Simulated { broker, disk, store } = with_input();
+    let (mut from, producer) = (disk.operations(), begun(&broker, "id"));
+    if let Some(point) = left_out {
+        disk.switch_off(point);
+    }
+    let is_long = std::env::var_os("THALWEG_LONG").is_some();
+    if !is_long {
+        send_offset(&broker, &producer, 0); // cuts while the engine's topics are made take most of the time
+        from = disk.operations();
+    }
+    let returned = [1, 2, 3].map(|number| {
+        fill(&broker, &producer, number);
+        end(&producer, number != 2);
+        disk.operations()
+    });
+    let seeds = if is_long { 12 } else { 2 };
+    for at in (from..=returned[2]).rev() {
+        let some = (0..seeds).map(|seed| (Survival::Some, seed + 100 * at as u64));
+        for (survival, seed) in some.chain([(Survival::Nothing, 0), (Survival::Everything, 0)]) {
+            let (cut, after) = (Cut { at, survival, seed }, tempfile::tempdir().unwrap());
+            let data = after.path().join("data");
+            disk.cut(&cut).write(store.dir.path(), &data).unwrap();
+            let broker = SimulatedDisk::new().open_broker(&data, BrokerConfig::new().store_reserve_bytes(0)).unwrap();
+            let mut found = whole(&broker).map_err(|wrong| format!("{cut:?}: {wrong}"))?;
+            let promised = usize::from(returned[0] <= at) + usize::from(returned[2] <= at);
+            if ![1, 3].starts_with(&found) || found.len() < promised {
+                return Err(format!("{cut:?}: {found:?}"));
+            }
+            let aborted = values(&broker.partition(&tp(1)).unwrap(), ReadUncommitted).len() - found.len();
+            let index = fs::read(data.join("t-1/00000000000000000000.txnindex")).unwrap_or_default();
+            if index.len() != 34 * aborted {
+                return Err(format!("{cut:?}: {} bytes of index for {aborted} aborts", index.len()));
+            }
+            if !is_long && survival != Survival::Everything {
+                continue;
+            }
+            // The next commit takes nothing along that was left.
+            let producer = begun(&broker, "id");
+            fill(&broker, &producer, 4);
+            end(&producer, true);
+            found.push(4);
+            assert_eq!(whole(&broker), Ok(found), "{cut:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Defends D25.
+#[test]
+fn a_power_cut_leaves_each_transaction_whole_or_not_at_all() {
+    cut_everywhere(None).unwrap();
+}
+
+#[test]
+fn a_sync_of_a_transaction_that_is_left_out_is_missed() {
+    cut_everywhere(Some(SyncPoint::Commit)).unwrap_err();
+    assert!(cut_everywhere(Some(SyncPoint::AbortedIndex)).unwrap_err().contains("index"));
+}
+
+/// Defends D25.
+#[test]
+fn a_commit_that_fails_anywhere_is_whole_or_not_at_all_after_a_kill() {
+    for count in 0.. {
+        let Simulated { broker, disk, store } = with_input();
+        let producer = begun(&broker, "id");
+        fill(&broker, &producer, 1);
+        disk.fail(Fault::any().after(count).for_ever());
+        let is_committed = producer.commit_transaction().is_ok();
+        let was_seen = !committed(&broker, 1).is_empty();
+        disk.kill_broker(broker);
+        drop(producer);
+        disk.heal();
+        let found = whole(&disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap()).unwrap();
+        assert!(found == [1] || !(is_committed || was_seen), "{count}");
+        if is_committed {
+            return assert!(count > 8);
+        }
+    }
+}
+
+#[test]
+fn a_commit_that_meets_a_full_disk_is_finished_later() {
+    for count in 0..5 {
+        let world = with_input();
+        let producer = begun(&world.broker, "id");
+        fill(&world.broker, &producer, 1);
+        world.disk.fail(Fault::of(OperationKind::Write).after(count).errno(28).for_ever());
+        assert!(producer.commit_transaction().unwrap_err().is_retriable());
+        world.disk.heal();
+        if count > 1 {
+            assert_fails!(producer.abort_transaction(), InvalidTxnState);
+            world.pass(LONG);
+            assert_eq!(whole(&world.broker).unwrap(), [1]);
+        }
+        end(&producer, true);
+        assert_eq!(whole(&world.broker).unwrap(), [1]);
+    }
+}
+
+/// Defends D25.
+#[test]
+fn a_backup_has_each_transaction_whole_or_not_at_all() {
+    let (store, copies, is_over) = (Store::new(), tempfile::tempdir().unwrap(), AtomicBool::new(false));
+    let broker = store.open_with_topic(3, TopicConfig::new());
+    let copy = |number: usize| copies.path().join(number.to_string());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let producer = begun(&broker, "id");
+            for number in (1..3000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                fill(&broker, &producer, number);
+                end(&producer, number % 3 != 0);
+            }
+        });
+        for number in 0..10 {
+            eventually("another commit", || committed(&broker, 1).len() > number);
+            broker.checkpoint(copy(number)).unwrap();
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    for number in 0..10 {
+        let found = whole(&open(copy(number)).unwrap()).unwrap();
+        assert!(found.len() > number && found.iter().all(|number| number % 3 != 0), "{found:?}");
+    }
+}
+
+#[test]
+fn the_state_that_kafka_left_is_set_aside_and_our_own_is_known_without_its_file() {
+    let store = Store::new();
+    store.open_with_topic(1, fast()).close().unwrap();
+    let (dir, segment) = (store.dir.path(), "__transaction_state-0/00000000000000000000.log");
+    fs::create_dir(dir.join("__transaction_state-0")).unwrap();
+    fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1").join(segment), dir.join(segment))
+        .unwrap();
+    for _ in 0..2 {
+        let broker = store.open();
+        let producer = begun(&broker, "id");
+        write(&producer, 0, "v");
+        end(&producer, true);
+        broker.close().unwrap();
+        assert_eq!(names(dir, "-stray").len(), 1);
+        fs::remove_file(dir.join("__transaction_state.topic")).unwrap();
+    }
+    assert_eq!(committed(&store.open(), 0), ["v", "v"]);
+}
