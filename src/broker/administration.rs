@@ -2,8 +2,8 @@
 
 use super::broker::Broker;
 use crate::config::TopicConfig;
-use crate::error::{Error, ErrorKind, Result};
-use crate::topic::{TopicDescription, is_internal};
+use crate::error::Result;
+use crate::topic::TopicDescription;
 
 impl Broker {
     /// Creates a topic with partitions `0..partitions`. Durable when it returns.
@@ -15,10 +15,7 @@ impl Broker {
     /// [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) outside 1 to
     /// [`MAX_PARTITIONS`](crate::MAX_PARTITIONS), [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
-        self.check_change(name)?;
-        let topic = self.engine().topics.create(name, partitions, config)?;
-        self.engine().coordinator.begin_with(&topic);
-        Ok(topic.describe())
+        Ok(self.engine().create_topic(name, partitions, config)?.describe())
     }
 
     /// Replaces all settings of a topic. Durable when it returns, and in use: by running producers and consumers, too, and
@@ -47,8 +44,7 @@ impl Broker {
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), and what the disk answers; then the old settings hold.
     pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
-        self.check_change(name)?;
-        Ok(self.engine().topics.alter(name, config)?.describe())
+        Ok(self.engine().alter_topic(name, config)?.describe())
     }
 
     /// Adds partitions to a topic until it has `count` of them. Durable when it returns. Running producers use them from
@@ -65,10 +61,7 @@ impl Broker {
     /// belongs to the engine, [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), and what the disk
     /// answers; then none is added.
     pub fn create_partitions(&self, name: &str, count: i32) -> Result<TopicDescription> {
-        self.check_change(name)?;
-        let topic = self.engine().topics.create_partitions(name, count)?;
-        self.engine().coordinator.begin_with(&topic);
-        Ok(topic.describe())
+        Ok(self.engine().create_partitions(name, count)?.describe())
     }
 
     /// Deletes a topic with all its records, and what groups have committed for it. When it returns, no crash brings the
@@ -89,24 +82,7 @@ impl Broker {
     /// and something is left of it, which keeps its name from being free: the same
     /// call goes on with it, or the next open.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
-        self.check_change(name)?;
-        let forget = |topic: &str| {
-            self.engine().shares.forget_topic(topic)?;
-            self.engine().coordinator.forget_topic(topic)
-        };
-        let outcome = self.engine().topics.delete(name, forget);
-        self.engine().lingering.run_now(&*self.engine().clock); // producers let go of it
-        outcome
-    }
-
-    /// Refuses changes of topics after the close, and of those that belong to the engine.
-    fn check_change(&self, name: &str) -> Result<()> {
-        self.engine().check_open()?;
-        if is_internal(name) {
-            let reason = "the engine alone creates, changes and uses it";
-            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
-        }
-        Ok(())
+        self.engine().delete_topic(name)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::broker::Broker;
+use super::engine::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, Result};
 use crate::group::{GroupDescription, GroupListing, SHARE_PROTOCOL_TYPE};
@@ -63,11 +64,7 @@ impl Broker {
         if self.engine().check_process().is_err() {
             return Vec::new();
         }
-        let mut groups = self.engine().coordinator.list();
-        for group in groups.iter_mut().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
-            group.state = self.engine().shares.state(&group.group);
-        }
-        groups
+        self.engine().groups()
     }
 
     /// A group with its members, what it has committed and how far that is from the end. It can be printed.
@@ -201,10 +198,23 @@ impl Broker {
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if it has committed nothing, or nothing that is still kept, and
     /// what the log of the group answers; then a part of the offsets may be gone, and the same call goes on.
     pub fn delete_group(&self, group: &str) -> Result<()> {
-        self.engine().check_open()?;
-        if self.engine().coordinator.is_share_group(group) {
-            return self.engine().shares.delete(group);
+        self.engine().delete_group(group)
+    }
+}
+
+impl Engine {
+    /// As [`Broker::groups`].
+    pub(crate) fn groups(&self) -> Vec<GroupListing> {
+        let mut groups = self.coordinator.list();
+        for group in groups.iter_mut().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
+            group.state = self.shares.state(&group.group);
         }
-        self.engine().coordinator.delete(group)
+        groups
+    }
+
+    /// As [`Broker::delete_group`].
+    pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
+        self.check_open()?;
+        if self.coordinator.is_share_group(group) { self.shares.delete(group) } else { self.coordinator.delete(group) }
     }
 }

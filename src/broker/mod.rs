@@ -33,6 +33,7 @@ mod share_groups;
 mod stats;
 mod tasks;
 mod throttle;
+mod topic_changes;
 mod writable;
 
 pub use broker::Broker;

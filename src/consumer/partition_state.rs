@@ -266,7 +266,7 @@ fn checked(
     (offset, leader_epoch): (Offset, i32),
     policy: AutoOffsetReset,
 ) -> Result<Option<Position>> {
-    let diverges_at = match partition.log()?.end_of_epoch(leader_epoch) {
+    let diverges_at = match partition.log()?.end_of_epoch(leader_epoch).map(|(_, end)| end) {
         Some(end) if offset <= end => return Ok(Some(Position::At(offset, Some(leader_epoch)))),
         end => end,
     };

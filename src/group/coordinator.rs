@@ -116,32 +116,28 @@ impl Coordinator {
         Ok(Member::new(self, settings, waiter, self.clock.instant()))
     }
 
-    pub(super) fn join(&self, link: &Arc<Link>, request: JoinGroup) -> Arc<Call> {
-        let member_id = request.member_id.as_ref().unwrap_or(&request.fresh_id).clone();
-        // Before the event: the group may want the member as soon as it is in.
-        self.links.lock().insert(member_id, link);
-        if let Err(refusal) = self.make_room(&link.settings.group, false) {
-            let call = Call::new(link);
+    pub(super) fn join(&self, group: &str, call: Arc<Call>, request: JoinGroup) -> Arc<Call> {
+        if let Err(refusal) = self.make_room(group, false) {
             call.settle(Answer::Joined(Err(refusal)));
             return call;
         }
-        self.call(link, |machine, call, now| machine.join(&link.settings.group, call, request, now))
+        self.call(group, call, |machine, call, now| machine.join(group, call, request, now))
     }
 
-    pub(super) fn sync(&self, link: &Arc<Link>, request: SyncGroup) -> Arc<Call> {
+    pub(super) fn sync(&self, group: &str, call: Arc<Call>, request: SyncGroup) -> Arc<Call> {
         if !request.assignments.is_empty() {
             // The leader's: all members are recorded in one piece.
-            let len = self.state().machine.record_len_max(&link.settings.group, &request.assignments);
+            let len = self.state().machine.record_len_max(group, &request.assignments);
             if let Err(error) = self.log.make_room(len) {
-                let call = Call::new(link);
                 call.settle(Answer::Synced(Err(Refusal::Unwritten(error))));
                 return call;
             }
         }
-        self.call(link, |machine, call, now| machine.sync(&link.settings.group, call, request, now))
+        self.call(group, call, |machine, call, now| machine.sync(group, call, request, now))
     }
 
-    pub(super) fn heartbeat(&self, group: &str, member: &MemberIdentity) -> result::Result<(), Refusal> {
+    /// A member shows that it is there.
+    pub(crate) fn heartbeat(&self, group: &str, member: &MemberIdentity) -> result::Result<(), Refusal> {
         self.handle(group, |machine, now| (machine.heartbeat(group, member, now), Effects::default()))
     }
 
@@ -167,8 +163,12 @@ impl Coordinator {
         }
     }
 
-    fn call(&self, link: &Arc<Link>, event: impl FnOnce(&mut GroupMachine, CallId, Now) -> Effects) -> Arc<Call> {
-        let call = Call::new(link);
+    fn call(
+        &self,
+        group: &str,
+        call: Arc<Call>,
+        event: impl FnOnce(&mut GroupMachine, CallId, Now) -> Effects,
+    ) -> Arc<Call> {
         let id = {
             let mut state = self.state.lock();
             let id = CallId(state.next_call);
@@ -176,7 +176,7 @@ impl Coordinator {
             state.calls.insert(id, Arc::clone(&call));
             id
         };
-        self.handle(&link.settings.group, |machine, now| ((), event(machine, id, now)));
+        self.handle(group, |machine, now| ((), event(machine, id, now)));
         call
     }
 
@@ -237,9 +237,9 @@ impl Coordinator {
     }
 
     fn answer(&self, call: &Call, answer: Answer) {
-        if let Answer::Joined(Ok(joined)) = &answer {
-            let first_heartbeat = call.link.note_joined(joined, self.clock.instant());
-            first_heartbeat.into_iter().for_each(|first| self.look_after_at(&call.link, first));
+        if let (Answer::Joined(Ok(joined)), Some(link)) = (&answer, &call.link) {
+            let first_heartbeat = link.note_joined(joined, self.clock.instant());
+            first_heartbeat.into_iter().for_each(|first| self.look_after_at(link, first));
         }
         call.settle(answer);
     }

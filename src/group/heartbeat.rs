@@ -3,11 +3,9 @@
 use super::coordinator::Coordinator;
 use super::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, MemberIdentity, Now, Refusal};
 use super::machine::GroupMachine;
-use super::member::Link;
 use super::modern::{BrokerTopics, ModernGroup, TopicsImage};
 use super::record::{ConsumerGroupRecord, CoordinatorRecord};
 use super::recorded::Recorded;
-use crate::sync::Arc;
 
 /// The records that an event asks for, and what is to be said about it.
 type Outcome<T> = Result<(Vec<CoordinatorRecord>, T), Refusal>;
@@ -16,13 +14,10 @@ impl Coordinator {
     /// Lets a member join or go on. What it is told is durable.
     pub(super) fn consumer_heartbeat(
         &self,
-        link: &Arc<Link>,
+        group: &str,
         request: &ConsumerHeartbeat,
     ) -> Result<HeartbeatAnswer, Refusal> {
-        let group = &link.settings.group;
         if request.member_epoch == 0 {
-            // Before the event: there may be news for the member as soon as it is in.
-            self.links.lock().insert(request.member_id.clone(), link);
             self.make_room(group, true)?;
         }
         let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
@@ -62,17 +57,25 @@ impl Coordinator {
         // Who is not in any more has what it wants. Classic groups are not told of those who will return.
         if !will_return {
             self.remove(group, &[leaving]);
-        } else if self.state().machine.is_modern(group) {
-            let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
-                let leave = |group: &mut ModernGroup| Some(group.leave(&leaving, true, topics, now));
-                Ok((machine.change_modern(group, leave).transpose()?.unwrap_or_default(), ()))
-            };
-            let _ = self.change_modern(group, false, event);
+        } else {
+            let _ = self.leave_modern(group, &leaving, true);
         }
     }
 
+    /// Lets a member of a modern group go. A static one that `will_return` keeps its partitions until its session ends.
+    pub(crate) fn leave_modern(&self, group: &str, leaving: &LeavingMember, will_return: bool) -> Result<(), Refusal> {
+        if !self.state().machine.is_modern(group) {
+            return Err(Refusal::GroupIdNotFound);
+        }
+        let event = |machine: &mut GroupMachine, topics: &dyn TopicsImage, now| {
+            let leave = |group: &mut ModernGroup| Some(group.leave(leaving, will_return, topics, now));
+            Ok((machine.change_modern(group, leave).transpose()?.unwrap_or_default(), ()))
+        };
+        self.change_modern(group, false, event).map(drop)
+    }
+
     /// Has members leave. One result for each, in their order.
-    pub(super) fn remove(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), Refusal>> {
+    pub(crate) fn remove(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), Refusal>> {
         if !self.state().machine.is_modern(group) {
             return self.handle(group, |machine, now| machine.leave(group, leaving, now));
         }

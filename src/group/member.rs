@@ -84,17 +84,20 @@ impl LinkState {
 #[derive(Debug)]
 pub(crate) struct Call {
     answer: Mutex<Option<Answer>>,
-    pub(super) link: Arc<Link>,
+    /// Woken when it is there.
+    waiter: Arc<Waiter>,
+    /// Who asks, if that is a member in this process.
+    pub(super) link: Option<Arc<Link>>,
 }
 
 impl Call {
-    pub(super) fn new(link: &Arc<Link>) -> Arc<Self> {
-        Arc::new(Call { answer: Mutex::new(None), link: Arc::clone(link) })
+    pub(super) fn new(waiter: &Arc<Waiter>, link: Option<&Arc<Link>>) -> Arc<Self> {
+        Arc::new(Call { answer: Mutex::new(None), waiter: Arc::clone(waiter), link: link.cloned() })
     }
 
     pub(super) fn settle(&self, answer: Answer) {
         *self.answer.lock() = Some(answer);
-        self.link.waiter.wake_among_others();
+        self.waiter.wake_among_others();
     }
 
     /// The answer, once, if it is there.
@@ -246,7 +249,17 @@ impl Member {
             protocol_type: PROTOCOL_TYPE.to_owned(),
             protocols,
         };
-        self.coordinator.join(&self.link, request)
+        self.announce(request.member_id.as_ref().unwrap_or(&request.fresh_id));
+        self.coordinator.join(&settings.group, self.call(), request)
+    }
+
+    /// Makes the member known to the coordinator before it joins: the group may want it as soon as it is in.
+    fn announce(&self, member_id: &str) {
+        self.coordinator.links.lock().insert(member_id.to_owned(), &self.link);
+    }
+
+    fn call(&self) -> Arc<Call> {
+        Call::new(&self.link.waiter, Some(&self.link))
     }
 
     /// Asks for the assignment; the leader brings everybody's.
@@ -257,7 +270,8 @@ impl Member {
             generation: joined.generation,
         };
         let (protocol_type, protocol) = (Some(PROTOCOL_TYPE.to_owned()), joined.protocol.clone());
-        self.coordinator.sync(&self.link, SyncGroup { member, protocol_type, protocol, assignments })
+        let request = SyncGroup { member, protocol_type, protocol, assignments };
+        self.coordinator.sync(&self.link.settings.group, self.call(), request)
     }
 
     /// Joins a group whose coordinator shares out, or goes on in it, and tells what is not as it was when it spoke last: its
@@ -284,7 +298,10 @@ impl Member {
             client_id: settings.client_id.clone(),
             client_host: LOCAL_HOST.to_owned(),
         };
-        let answer = self.coordinator.consumer_heartbeat(&self.link, &request)?;
+        if request.member_epoch == 0 {
+            self.announce(&request.member_id);
+        }
+        let answer = self.coordinator.consumer_heartbeat(&settings.group, &request)?;
         let identity = MemberIdentity {
             member_id: request.member_id,
             instance_id: request.instance_id,

@@ -106,16 +106,17 @@ impl LeaderEpochs {
         self.entries.iter().rev().find(|(_, start)| *start <= offset).map(|(epoch, _)| *epoch)
     }
 
-    /// Where the records of `epoch` end in a log with the end `log_end`: whoever has read records of that epoch behind it
-    /// has read what is not there any more. `None` for an epoch that the log never had.
+    /// Where the records of `epoch`, or of the one that the log had instead, end in a log with the end `log_end`: whoever has
+    /// read records of that epoch behind it has read what is not there any more. `None` for an epoch that the log never had.
     ///
     /// Rule: KIP-320, `LeaderEpochFileCache.endOffsetFor`.
-    pub(crate) fn end_of(&self, epoch: i32, log_end: Offset) -> Option<Offset> {
+    pub(crate) fn end_of(&self, epoch: i32, log_end: Offset) -> Option<(i32, Offset)> {
         if self.latest() < epoch {
             return None;
         }
-        let later = self.entries.iter().find(|(later, _)| epoch < *later);
-        Some(later.map_or(log_end, |(_, start)| *start))
+        let later = self.entries.partition_point(|(known, _)| *known <= epoch);
+        let known = self.entries[..later].last().map_or(epoch, |(known, _)| *known);
+        Some((known, self.entries.get(later).map_or(log_end, |(_, start)| *start)))
     }
 
     /// The epochs of a log that was cut at `log_end`: those behind it are forgotten, and a new one begins there, larger
@@ -168,8 +169,8 @@ mod tests {
     fn an_epoch_ends_where_the_next_one_begins() {
         let epochs = LeaderEpochs::from_text("0\n3\n1 0\n3 100\n4 150\n").unwrap();
         let ends = [0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_of(epoch, 170));
-        assert_eq!(ends, [Some(0), Some(100), Some(100), Some(150), Some(170), None]);
-        assert_eq!(LeaderEpochs::since(0, 0).end_of(0, 7), Some(7));
+        assert_eq!(ends, [Some((0, 0)), Some((1, 100)), Some((1, 100)), Some((3, 150)), Some((4, 170)), None]);
+        assert_eq!(LeaderEpochs::since(0, 0).end_of(0, 7), Some((0, 7)));
     }
 
     #[test]

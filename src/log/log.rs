@@ -180,8 +180,9 @@ impl Log {
         self.epochs.at(offset)
     }
 
-    /// Where the records of a leader epoch end; `None` if the log never had it.
-    pub(crate) fn end_of_epoch(&self, epoch: i32) -> Option<Offset> {
+    /// Where the records of a leader epoch end, or of the latest before it that the log has, with that epoch; `None` if the log
+    /// never came so far.
+    pub(crate) fn end_of_epoch(&self, epoch: i32) -> Option<(i32, Offset)> {
         self.epochs.end_of(epoch, self.log_end())
     }
 

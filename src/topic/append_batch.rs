@@ -67,25 +67,31 @@ impl Partition {
     ///
     /// It may be in the log: [`Storage`](ErrorKind::Storage), [`Io`](ErrorKind::Io).
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
-        if is_internal(self.name().topic()) {
-            let (topic, reason) = (self.name().topic().to_owned(), "only the engine writes to it");
-            return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
+        let waits = acks == Acks::All;
+        let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
+        self.log_for_batch(batch.len())?; // before it is copied
+        let appended = self.take_batch(&mut batch.to_vec(), synced_by_caller)?;
+        let end = appended.last_offset + 1;
+        if waits && !self.keeps_promise(end, Durability::Os)? {
+            self.sync_to(end)?;
         }
-        let log = self.log()?;
-        self.check_goes_on()?;
-        log.check_failure()?;
-        let mut checked = self.checked(log, batch)?;
+        Ok(appended)
+    }
+
+    /// As [`append_batch`](Partition::append_batch), without the wait and without a copy: the header is changed in its place.
+    /// `synced_by_caller` says that a sync follows at once.
+    pub(crate) fn take_batch(self: &Arc<Self>, batch: &mut [u8], synced_by_caller: bool) -> Result<AppendedBatch> {
+        let log = self.log_for_batch(batch.len())?;
+        let rules = Rules::of(&log.config(), self.clock().now());
+        let rebuilt = validate(batch, &rules, &mut Inflating::begin());
+        let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
+        let checked = rebuilt.as_deref_mut().unwrap_or(batch);
         if !log.usage().has_room(checked.len() as u64) {
             return Err(log.usage().full().in_partition(self.name()));
         }
-        let waits = acks == Acks::All;
-        let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
-        let appended = self.append(&mut checked, Durability::Os, synced_by_caller);
+        let appended = self.append(checked, Durability::Os, synced_by_caller);
         self.wake_waiters();
         let appended = appended?;
-        if waits && !self.keeps_promise(appended.end, Durability::Os)? {
-            self.sync_to(appended.end)?;
-        }
         Ok(AppendedBatch {
             base_offset: appended.base_offset,
             last_offset: appended.end - 1,
@@ -94,16 +100,17 @@ impl Partition {
         })
     }
 
-    /// The batch as the topic stores it.
-    fn checked(&self, log: &Log, batch: &[u8]) -> Result<Vec<u8>> {
-        let rules = Rules::of(&log.config(), self.clock().now());
-        if rules.max_message_bytes < batch.len() {
-            let (size, limit) = (batch.len(), rules.max_message_bytes); // before it is copied
-            return Err(self.rejected(Rejection::TooLarge { size, limit }));
+    /// The log, if it takes somebody else's batch of `size` bytes.
+    fn log_for_batch(&self, size: usize) -> Result<&Log> {
+        if is_internal(self.name().topic()) {
+            let (topic, reason) = (self.name().topic().to_owned(), "only the engine writes to it");
+            return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
         }
-        let mut batch = batch.to_vec();
-        let rebuilt = validate(&mut batch, &rules, &mut Inflating::begin());
-        Ok(rebuilt.map_err(|rejection| self.rejected(rejection))?.unwrap_or(batch))
+        let log = self.log()?;
+        self.check_goes_on()?;
+        log.check_failure()?;
+        let limit = log.config().get_max_message_bytes();
+        if size <= limit { Ok(log) } else { Err(self.rejected(Rejection::TooLarge { size, limit })) }
     }
 
     #[cold]
