@@ -66,6 +66,7 @@
 //! | `async` | off | [`Consumer`] as a `Stream`; futures need no feature |
 //! | `kafka` | off | the same program on a Kafka [cluster](crate::manual::cluster), or a mirror to one; needs a C compiler |
 //! | `kafka-ssl` | off | TLS and SCRAM for `kafka`; needs OpenSSL |
+//! | `server` | off | a [server](crate::manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
 //! | `metrics` | off | numbers for the recorder of the `metrics` crate: see [`manual::metrics`] |
 //! | `simulation` | off | for tests: a disk with power cuts and faults, and a `MockConsumer` |
 
@@ -96,12 +97,16 @@ mod record;
 mod schedule;
 mod segment;
 pub mod serialization;
+#[cfg(feature = "server")]
+pub mod server;
 mod share;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod store;
 mod sync;
 mod sys;
+#[cfg(feature = "server")]
+pub mod testing;
 mod topic;
 mod transaction;
 pub mod typed;

@@ -211,6 +211,12 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Number of bytes that are left.
+    #[cfg(feature = "server")]
+    pub(crate) fn remaining(&self) -> usize {
+        self.left.len()
+    }
+
     /// Refuses bytes that are left.
     pub(crate) fn end(self) -> Result<(), Malformed> {
         match self.left.len() {

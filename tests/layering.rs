@@ -17,8 +17,8 @@ const LEVELS: &[&[&str]] = &[
     &["broker", "check"],
     &["producer", "consumer"],
     &["queue"],
-    &["kafka", "typed"],
-    &["admin", "fetch", "fuzzing", "manual", "simulation", "store"],
+    &["kafka", "server", "typed"],
+    &["admin", "fetch", "fuzzing", "manual", "simulation", "store", "testing"],
 ];
 
 /// Level 0 has its own order: what the left side may use of it.
@@ -32,7 +32,7 @@ const GROUND: &[(&str, &[&str])] = &[
 ];
 
 /// Modules that threads may be started in, and those that may ask the system for the time or hold `unsafe`.
-const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "sys/sync_pool.rs"];
+const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync_pool.rs"];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "record/crc.rs",

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::commands::{bench, consume, groups, log, mirror, produce, queue, stats, top, topics};
+use crate::commands::{bench, consume, groups, log, mirror, produce, queue, serve, stats, top, topics, users};
 
 const EXAMPLES: &str = "\
 Examples:
   thalweg topics                          the topics of ./thalweg-data
   thalweg -d /var/lib/app consume orders  every record of a topic
   journalctl -o cat | thalweg produce journal
+  thalweg serve                           lets Kafka's clients connect
   thalweg log verify                      looks for damage
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 damage was found.";
@@ -45,6 +46,8 @@ pub(crate) enum Command {
     Queue(queue::Queue),
     Log(log::Log),
     Mirror(mirror::Mirror),
+    Serve(serve::Serve),
+    Users(users::Users),
     Stats(stats::Stats),
     Top(top::Top),
     Bench(bench::Bench),

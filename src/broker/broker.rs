@@ -299,6 +299,13 @@ impl Broker {
         self.open.read().as_ref()?.directory.id()
     }
 
+    /// By what Kafka's clients know the directory: its cluster, and itself as a node of it.
+    #[cfg(feature = "server")]
+    pub(crate) fn identity(&self) -> Result<(String, i32)> {
+        let open = self.open.read();
+        Ok(open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory.identity())
+    }
+
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }

@@ -78,9 +78,22 @@ impl DataDirectory {
     /// What tells it from all others, if its `meta.properties` says so.
     #[cfg(feature = "kafka")]
     pub(super) fn id(&self) -> Option<String> {
+        self.property("directory.id")
+    }
+
+    /// Kafka's `cluster.id` and `node.id`, by which clients know it; made up where `meta.properties` does not say.
+    #[cfg(feature = "server")]
+    pub(super) fn identity(&self) -> (String, i32) {
+        let cluster_id = self.property("cluster.id").unwrap_or_else(|| id_text(Uuid::nil()));
+        let node_id = self.property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
+        (cluster_id, node_id.unwrap_or(0))
+    }
+
+    #[cfg(any(feature = "kafka", feature = "server"))]
+    fn property(&self, key: &str) -> Option<String> {
         let text = read_text(&*self.disk, &self.path.join(META_PROPERTIES)).ok()?;
-        let id = text.lines().find_map(|line| line.strip_prefix("directory.id="))?.trim();
-        (!id.is_empty()).then(|| id.to_owned())
+        let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?.trim();
+        (!value.is_empty()).then(|| value.to_owned())
     }
 
     fn mark_as_ours(&self) -> Result<()> {

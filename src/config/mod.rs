@@ -28,6 +28,8 @@ mod producer_keys;
 mod producer_settings;
 #[cfg(test)]
 pub(crate) mod producer_tests;
+#[cfg(feature = "server")]
+mod server_settings;
 #[cfg(test)]
 mod settings_page_tests;
 mod share_modes;
@@ -52,6 +54,8 @@ pub use consumer_settings::ConsumerConfig;
 pub use group_protocol::GroupProtocol;
 pub use isolation_level::IsolationLevel;
 pub use producer_settings::ProducerConfig;
+#[cfg(feature = "server")]
+pub use server_settings::{ClientAuth, ServerConfig};
 pub use share_modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 pub use share_settings::ShareConsumerConfig;
 pub use topic_compression::TopicCompression;

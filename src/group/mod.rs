@@ -34,6 +34,8 @@ mod read_only;
 mod readers;
 mod record;
 mod recorded;
+#[cfg(feature = "server")]
+pub(crate) mod remote;
 mod share;
 mod timer;
 mod transactional;

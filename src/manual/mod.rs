@@ -95,6 +95,11 @@ pub mod settings {}
 #[doc = include_str!("speed.md")]
 pub mod speed {}
 
+/// Letting Kafka's clients connect.
+///
+#[doc = include_str!("server.md")]
+pub mod server {}
+
 /// What is different on macOS and Windows.
 ///
 #[doc = include_str!("systems.md")]

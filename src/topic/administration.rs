@@ -29,10 +29,7 @@ use crate::sync::Arc;
 impl Topics {
     /// Creates a topic; durable when it returns.
     pub(crate) fn create(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
-        check_topic_name(name)?;
-        check_partition_count(partitions, 1)?;
-        config.check()?;
-        config.check_codec()?;
+        check_new(name, partitions, &config)?;
         let changing = self.begin_change()?;
         self.check_free(name, &changing)?;
         let file = TopicFile { state: TopicState::Creating, id: Uuid::new_v4(), partitions, made: None, config };
@@ -51,6 +48,13 @@ impl Topics {
         })?;
         self.publish(&topic.name, Some(&topic));
         Ok(topic)
+    }
+
+    /// Refuses what [`create`](Topics::create) would refuse, and creates nothing.
+    #[cfg(feature = "server")]
+    pub(crate) fn check_creation(&self, name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
+        check_new(name, partitions, config)?;
+        self.check_free(name, &*self.begin_change()?)
     }
 
     fn check_free(&self, name: &str, changing: &Changing) -> Result<()> {
@@ -221,4 +225,11 @@ impl Topics {
 pub(super) fn check_partition_count(count: i32, min: i32) -> Result<()> {
     let is_possible = (min..=MAX_PARTITIONS).contains(&count);
     if is_possible { Ok(()) } else { Err(Error::new(ErrorKind::InvalidPartitions { requested: count })) }
+}
+
+fn check_new(name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
+    check_topic_name(name)?;
+    check_partition_count(partitions, 1)?;
+    config.check()?;
+    config.check_codec()
 }

@@ -7,6 +7,7 @@ use super::deadlines::Deadlines;
 use super::fetch_options::FetchOptions;
 use super::partition::Partition;
 use super::waiters::Waiter;
+use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{FetchBudget, Fetched, Stop};
 use crate::sync::{Arc, AtomicU64, Ordering};
@@ -56,10 +57,22 @@ impl Look {
     /// Reads one partition.
     #[inline]
     pub(crate) fn read(&mut self, partition: &Partition, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
-        let limit = options.max_partition_bytes.min(self.left);
+        self.read_within(options.max_partition_bytes, partition, offset, options.isolation_level)
+    }
+
+    /// As [`read`](Look::read), at most `bytes_max` bytes.
+    #[inline]
+    pub(super) fn read_within(
+        &mut self,
+        bytes_max: usize,
+        partition: &Partition,
+        offset: Offset,
+        level: IsolationLevel,
+    ) -> Result<Fetched> {
+        let limit = bytes_max.min(self.left);
         let crosses_segments = partition.fetch_limits().crosses_segments;
         let budget = FetchBudget { bytes_max: limit, at_least_one: self.at_least_one, crosses_segments };
-        let fetched = partition.fetch_now(offset, options.isolation_level, budget);
+        let fetched = partition.fetch_now(offset, level, budget);
         match &fetched {
             Ok(fetched) => {
                 let len = fetched.len();

@@ -59,6 +59,8 @@ pub struct Fetcher {
 struct Place {
     partition: Arc<Partition>,
     offset: Offset,
+    /// Most bytes of its batches in one answer, where they are not those of all.
+    bytes_max: Option<usize>,
     read_ahead: ReadAhead,
 }
 
@@ -79,8 +81,16 @@ impl Fetcher {
             let reason = "the fetcher has this partition already";
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
-        self.places.push(Place { partition, offset, read_ahead: ReadAhead::default() });
+        self.places.push(Place { partition, offset, bytes_max: None, read_ahead: ReadAhead::default() });
         Ok(())
+    }
+
+    /// As [`add`](Fetcher::add), for a partition that the fetcher has not, with its own limit in the place of
+    /// [`max_partition_bytes`](FetchOptions::max_partition_bytes).
+    #[cfg(feature = "server")]
+    pub(crate) fn add_with_limit(&mut self, partition: Arc<Partition>, offset: Offset, bytes_max: usize) {
+        let (bytes_max, read_ahead) = (Some(bytes_max), ReadAhead::default());
+        self.places.push(Place { partition, offset, bytes_max, read_ahead });
     }
 
     /// Removes a partition. Returns whether it was there.
@@ -154,7 +164,10 @@ impl Fetcher {
     fn look(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
         let Some(limits) = self.limits() else { return (Vec::new(), None) };
         let mut look = Look::new(&self.options, limits);
-        let read = |place: &Place| look.read(&place.partition, place.offset, &self.options);
+        let read = |place: &Place| {
+            let bytes_max = place.bytes_max.unwrap_or(self.options.max_partition_bytes);
+            look.read_within(bytes_max, &place.partition, place.offset, self.options.isolation_level)
+        };
         let mut answers: Vec<_> = self.places.iter().map(read).collect();
         let mut missing = look.missing();
         if missing.is_some() && !self.options.max_wait.is_zero() {

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use uuid::Uuid;
+
 use super::topic::Topic;
 use crate::sync::Arc;
 
@@ -9,6 +11,8 @@ use crate::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct TopicMap {
     topics: HashMap<Arc<str>, Arc<Topic>>,
+    /// Their names by their ids.
+    by_id: HashMap<Uuid, Arc<str>>,
     /// How many topics have each name in Kafka's metrics, for names that can share one.
     in_metrics: HashMap<String, usize>,
 }
@@ -16,6 +20,11 @@ pub(super) struct TopicMap {
 impl TopicMap {
     pub(super) fn get(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(name)
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn find_by_id(&self, id: Uuid) -> Option<&Arc<Topic>> {
+        self.get(self.by_id.get(&id)?).filter(|topic| topic.id() == id)
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -37,6 +46,7 @@ impl TopicMap {
     /// Makes `topic` what its name stands for, and returns what it stood for before.
     pub(super) fn insert(&mut self, topic: Arc<Topic>) -> Option<Arc<Topic>> {
         let name = Arc::clone(topic.name());
+        self.by_id.insert(topic.id(), Arc::clone(&name));
         let former = self.topics.insert(Arc::clone(&name), topic);
         if former.is_none()
             && let Some(name) = name_in_metrics(&name)
@@ -49,6 +59,7 @@ impl TopicMap {
     /// Makes the name stand for nothing, and returns what it stood for before.
     pub(super) fn remove(&mut self, name: &str) -> Option<Arc<Topic>> {
         let former = self.topics.remove(name)?;
+        self.by_id.remove(&former.id());
         if let Some(name) = name_in_metrics(name)
             && let Some(count) = self.in_metrics.get_mut(&name)
         {
@@ -68,8 +79,6 @@ fn name_in_metrics(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
-
     use super::*;
     use crate::config::TopicConfig;
 

@@ -113,6 +113,18 @@ impl Topics {
         }))
     }
 
+    /// The topic with this id.
+    #[cfg(feature = "server")]
+    pub(crate) fn find_by_id(&self, id: uuid::Uuid) -> Option<Arc<Topic>> {
+        self.by_name.read().find_by_id(id).cloned()
+    }
+
+    /// The data directory.
+    #[cfg(feature = "server")]
+    pub(crate) fn dir(&self) -> &std::path::Path {
+        &self.place.dir
+    }
+
     /// Whether the files of all topics could be read: else one that is not here may be there all the same.
     pub(crate) fn are_all_readable(&self) -> bool {
         self.unreadable.is_empty()

@@ -7,9 +7,11 @@ pub(crate) mod log;
 pub(crate) mod mirror;
 pub(crate) mod produce;
 pub(crate) mod queue;
+pub(crate) mod serve;
 pub(crate) mod stats;
 pub(crate) mod top;
 pub(crate) mod topics;
+pub(crate) mod users;
 
 use std::io::{self, Write};
 
@@ -28,6 +30,8 @@ pub(crate) fn run(cli: &Cli) -> Result<()> {
         Command::Log(log) => log.run(&cli.common),
         Command::Stats(stats) => stats.run(&cli.common),
         Command::Mirror(mirror) => mirror.run(&cli.common),
+        Command::Serve(serve) => serve.run(&cli.common),
+        Command::Users(users) => users.run(),
         Command::Top(top) => top.run(&cli.common),
         Command::Bench(bench) => bench.run(&cli.common),
         Command::Completions { shell } => {

@@ -169,6 +169,12 @@ impl ClassicGroup {
         &self.protocol_type
     }
 
+    /// Number of members, and of those who were told to come again.
+    #[cfg(feature = "server")]
+    pub(in crate::group) fn size(&self) -> usize {
+        self.members.len() + self.pending.len()
+    }
+
     /// What each member told the assignor of this generation: for consumers, their subscriptions.
     pub(in crate::group) fn subscriptions(&self) -> impl Iterator<Item = &[u8]> {
         self.members.iter().map(|member| member.metadata(self.protocol.as_deref()))

@@ -203,6 +203,12 @@ impl ModernGroup {
         self.records.is_unknown()
     }
 
+    /// Number of members.
+    #[cfg(feature = "server")]
+    pub(crate) fn size(&self) -> usize {
+        self.records.members.len()
+    }
+
     pub(crate) fn state(&self) -> ConsumerGroupState {
         self.records.state()
     }

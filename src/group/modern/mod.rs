@@ -50,6 +50,8 @@ mod timers;
 mod topics_image;
 
 pub(crate) use config::ModernConfig;
+#[cfg(feature = "server")]
+pub(crate) use description::ConsumerGroupDescription;
 pub(crate) use description::ConsumerMemberDescription;
 pub(crate) use group::ModernGroup;
 pub(crate) use group_records::ConsumerGroupState;

@@ -1,0 +1,63 @@
+//! `thalweg users`.
+
+use std::io::{self, BufRead, IsTerminal, Read};
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use thalweg::server::{remove_user, set_password};
+
+use crate::failure::{Result, failed};
+
+/// More than any password has.
+const LINE_MAX: u64 = 4096;
+
+const EXAMPLES: &str = "\
+Examples:
+  thalweg users add alice --credentials users            asks for the password
+  thalweg users add sensor --credentials users < secret  takes the first line
+  thalweg users remove alice --credentials users";
+
+/// Change who may connect to `thalweg serve`, also while it runs
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Users {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Add a user, or change the password
+    Add(User),
+    /// Remove a user
+    Remove(User),
+}
+
+#[derive(Args, Debug)]
+struct User {
+    name: String,
+    /// The file of users
+    #[arg(long, value_name = "FILE")]
+    credentials: PathBuf,
+}
+
+impl Users {
+    pub(crate) fn run(&self) -> Result<()> {
+        match &self.action {
+            Action::Add(User { name, credentials }) => Ok(set_password(credentials, name, &password()?)?),
+            Action::Remove(User { name, credentials }) => match remove_user(credentials, name)? {
+                true => Ok(()),
+                false => failed(format!("{} has no user {name}", credentials.display())),
+            },
+        }
+    }
+}
+
+fn password() -> Result<String> {
+    if !io::stdin().is_terminal() {
+        let line = io::stdin().lock().take(LINE_MAX).lines().next().transpose()?.unwrap_or_default();
+        return Ok(line.trim_start_matches('\u{feff}').to_owned());
+    }
+    let password = rpassword::prompt_password("Password: ")?;
+    if password == rpassword::prompt_password("Again: ")? { Ok(password) } else { failed("the two passwords differ") }
+}

@@ -1,0 +1,182 @@
+//! Producing and fetching.
+
+use std::io::Write;
+
+use thalweg::server::ServerConfig;
+use thalweg::{Compression, ProducerConfig, ProducerRecord, TimestampType, TopicConfig, TopicPartition};
+
+use crate::wire::*;
+
+pub(crate) fn produced(mut response: k::ProduceResponseData) -> k::PartitionProduceResponse {
+    response.responses.remove(0).partition_responses.remove(0)
+}
+
+pub(crate) fn fetched(mut response: k::FetchResponseData) -> k::fetch_response::PartitionData {
+    response.responses.remove(0).partitions.remove(0)
+}
+
+pub(crate) fn list_offset(topic: &str, timestamp: i64) -> k::ListOffsetsRequestData {
+    let partitions = vec![m!(ListOffsetsPartition { timestamp })];
+    m!(ListOffsetsRequestData { replica_id: -1, topics: vec![m!(ListOffsetsTopic { name: s(topic), partitions })] })
+}
+
+#[test]
+fn what_is_sent_in_any_version_comes_back_in_every_version_as_the_file_has_it() {
+    let (server, batch) = (serve(ServerConfig::new()), batch(&[7; 200_000]));
+    let mut wire = Wire::to(&server); // without ApiVersions, as kafkajs
+    for (offset, version) in (0..).zip(3..=12) {
+        let answer = produced(wire.ask(version, &produce("t", &batch)));
+        assert_eq!((answer.error_code, answer.base_offset, answer.log_append_time_ms), (0, offset, -1));
+    }
+    let file = std::fs::read(server.path().join("t-0/00000000000000000000.log")).unwrap();
+    for (version, isolation_level) in (4..=17).flat_map(|version| [(version, 0), (version, 1)]) {
+        let mut request = k::FetchRequestData { isolation_level, ..fetch("t", 1) };
+        request.topics[0].topic_id = topic_id(server.broker(), "t");
+        let answer = fetched(wire.ask(version, &request));
+        assert_eq!((answer.error_code, answer.high_watermark, answer.last_stable_offset), (0, 10, 10));
+        assert_eq!(answer.aborted_transactions.is_some(), isolation_level == 1);
+        assert!(answer.records.unwrap() == file[batch.len()..10 * batch.len()], "version {version}");
+    }
+}
+
+#[test]
+fn answers_keep_the_order_of_requests_wherever_the_stream_is_cut() {
+    let (server, batches) = (serve(ServerConfig::new()), [batch(b"a"), batch(&[1; 50_000]), batch(&[2; 140_000])]);
+    let mut wire = Wire::to(&server);
+    let mut stream = Vec::new();
+    for number in 0..60 {
+        let request = k::ProduceRequestData { acks: [-1, 0, 1, -1][number % 4], ..produce("t", &batches[number % 3]) };
+        stream.extend(frame(0, 9, &request.body(9)));
+    }
+    stream.extend(frame(2, 1, &list_offset("t", -1).body(1)));
+    let (slowly, fast) = stream.split_at(300);
+    slowly.chunks(1).chain(fast.chunks(99_991)).for_each(|part| wire.0.write_all(part).unwrap());
+    for offset in (0..60).filter(|offset| offset % 4 != 1) {
+        assert_eq!(produced(wire.receive::<k::ProduceRequestData>(9)).base_offset, offset);
+    }
+    assert_eq!(wire.receive::<k::ListOffsetsRequestData>(1).topics[0].partitions[0].offset, 60);
+}
+
+#[test]
+fn what_a_client_sends_before_it_closes_is_stored() {
+    let (server, batch) = (serve(ServerConfig::new()), batch(b"a"));
+    let mut wire = Wire::to(&server);
+    (0..100).for_each(|_| wire.send(9, &k::ProduceRequestData { acks: 0, ..produce("t", &batch) }));
+    drop(wire);
+    let partition = server.broker().partition(&TopicPartition::new("t", 0)).unwrap();
+    eventually(|| partition.high_watermark().unwrap() == 100);
+}
+
+#[test]
+fn latest_is_behind_all_that_was_acknowledged() {
+    let (server, batch) = (serve(ServerConfig::new()), batch(b"a"));
+    let mut wire = Wire::to(&server);
+    for version in 1..=8 {
+        wire.ask(9, &k::ProduceRequestData { acks: 1, ..produce("t", &batch) });
+        let found =
+            [-1, -2, 0, i64::MAX].map(|time| wire.ask(version, &list_offset("t", time)).topics[0].partitions[0].offset);
+        assert_eq!(found, [version.into(), 0, 0, -1]);
+    }
+    for version in 2..=4 {
+        let partitions = [0, 1].map(|leader_epoch| m!(OffsetForLeaderPartition { leader_epoch })).into();
+        let request = m!(OffsetForLeaderEpochRequestData {
+            topics: vec![m!(OffsetForLeaderTopic { topic: s("t"), partitions })]
+        });
+        let ends = wire.ask(version, &request).topics.remove(0).partitions;
+        assert_eq!(ends.iter().map(|end| (end.leader_epoch, end.end_offset)).collect::<Vec<_>>(), [(0, 8), (-1, -1)]);
+    }
+}
+
+#[test]
+fn a_repeated_batch_is_answered_as_the_first_time() {
+    let (server, batch) = (serve(ServerConfig::new()), batch_by(ProducerConfig::new(), b"a"));
+    let stamped = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
+    server.broker().alter_topic("t", stamped).unwrap();
+    let [first, second] = [(); 2].map(|()| produced(Wire::to(&server).ask(9, &produce("t", &batch))));
+    assert!(first.base_offset == 0 && first.log_append_time_ms > 0);
+    assert_eq!(first, second);
+}
+
+#[test]
+fn a_batch_that_cannot_be_taken_gets_kafkas_error() {
+    let (server, good) = (serve(ServerConfig::new()), batch(&[1; 2000]));
+    server.broker().create_topic("small", 1, TopicConfig::new().max_message_bytes(1000)).unwrap();
+    let mut damaged = good.to_vec();
+    damaged[100] ^= 1;
+    let zstd = batch_by(ProducerConfig::new().compression_type(Compression::Zstd), &[1; 2000]);
+    let mut wire = Wire::to(&server);
+    for (version, request, code) in [
+        (9, produce("t", &damaged.into()), Code::CorruptMessage),
+        (9, produce("t", &good.repeat(2).into()), Code::InvalidRecord),
+        (9, produce("t", &Bytes::new()), Code::InvalidRecord),
+        (9, produce("small", &good), Code::MessageTooLarge),
+        (9, produce("missing", &good), Code::UnknownTopicOrPartition),
+        (9, k::ProduceRequestData { acks: 2, ..produce("t", &good) }, Code::InvalidRequiredAcks),
+        (6, produce("t", &zstd), Code::UnsupportedCompressionType),
+    ] {
+        assert_eq!(Code::from(produced(wire.ask(version, &request)).error_code), code);
+    }
+    assert_eq!(produced(wire.ask(7, &produce("t", &zstd))).base_offset, 0);
+    wire.send(9, &k::ProduceRequestData { acks: 0, ..produce("missing", &good) });
+    assert_eq!(wire.next(), None);
+}
+
+#[test]
+fn fetches_wait_without_a_thread_each_until_a_local_record_comes() {
+    let server = serve(ServerConfig::new().num_network_threads(1));
+    let mut waiting: Vec<_> = (0..100).map(|_| Wire::to(&server)).collect();
+    waiting.iter_mut().for_each(|wire| wire.send(12, &fetch("t", 0)));
+    let impatient = k::FetchRequestData { max_wait_ms: 20, ..fetch("t", 0) };
+    assert_eq!(fetched(Wire::to(&server).ask(12, &impatient)).records, Some(Bytes::new()));
+    let producer = server.broker().producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("t", "local").partition(0)).unwrap().wait().unwrap();
+    for mut wire in waiting {
+        assert!(fetched(wire.receive::<k::FetchRequestData>(12)).records.unwrap().ends_with(b"local\0"));
+    }
+}
+
+#[test]
+fn limits_cut_between_batches_and_the_first_batch_always_comes() {
+    let (server, batch) = (serve(ServerConfig::new()), batch(&[1; 1000]));
+    let mut wire = Wire::to(&server);
+    for index in [0, 0, 0, 1, 1] {
+        let mut request = produce("t", &batch);
+        request.topic_data[0].partition_data[0].index = index;
+        wire.ask(9, &request);
+    }
+    for (max_bytes, partition_max_bytes, min_bytes, batches) in
+        [(1, 9000, 1, [1, 0]), (9000, 1, 1, [1, 0]), (4500, 9000, 1, [3, 1]), (9000, 1500, 2900, [1, 1])]
+    {
+        let mut request = k::FetchRequestData { max_bytes, min_bytes, ..fetch("t", 0) };
+        let wanted = |partition| m!(fetch_request::FetchPartition { partition, partition_max_bytes });
+        request.topics[0].partitions = [0, 1, 0].map(wanted).into();
+        let answer = wire.ask(12, &request).responses.remove(0).partitions;
+        let lens: Vec<_> = answer.into_iter().map(|partition| partition.records.unwrap().len()).collect();
+        assert_eq!(lens, batches.map(|count| count * batch.len()));
+    }
+}
+
+#[test]
+fn a_fetch_that_cannot_be_served_does_not_wait() {
+    let server = serve(ServerConfig::new());
+    let mut wire = Wire::to(&server);
+    let (mut from_the_future, mut diverged) = (fetch("t", 0), fetch("t", 5));
+    from_the_future.topics[0].partitions[0].current_leader_epoch = 1;
+    diverged.topics[0].partitions[0].last_fetched_epoch = 0;
+    for (version, request, code) in [
+        (12, fetch("t", 1), Code::OffsetOutOfRange),
+        (12, fetch("t", i64::MIN), Code::OffsetOutOfRange),
+        (12, fetch("missing", 0), Code::UnknownTopicOrPartition),
+        (13, fetch("t", 0), Code::UnknownTopicId),
+        (12, from_the_future, Code::UnknownLeaderEpoch),
+    ] {
+        assert_eq!(Code::from(fetched(wire.ask(version, &request)).error_code), code);
+    }
+    let divergence = fetched(wire.ask(12, &diverged)).diverging_epoch;
+    assert_eq!((divergence.epoch, divergence.end_offset), (0, 0));
+    let in_session = k::FetchRequestData { session_id: 9, session_epoch: 1, ..fetch("t", 0) };
+    assert_eq!(Code::from(wire.ask(12, &in_session).error_code), Code::FetchSessionIdNotFound);
+    wire.send(12, &fetch("t", 0));
+    server.broker().delete_topic("t").unwrap();
+    assert_eq!(Code::from(fetched(wire.receive::<k::FetchRequestData>(12)).error_code), Code::UnknownTopicOrPartition);
+}

@@ -1,0 +1,208 @@
+//! A client that sends exactly what it is told to.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+pub(crate) use bytes::{Bytes, BytesMut};
+pub(crate) use kacrab_protocol::generated::{self as k, ErrorCode as Code};
+use kacrab_protocol::version::{request_header_version, response_header_version};
+pub(crate) use kacrab_protocol::{KafkaString, KafkaUuid};
+use thalweg::server::ServerConfig;
+use thalweg::testing::TestServer;
+use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+
+/// Longer than anything takes that works.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A message with these fields, and defaults for the others.
+macro_rules! m {
+    ($($name:ident)::+ { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        k::$($name)::+ { $($field $(: $value)?,)* ..Default::default() }
+    };
+}
+
+pub(crate) trait Request {
+    const KEY: i16;
+    type Response;
+    fn body(&self, version: i16) -> BytesMut;
+    fn response(bytes: &mut Bytes, version: i16) -> Self::Response;
+}
+
+/// Makes messages something to [`ask`](Wire::ask).
+macro_rules! requests {
+    ($($key:literal $request:ident => $response:ident;)*) => {$(
+        impl Request for k::$request {
+            const KEY: i16 = $key;
+            type Response = k::$response;
+
+            fn body(&self, version: i16) -> BytesMut {
+                let mut bytes = BytesMut::new();
+                self.write(&mut bytes, version).unwrap();
+                bytes
+            }
+
+            fn response(bytes: &mut Bytes, version: i16) -> Self::Response {
+                k::$response::read(bytes, version).unwrap()
+            }
+        }
+    )*};
+}
+
+requests! {
+    0 ProduceRequestData => ProduceResponseData;
+    1 FetchRequestData => FetchResponseData;
+    2 ListOffsetsRequestData => ListOffsetsResponseData;
+    3 MetadataRequestData => MetadataResponseData;
+    8 OffsetCommitRequestData => OffsetCommitResponseData;
+    9 OffsetFetchRequestData => OffsetFetchResponseData;
+    10 FindCoordinatorRequestData => FindCoordinatorResponseData;
+    11 JoinGroupRequestData => JoinGroupResponseData;
+    12 HeartbeatRequestData => HeartbeatResponseData;
+    13 LeaveGroupRequestData => LeaveGroupResponseData;
+    14 SyncGroupRequestData => SyncGroupResponseData;
+    15 DescribeGroupsRequestData => DescribeGroupsResponseData;
+    16 ListGroupsRequestData => ListGroupsResponseData;
+    17 SaslHandshakeRequestData => SaslHandshakeResponseData;
+    18 ApiVersionsRequestData => ApiVersionsResponseData;
+    19 CreateTopicsRequestData => CreateTopicsResponseData;
+    20 DeleteTopicsRequestData => DeleteTopicsResponseData;
+    21 DeleteRecordsRequestData => DeleteRecordsResponseData;
+    22 InitProducerIdRequestData => InitProducerIdResponseData;
+    23 OffsetForLeaderEpochRequestData => OffsetForLeaderEpochResponseData;
+    32 DescribeConfigsRequestData => DescribeConfigsResponseData;
+    33 AlterConfigsRequestData => AlterConfigsResponseData;
+    35 DescribeLogDirsRequestData => DescribeLogDirsResponseData;
+    36 SaslAuthenticateRequestData => SaslAuthenticateResponseData;
+    37 CreatePartitionsRequestData => CreatePartitionsResponseData;
+    42 DeleteGroupsRequestData => DeleteGroupsResponseData;
+    44 IncrementalAlterConfigsRequestData => IncrementalAlterConfigsResponseData;
+    46 ListPartitionReassignmentsRequestData => ListPartitionReassignmentsResponseData;
+    47 OffsetDeleteRequestData => OffsetDeleteResponseData;
+    60 DescribeClusterRequestData => DescribeClusterResponseData;
+    68 ConsumerGroupHeartbeatRequestData => ConsumerGroupHeartbeatResponseData;
+    69 ConsumerGroupDescribeRequestData => ConsumerGroupDescribeResponseData;
+    74 ListConfigResourcesRequestData => ListConfigResourcesResponseData;
+    75 DescribeTopicPartitionsRequestData => DescribeTopicPartitionsResponseData;
+}
+
+pub(crate) struct Wire<S = TcpStream>(pub(crate) S);
+
+impl Wire {
+    pub(crate) fn to(server: &TestServer) -> Self {
+        Wire::connect(server.bootstrap_servers())
+    }
+
+    pub(crate) fn connect(address: impl ToSocketAddrs) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Wire(stream)
+    }
+}
+
+impl<S: Read + Write> Wire<S> {
+    pub(crate) fn ask<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+        self.send(version, request);
+        self.receive::<R>(version)
+    }
+
+    /// That the server has closed shows with the next read.
+    pub(crate) fn send<R: Request>(&mut self, version: i16, request: &R) {
+        let _ = self.0.write_all(&frame(R::KEY, version, &request.body(version)));
+    }
+
+    pub(crate) fn receive<R: Request>(&mut self, version: i16) -> R::Response {
+        let frame = self.next().unwrap_or_else(|| panic!("closed instead of an answer to {} v{version}", R::KEY));
+        assert_eq!(frame[..4], i32::from(R::KEY).to_be_bytes(), "the correlation id");
+        let mut body = frame.slice(4 + response_header_version(R::KEY, version) as usize..);
+        let response = R::response(&mut body, version);
+        assert!(body.is_empty());
+        response
+    }
+
+    /// The next answer without its size; `None` if the server has closed.
+    pub(crate) fn next(&mut self) -> Option<Bytes> {
+        let mut read = |len: usize| {
+            let mut bytes = vec![0; len];
+            match self.0.read_exact(&mut bytes) {
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                    panic!("no answer, and no end")
+                }
+                outcome => outcome.ok().map(|()| bytes),
+            }
+        };
+        let size = u32::from_be_bytes(read(4)?.try_into().unwrap());
+        read(size as usize).map(Bytes::from)
+    }
+}
+
+/// A request whose correlation id is its key.
+pub(crate) fn frame(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
+    let tags: &[u8] = if request_header_version(key, version) == 2 { &[0] } else { &[] };
+    sized(
+        &[&key.to_be_bytes()[..], &version.to_be_bytes(), &i32::from(key).to_be_bytes(), b"\0\x04test", tags, body]
+            .concat(),
+    )
+}
+
+pub(crate) fn sized(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+pub(crate) fn s(text: &str) -> KafkaString {
+    text.to_owned().into()
+}
+
+/// A server with the topic `t`, which has two partitions.
+pub(crate) fn serve(config: ServerConfig) -> TestServer {
+    let server = thalweg::testing::server_with(BrokerConfig::new(), config).unwrap();
+    server.broker().create_topic("t", 2, TopicConfig::new()).unwrap();
+    server
+}
+
+pub(crate) fn topic_id(broker: &Broker, topic: &str) -> KafkaUuid {
+    let id = u128::from_be_bytes(broker.topic(topic).unwrap().id());
+    KafkaUuid::from_parts((id >> 64) as u64, id as u64)
+}
+
+/// The first batch of a producer with these settings.
+pub(crate) fn batch_by(config: ProducerConfig, value: &[u8]) -> Bytes {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    broker.producer(config).unwrap().send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
+    let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &FetchOptions::new()).unwrap();
+    fetched.slices().collect::<Vec<_>>().concat().into()
+}
+
+pub(crate) fn batch(value: &[u8]) -> Bytes {
+    batch_by(ProducerConfig::new().enable_idempotence(false), value)
+}
+
+/// To partition 0, with `acks=all`.
+pub(crate) fn produce(topic: &str, batch: &Bytes) -> k::ProduceRequestData {
+    let partition_data = vec![m!(PartitionProduceData { records: Some(batch.clone()) })];
+    m!(ProduceRequestData {
+        acks: -1,
+        timeout_ms: 30_000,
+        topic_data: vec![m!(TopicProduceData { name: s(topic), partition_data })]
+    })
+}
+
+/// From partition 0, waiting for the first byte for longer than any test does.
+pub(crate) fn fetch(topic: &str, fetch_offset: i64) -> k::FetchRequestData {
+    let partitions = vec![m!(fetch_request::FetchPartition { fetch_offset, partition_max_bytes: i32::MAX })];
+    let topics = vec![m!(fetch_request::FetchTopic { topic: s(topic), partitions })];
+    m!(FetchRequestData { min_bytes: 1, max_wait_ms: 600_000, topics })
+}
+
+#[track_caller]
+pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < end, "it does not come true");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}

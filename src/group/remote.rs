@@ -1,0 +1,124 @@
+//! Members and administrators in other processes. They say themselves who they are, and send their own heartbeats.
+
+use super::coordinator::Coordinator;
+use super::description::GroupState;
+use super::event::Refusal;
+pub(crate) use super::event::{
+    ConsumerHeartbeat, HeartbeatAnswer, JoinGroup, LeavingMember, MemberIdentity, SyncGroup,
+};
+use super::group::{Kind, offset_record};
+use super::member::Call;
+pub(crate) use super::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
+pub(crate) use super::record::GroupMetadata;
+use crate::client::OffsetAndMetadata;
+use crate::sync::Arc;
+use crate::topic::Waiter;
+use crate::types::TopicPartition;
+
+/// A group of this size takes no new member from another process, whatever the broker's settings allow.
+const SIZE_MAX: usize = 1000;
+
+/// The members of a group, as its protocol has them.
+pub(crate) enum Members {
+    /// It has only offsets.
+    Nobody,
+    Classic(GroupState, GroupMetadata),
+    Modern(ConsumerGroupDescription),
+}
+
+impl Coordinator {
+    /// Lets a member take part in the next generation. `waiter` is woken when the call has its answer.
+    pub(crate) fn join_remote(
+        &self,
+        group: &str,
+        request: JoinGroup,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Arc<Call>, Refusal> {
+        if request.member_id.is_none() {
+            self.check_size(group)?;
+        }
+        self.log.partition(group).map_err(Refusal::Unwritten)?;
+        Ok(self.join(group, Call::new(waiter, None), request))
+    }
+
+    /// Lets a member ask for its assignment. `waiter` is woken when the call has its answer.
+    pub(crate) fn sync_remote(&self, group: &str, request: SyncGroup, waiter: &Arc<Waiter>) -> Arc<Call> {
+        self.sync(group, Call::new(waiter, None), request)
+    }
+
+    /// Lets a member of a modern group join or go on. What it is told is durable.
+    pub(crate) fn heartbeat_remote(
+        &self,
+        group: &str,
+        request: &ConsumerHeartbeat,
+    ) -> Result<HeartbeatAnswer, Refusal> {
+        if request.member_epoch == 0 {
+            self.check_size(group)?;
+        }
+        self.consumer_heartbeat(group, request)
+    }
+
+    fn check_size(&self, group: &str) -> Result<(), Refusal> {
+        let size = self.look_at(group, |kind| match kind {
+            Kind::Classic(group) => group.size(),
+            Kind::Modern(group) => group.size(),
+            Kind::Simple | Kind::Share(_) => 0,
+        });
+        if size.unwrap_or(0) < SIZE_MAX { Ok(()) } else { Err(Refusal::GroupMaxSizeReached { limit: SIZE_MAX }) }
+    }
+
+    /// Commits offsets, and waits until that counts. A negative offset forgets the commit before: Kafka stores it, and its clients
+    /// take it for none. `member` has a negative generation if it is none.
+    pub(crate) fn commit_remote(
+        &self,
+        group: &str,
+        member: &MemberIdentity,
+        offsets: &[(TopicPartition, OffsetAndMetadata)],
+    ) -> Result<(), Refusal> {
+        let (resets, offsets): (Vec<_>, Vec<_>) = offsets.iter().cloned().partition(|(_, at)| at.offset() < 0);
+        let member = Some(member).filter(|member| 0 <= member.generation);
+        self.commit(group, member, &offsets, &[], true, false)?.wait().map_err(Refusal::Unwritten)?;
+        if resets.is_empty() {
+            return Ok(());
+        }
+        let forgotten = resets.iter().map(|(partition, _)| offset_record(group, partition, None)).collect();
+        self.write(group, true, |_, _| Ok(forgotten)).and_then(|recorded| recorded.wait()).map_err(Refusal::Unwritten)
+    }
+
+    /// Whether a member may read its group's offsets. Only modern groups ask.
+    pub(crate) fn check_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), Refusal> {
+        let check = |kind: &Kind| if let Kind::Modern(group) = kind { group.check_fetch(Some(member)) } else { Ok(()) };
+        self.look_at(group, check).unwrap_or(Ok(()))
+    }
+
+    /// The partitions for which a group has committed something, sorted.
+    pub(crate) fn committed_partitions(&self, group: &str) -> Vec<TopicPartition> {
+        let partitions = self.state().machine.group(group).map(|group| group.offsets.keys().cloned().collect());
+        let mut partitions: Vec<_> = partitions.unwrap_or_default();
+        partitions.sort_unstable();
+        partitions
+    }
+
+    /// Kafka's name for the type of a group.
+    pub(crate) fn group_type(&self, group: &str) -> Option<&'static str> {
+        self.look_at(group, |kind| match kind {
+            Kind::Simple | Kind::Classic(_) => "classic",
+            Kind::Modern(_) => "consumer",
+            Kind::Share(_) => "share",
+        })
+    }
+
+    /// Who is in a group; `None` if it is not there, or a share group.
+    pub(crate) fn members(&self, group: &str) -> Option<Members> {
+        self.look_at(group, |kind| match kind {
+            Kind::Simple => Some(Members::Nobody),
+            Kind::Classic(group) => Some(Members::Classic(group.state().into(), group.metadata())),
+            Kind::Modern(group) => Some(Members::Modern(group.describe())),
+            Kind::Share(_) => None,
+        })?
+    }
+
+    fn look_at<T>(&self, group: &str, look: impl FnOnce(&Kind) -> T) -> Option<T> {
+        self.state().machine.group(group).map(|group| look(&group.kind))
+    }
+}

@@ -1,0 +1,177 @@
+//! What each principal may do. A line of the file is `allow alice read,write topic orders-*`.
+//!
+//! Rule: Kafka's `StandardAuthorizer`. What no rule allows is refused, and a denial wins.
+
+use std::path::Path;
+
+use super::files::{self, Readers};
+
+/// Kafka's operations, with its numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Operation {
+    Read = 3,
+    Write = 4,
+    Create = 5,
+    Delete = 6,
+    Alter = 7,
+    Describe = 8,
+    DescribeConfigs = 10,
+    AlterConfigs = 11,
+}
+
+/// What an operation is done to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Resource<'a> {
+    Topic(&'a str),
+    /// At least one topic.
+    AnyTopic,
+    Group(&'a str),
+    TransactionalId(&'a str),
+    Cluster,
+}
+
+impl Operation {
+    fn name(self) -> &'static str {
+        match self {
+            Operation::Read => "read",
+            Operation::Write => "write",
+            Operation::Create => "create",
+            Operation::Delete => "delete",
+            Operation::Alter => "alter",
+            Operation::Describe => "describe",
+            Operation::DescribeConfigs => "describe-configs",
+            Operation::AlterConfigs => "alter-configs",
+        }
+    }
+
+    /// Whether the permission for this one is one for `other`, too.
+    fn implies(self, other: Operation) -> bool {
+        use Operation::*;
+        self == other
+            || matches!((self, other), (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs))
+    }
+}
+
+impl<'a> Resource<'a> {
+    /// All that can be done to it.
+    pub(in crate::server) fn operations(self) -> &'static [Operation] {
+        use Operation::*;
+        match self {
+            Resource::Topic(_) | Resource::AnyTopic => {
+                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
+            }
+            Resource::Group(_) => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
+            Resource::TransactionalId(_) => &[Write, Describe],
+            Resource::Cluster => &[Describe, DescribeConfigs],
+        }
+    }
+
+    /// Its kind as the file says it, and its name if it has one.
+    fn parts(self) -> (&'static str, Option<&'a str>) {
+        match self {
+            Resource::Topic(name) => ("topic", Some(name)),
+            Resource::AnyTopic => ("topic", None),
+            Resource::Group(name) => ("group", Some(name)),
+            Resource::TransactionalId(name) => ("transactional-id", Some(name)),
+            Resource::Cluster => ("cluster", None),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Rules(Vec<Rule>);
+
+#[derive(Debug)]
+struct Rule {
+    allows: bool,
+    principal: Pattern,
+    operations: Vec<Operation>,
+    kind: &'static str,
+    name: Pattern,
+}
+
+/// A name, or with `*` at its end all that begin so.
+#[derive(Debug)]
+struct Pattern(String);
+
+impl Rules {
+    pub(super) fn read(path: &Path) -> crate::error::Result<Self> {
+        files::read_lines(path, Readers::Anybody, Rule::parse).map(Rules)
+    }
+
+    pub(super) fn allow(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
+        let (kind, name) = resource.parts();
+        let mut is_allowed = false;
+        for rule in self.0.iter().filter(|rule| rule.kind == kind && rule.principal.matches(principal)) {
+            if rule.allows {
+                let is_meant = name.is_none_or(|name| rule.name.matches(name));
+                is_allowed |= is_meant && rule.operations.iter().any(|own| own.implies(operation));
+            } else if rule.operations.contains(&operation) && rule.name.matches(name.unwrap_or_default()) {
+                return false;
+            }
+        }
+        is_allowed
+    }
+}
+
+impl Rule {
+    fn parse(line: &str) -> Result<Self, String> {
+        const FORM: &str = "expected allow or deny, a principal, operations, and topic NAME, group NAME, transactional-id NAME \
+                            or cluster, as in: allow alice read,write topic orders-*";
+        let words = words(line).ok_or("a quotation mark is not closed")?;
+        let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(FORM.into()) };
+        let allows = match &*verdict.to_ascii_lowercase() {
+            "allow" => true,
+            "deny" => false,
+            _ => return Err(FORM.into()),
+        };
+        let resource = match (&*kind.to_ascii_lowercase(), name) {
+            ("topic", [name]) => Resource::Topic(name),
+            ("group", [name]) => Resource::Group(name),
+            ("transactional-id", [name]) => Resource::TransactionalId(name),
+            ("cluster", []) => Resource::Cluster,
+            _ => return Err(FORM.into()),
+        };
+        let ((kind, name), possible) = (resource.parts(), resource.operations());
+        let operation = |word: &str| {
+            possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
+                let names: Vec<_> = possible.iter().map(|operation| operation.name()).collect();
+                format!("{word:?} is no operation on a {kind}: expected all, or some of {}", names.join(","))
+            })
+        };
+        let operations = match operations.eq_ignore_ascii_case("all") {
+            true => possible.to_vec(),
+            false => operations.split(',').map(operation).collect::<Result<_, _>>()?,
+        };
+        let principal = Pattern::new(principal.strip_prefix("User:").unwrap_or(principal))?;
+        Ok(Rule { allows, principal, operations, kind, name: Pattern::new(name.unwrap_or("*"))? })
+    }
+}
+
+impl Pattern {
+    /// Refuses what looks like more than it is: a denial that never applies would go unnoticed.
+    fn new(text: &str) -> Result<Self, String> {
+        match text.is_empty() || text.strip_suffix('*').unwrap_or(text).contains(['*', ',', '\'', '“', '”']) {
+            true => Err(format!("{text:?} is not one name, with * at its end at most")),
+            false => Ok(Pattern(text.to_owned())),
+        }
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.0.strip_suffix('*').map_or(self.0 == name, |begin| name.starts_with(begin))
+    }
+}
+
+/// The words of a line up to a comment. What stands in quotation marks is one.
+fn words(mut rest: &str) -> Option<Vec<&str>> {
+    let mut words = Vec::new();
+    while !rest.is_empty() && !rest.starts_with('#') {
+        let (word, behind) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
+        };
+        words.push(word);
+        rest = behind.trim_start();
+    }
+    Some(words)
+}

@@ -1,0 +1,70 @@
+//! Certificates: the server's own, and those of its clients.
+
+use std::path::{Path, PathBuf};
+
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{self, RootCertStore, ServerConnection};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+
+use super::ANONYMOUS;
+use super::files::{self, Readers, unusable};
+use crate::config::ClientAuth;
+use crate::error::Result;
+use crate::sync::Arc;
+
+pub(super) fn acceptor(
+    certificate: &Path,
+    key: &Path,
+    authorities: Option<&PathBuf>,
+    client_auth: ClientAuth,
+) -> Result<TlsAcceptor> {
+    let provider = provider();
+    let verifier = match authorities {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(file) => {
+            let mut roots = RootCertStore::empty();
+            certificates(file)?
+                .into_iter()
+                .try_for_each(|one| roots.add(one))
+                .map_err(|error| unusable(file, error))?;
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+            let verifier =
+                if client_auth == ClientAuth::Requested { verifier.allow_unauthenticated() } else { verifier };
+            verifier.build().map_err(|error| unusable(file, error))?
+        }
+    };
+    let chain = certificates(certificate)?;
+    let secret = PrivateKeyDer::from_pem_slice(files::read(key, Readers::Group)?.as_bytes());
+    let secret = secret.map_err(|_| unusable(key, "expected a private key as PEM, without a password"))?;
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, secret))
+        .map_err(|error| unusable(certificate, format!("the certificate and its key cannot be used: {error}")))?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// The cryptography that the application has chosen for the process, if it has.
+#[allow(deprecated, reason = "ring has no post-quantum key exchange, and compiles in a fraction of the time")]
+fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+}
+
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let text = files::read(file, Readers::Anybody)?;
+    let found: Option<Vec<_>> = CertificateDer::pem_slice_iter(text.as_bytes()).map(|one| one.ok()).collect();
+    found.filter(|found| !found.is_empty()).ok_or_else(|| unusable(file, "expected certificates as PEM"))
+}
+
+/// Who is at the other end: the last common name in its certificate, which is the most specific one. `None` if that has none.
+pub(in crate::server) fn principal_of(connection: &ServerConnection) -> Option<String> {
+    let Some([own, ..]) = connection.peer_certificates() else { return Some(ANONYMOUS.to_owned()) };
+    let subject = Certificate::from_der(own).ok()?.tbs_certificate.subject;
+    let name = subject.0.iter().flat_map(|part| part.0.iter()).rfind(|part| part.oid == COMMON_NAME)?;
+    String::from_utf8(name.value.value().to_vec()).ok()
+}

@@ -1,0 +1,206 @@
+//! The credentials file. It has what SCRAM keeps of each password (RFC 5802), and never the password:
+//!
+//! ```text
+//! USER MECHANISM ITERATIONS SALT STORED-KEY SERVER-KEY
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::num::NonZeroU32;
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
+use ring::{digest, hmac, pbkdf2};
+use uuid::Uuid;
+
+use super::files::{self, Readers};
+use crate::error::{Error, Result};
+use crate::sync::OnceLock;
+
+/// Kafka's default and minimum.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
+
+/// The most that Kafka's clients accept.
+const ITERATIONS_MAX: u32 = 16_384;
+
+/// The hash function of a SCRAM mechanism.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::server) enum Hash {
+    Sha256,
+    Sha512,
+}
+
+impl Hash {
+    pub(super) const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
+
+    pub(super) fn mechanism(self) -> &'static str {
+        self.parts().0
+    }
+
+    pub(super) fn of_mechanism(name: &str) -> Option<Self> {
+        Hash::ALL.into_iter().find(|hash| hash.mechanism() == name)
+    }
+
+    pub(super) fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
+        hmac::sign(&hmac::Key::new(self.parts().1, key), message).as_ref().to_vec()
+    }
+
+    pub(super) fn digest(self, bytes: &[u8]) -> Vec<u8> {
+        digest::digest(self.parts().1.digest_algorithm(), bytes).as_ref().to_vec()
+    }
+
+    fn len(self) -> usize {
+        self.parts().1.digest_algorithm().output_len()
+    }
+
+    fn parts(self) -> (&'static str, hmac::Algorithm, pbkdf2::Algorithm) {
+        match self {
+            Hash::Sha256 => ("SCRAM-SHA-256", hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
+            Hash::Sha512 => ("SCRAM-SHA-512", hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+        }
+    }
+}
+
+/// What is kept of a password.
+#[derive(Clone)]
+pub(super) struct Credential {
+    pub(super) iterations: NonZeroU32,
+    pub(super) salt: Vec<u8>,
+    pub(super) stored_key: Vec<u8>,
+    pub(super) server_key: Vec<u8>,
+}
+
+impl Credential {
+    pub(super) fn derive(hash: Hash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Self {
+        let mut salted = vec![0; hash.len()];
+        pbkdf2::derive(hash.parts().2, iterations, salt, password.as_bytes(), &mut salted);
+        let stored_key = hash.digest(&hash.sign(&salted, b"Client Key"));
+        Credential { iterations, salt: salt.to_vec(), stored_key, server_key: hash.sign(&salted, b"Server Key") }
+    }
+}
+
+/// The users of a file, by name.
+#[derive(Default)]
+pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<Hash, Credential>>);
+
+impl Users {
+    pub(super) fn read(path: &Path) -> Result<Self> {
+        let expected = || "expected a line as `thalweg users add` or set_password writes it".to_owned();
+        let mut users = Users::default();
+        for (user, hash, credential) in
+            files::read_lines(path, Readers::Owner, |line| parse(line).ok_or_else(expected))?
+        {
+            users.0.entry(user).or_default().insert(hash, credential);
+        }
+        Ok(users)
+    }
+
+    pub(in crate::server) fn has(&self, user: &str) -> bool {
+        self.0.contains_key(user)
+    }
+
+    /// A user's credential. One who is not there gets one that no password fits, so that nobody learns which names there are.
+    pub(super) fn credential(&self, user: &str, hash: Hash) -> Credential {
+        static SECRET: OnceLock<Uuid> = OnceLock::new();
+        let salt = hash.sign(SECRET.get_or_init(Uuid::new_v4).as_bytes(), user.as_bytes());
+        let decoy =
+            Credential { iterations: ITERATIONS, salt, stored_key: vec![0; hash.len()], server_key: Vec::new() };
+        self.0.get(user).and_then(|credentials| credentials.get(&hash)).unwrap_or(&decoy).clone()
+    }
+
+    /// Replaces the file as a whole.
+    fn write(&self, path: &Path, dir: &Path) -> io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(dir)?; // for its owner alone
+        #[cfg(unix)]
+        if let Ok(former) = path.metadata() {
+            // The server has to read it after root has changed it.
+            std::os::unix::fs::fchown(&file, Some(std::os::unix::fs::MetadataExt::uid(&former)), None)?;
+        }
+        for (user, credentials) in &self.0 {
+            for (hash, Credential { iterations, salt, stored_key, server_key }) in credentials {
+                let keys = [salt, stored_key, server_key].map(|bytes| BASE64.encode(bytes)).join(" ");
+                writeln!(file, "{user} {} {iterations} {keys}", hash.mechanism())?;
+            }
+        }
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        Ok(())
+    }
+}
+
+fn parse(line: &str) -> Option<(String, Hash, Credential)> {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let [user, mechanism, iterations, salt, stored_key, server_key] = words[..] else { return None };
+    let hash = Hash::of_mechanism(mechanism)?;
+    let iterations = iterations.parse().ok().filter(|count| (ITERATIONS.get()..=ITERATIONS_MAX).contains(count))?;
+    let key = |text| BASE64.decode(text).ok().filter(|key| key.len() == hash.len());
+    let credential = Credential {
+        iterations: NonZeroU32::new(iterations)?,
+        salt: BASE64.decode(salt).ok()?,
+        stored_key: key(stored_key)?,
+        server_key: key(server_key)?,
+    };
+    Some((user.to_owned(), hash, credential))
+}
+
+/// Adds a user to a [credentials file](crate::server::ServerConfig::credentials_file), or changes the password. A file that is not
+/// there is made, for its owner alone. Durable when it returns; a running server follows within three seconds.
+///
+/// ```
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let file = dir.path().join("users");
+/// thalweg::server::set_password(&file, "alice", "correct horse")?;
+/// assert!(thalweg::server::remove_user(&file, "alice")?);
+/// # thalweg::Result::Ok(())
+/// ```
+///
+/// # Errors
+///
+/// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a name that is not 1 to 255 ASCII letters, digits and `._-@+/`, for a
+/// password that is not 1 to 1024 bytes without control characters, and for a file that others can read or that is no credentials
+/// file; [`Io`](crate::ErrorKind::Io).
+pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Result<()> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@+/".contains(&byte);
+    if !(1..=255).contains(&user.len()) || !user.bytes().all(is_allowed) {
+        return Err(Error::illegal_argument("a user's name is 1 to 255 ASCII letters, digits and ._-@+/"));
+    }
+    if !(1..=1024).contains(&password.len()) || password.contains(char::is_control) {
+        return Err(Error::illegal_argument("a password is 1 to 1024 bytes, without control characters"));
+    }
+    let derive =
+        |hash: Hash| (hash, Credential::derive(hash, password, &hash.digest(Uuid::new_v4().as_bytes()), ITERATIONS));
+    let set = |users: &mut Users| {
+        users.0.insert(user.to_owned(), Hash::ALL.map(derive).into());
+        true
+    };
+    change(file.as_ref(), set).map(drop)
+}
+
+/// Removes a user from a credentials file, and returns whether there was one. Durable when it returns. Within three seconds a running
+/// server answers that user no more, also on connections that are open.
+///
+/// # Errors
+///
+/// Those of [`set_password`] that concern the file.
+pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
+    change(file.as_ref(), |users| users.0.remove(user).is_some())
+}
+
+/// Writes the file anew if `change` returns true.
+fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
+    let failed = |error| Error::io("write the credentials", path, error);
+    let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // a link stays one
+    let dir = path.parent().unwrap_or(path);
+    let held_dir = cfg!(unix).then(|| File::open(dir)).transpose().map_err(failed)?;
+    // Another change at the same time must not bring a user back. The file itself is replaced, and cannot hold the lock.
+    let lock = File::create(format!("{}.lock", path.display())).map_err(failed)?;
+    lock.lock().map_err(failed)?;
+    let mut users =
+        Users::read(path).or_else(|error| if error.is_not_found() { Ok(Users::default()) } else { Err(error) })?;
+    let has_changed = change(&mut users);
+    if has_changed {
+        users.write(path, dir).and_then(|()| held_dir.iter().try_for_each(File::sync_all)).map_err(failed)?;
+    }
+    Ok(has_changed)
+}

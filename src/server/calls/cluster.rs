@@ -1,0 +1,136 @@
+//! What there is: versions, and the one node with its directory.
+
+use std::collections::HashSet;
+
+use super::Request;
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::{Answer, Api, Call, Closing, ErrorCode, KafkaString, Refused, check_count, text, wire};
+
+pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Closing> {
+    let answer = |call: &Call, code: ErrorCode, apis: &[Api]| {
+        let offer = |api: &Api| {
+            let (min_version, max_version) = api.offered().into_inner();
+            wire::ApiVersion { api_key: *api as i16, min_version, max_version, ..Default::default() }
+        };
+        let api_keys = apis.iter().map(offer).collect();
+        Answer::to(call, &wire::ApiVersionsResponseData { error_code: code.code(), api_keys, ..Default::default() })
+    };
+    let call = &request.call;
+    if !call.api.versions().contains(&call.version) {
+        // In the oldest form, which a newer client knows, too.
+        return answer(&Call { version: 0, ..call.clone() }, ErrorCode::UnsupportedVersion, &[Api::ApiVersions]);
+    }
+    let asked: wire::ApiVersionsRequestData = request.decode()?;
+    match call.version < 3 || [asked.client_software_name, asked.client_software_version].iter().all(is_name) {
+        true => answer(call, ErrorCode::None, Api::ALL),
+        false => answer(call, ErrorCode::InvalidRequest, &[]),
+    }
+}
+
+/// Rule: Kafka's `ApiVersionsRequest.isValid`.
+fn is_name(name: &KafkaString) -> bool {
+    let name = name.as_bytes();
+    [name.first(), name.last()].iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(byte))
+}
+
+/// This node's id, host and port, for this client.
+pub(super) fn this_node(client: &Client) -> (i32, KafkaString, i32) {
+    (client.node.id, text(&client.server_address.host), client.server_address.port.into())
+}
+
+pub(super) fn describe_cluster(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeClusterRequestData,
+) -> Result<wire::DescribeClusterResponseData, Closing> {
+    const BROKERS: i8 = 1;
+    if request.endpoint_type != BROKERS {
+        let Refused { error_code, error_message } =
+            Refused::new(ErrorCode::MismatchedEndpointType, "this is no controller");
+        return Ok(wire::DescribeClusterResponseData { error_code, error_message, ..Default::default() });
+    }
+    let (broker_id, host, port) = this_node(client);
+    Ok(wire::DescribeClusterResponseData {
+        cluster_id: text(&client.node.cluster_id),
+        controller_id: broker_id,
+        brokers: vec![wire::DescribeClusterBroker { broker_id, host, port, ..Default::default() }],
+        cluster_authorized_operations: client
+            .operations(Resource::Cluster, request.include_cluster_authorized_operations),
+        ..Default::default()
+    })
+}
+
+pub(super) fn find_coordinator(
+    client: &Client,
+    call: &Call,
+    request: wire::FindCoordinatorRequestData,
+) -> Result<wire::FindCoordinatorResponseData, Closing> {
+    check_count([request.coordinator_keys.len()])?;
+    let find = |key: KafkaString| {
+        let allowed = match request.key_type {
+            0 => client.check(Operation::Describe, Resource::Group(key.as_str())),
+            1 => client.check(Operation::Describe, Resource::TransactionalId(key.as_str())),
+            _ => Err(ErrorCode::InvalidRequest.into()),
+        };
+        let (node_id, host, port) = if allowed.is_ok() { this_node(client) } else { (-1, text(""), -1) };
+        wire::Coordinator {
+            key,
+            node_id,
+            host,
+            port,
+            error_code: Refused::of(allowed).error_code,
+            ..Default::default()
+        }
+    };
+    if call.version < 4 {
+        let wire::Coordinator { node_id, host, port, error_code, .. } = find(request.key);
+        return Ok(wire::FindCoordinatorResponseData { error_code, node_id, host, port, ..Default::default() });
+    }
+    let coordinators = request.coordinator_keys.into_iter().map(find).collect();
+    Ok(wire::FindCoordinatorResponseData { coordinators, ..Default::default() })
+}
+
+pub(super) fn describe_log_dirs(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeLogDirsRequestData,
+) -> Result<wire::DescribeLogDirsResponseData, Closing> {
+    if let Err(Refused { error_code, .. }) = client.check(Operation::Describe, Resource::Cluster) {
+        return Ok(wire::DescribeLogDirsResponseData { error_code, ..Default::default() });
+    }
+    let asked = request.topics.iter().flatten();
+    check_count(asked.clone().map(|topic| topic.partitions.len()))?;
+    let asked: HashSet<_> =
+        asked.flat_map(|topic| topic.partitions.iter().map(|number| (topic.topic.as_str(), *number))).collect();
+    let topics = client.engine().topics.all().into_iter().map(|topic| {
+        let is_asked = |number| request.topics.is_none() || asked.contains(&(&**topic.name(), number));
+        let partitions = (0..).zip(topic.partitions()).filter(|(number, _)| is_asked(*number));
+        let partitions = partitions.filter_map(|(partition_index, partition)| {
+            let partition_size = partition.size().ok()?.try_into().ok()?;
+            Some(wire::DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
+        });
+        wire::DescribeLogDirsTopic {
+            name: text(&**topic.name()),
+            partitions: partitions.collect(),
+            ..Default::default()
+        }
+    });
+    let result = wire::DescribeLogDirsResult {
+        log_dir: text(client.engine().topics.dir().to_string_lossy()),
+        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
+        ..Default::default()
+    };
+    Ok(wire::DescribeLogDirsResponseData { results: vec![result], ..Default::default() })
+}
+
+/// With one node there are none.
+pub(super) fn list_partition_reassignments(
+    client: &Client,
+    _: &Call,
+    _: wire::ListPartitionReassignmentsRequestData,
+) -> Result<wire::ListPartitionReassignmentsResponseData, Closing> {
+    let error_code = Refused::of(client.check(Operation::Describe, Resource::Cluster)).error_code;
+    Ok(wire::ListPartitionReassignmentsResponseData { error_code, ..Default::default() })
+}

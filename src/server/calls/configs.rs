@@ -1,0 +1,228 @@
+//! Settings: those of topics can be changed, those of the broker only read.
+//!
+//! A topic has a value for every key. One that is the server's default counts as not set.
+
+use std::collections::BTreeMap;
+
+use super::metadata::{find_topic, visible_topics};
+use crate::config::{BrokerConfig, ServerConfig, TopicConfig};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
+use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
+use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+
+// Kafka's `ConfigResource.Type`.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+// Kafka's `ConfigSource`.
+const SET_FOR_TOPIC: i8 = 1;
+const SET_AT_START: i8 = 4;
+const DEFAULT: i8 = 5;
+
+// Kafka's `AlterConfigOp.OpType`.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+type Settings<'a> = BTreeMap<&'a str, String>;
+
+pub(super) fn describe_configs(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeConfigsRequestData,
+) -> Result<wire::DescribeConfigsResponseData, Closing> {
+    let resources = distinct(request.resources, |asked| (asked.resource_type, asked.resource_name.clone()))?;
+    let results = resources.into_iter().map(|asked| {
+        let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = asked;
+        let mut described = describe(client, resource_type, resource_name.as_str());
+        let mut configs = described.as_mut().map(std::mem::take).unwrap_or_default();
+        configs.retain(|entry| {
+            configuration_keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.contains(&entry.name))
+        });
+        for entry in configs.iter_mut().filter(|_| request.include_synonyms) {
+            let (name, value, source) = (entry.name.clone(), entry.value.clone(), entry.config_source);
+            entry.synonyms = vec![wire::DescribeConfigsSynonym { name, value, source, ..Default::default() }];
+        }
+        let Refused { error_code, error_message } = Refused::of(described);
+        wire::DescribeConfigsResult {
+            error_code,
+            error_message,
+            resource_type,
+            resource_name,
+            configs,
+            ..Default::default()
+        }
+    });
+    Ok(wire::DescribeConfigsResponseData { results: results.collect(), ..Default::default() })
+}
+
+fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, Refused> {
+    match kind {
+        TOPIC => Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config())),
+        BROKER => describe_broker(client, name),
+        _ => Err(Refused::new(ErrorCode::InvalidRequest, "this kind of resource has no settings here")),
+    }
+}
+
+pub(super) fn describe_topic(client: &Client, config: &TopicConfig) -> Vec<Entry> {
+    // Kafka's tools count on this one.
+    let all = |config: &TopicConfig| {
+        config.to_properties().into_iter().chain([("min.insync.replicas", "1".into())]).collect()
+    };
+    entries(all(config), &all(client.node.config.get_topic_defaults()), SET_FOR_TOPIC)
+}
+
+fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
+    client.check(Operation::DescribeConfigs, Resource::Cluster)?;
+    let id = client.node.id.to_string();
+    if name.is_empty() {
+        return Ok(Vec::new()); // what was changed for all brokers while they run
+    } else if name != id {
+        return Err(Refused::new(ErrorCode::InvalidRequest, format!("the one broker has the id {id}")));
+    }
+    let all = |broker: &BrokerConfig, server: &ServerConfig| {
+        let fixed = [("node.id", id.clone()), ("broker.id", id.clone()), ("default.replication.factor", "1".into())];
+        broker.to_properties().into_iter().chain(server.to_properties()).chain(fixed).collect()
+    };
+    let defaults = all(&BrokerConfig::new(), &ServerConfig::new());
+    Ok(entries(all(&client.engine().config, &client.node.config), &defaults, SET_AT_START))
+}
+
+/// What differs from its default comes from `source`.
+fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
+    let entry = |(name, value)| Entry {
+        config_source: if defaults.get(name) == Some(&value) { DEFAULT } else { source },
+        name: KafkaString::from_static(name),
+        value: Some(text(value)),
+        read_only: source == SET_AT_START,
+        ..Default::default()
+    };
+    settings.into_iter().map(entry).collect()
+}
+
+/// Replaces all settings.
+pub(super) fn alter_configs(
+    client: &Client,
+    _: &Call,
+    request: wire::AlterConfigsRequestData,
+) -> Result<wire::AlterConfigsResponseData, Closing> {
+    use wire::alter_configs_response::AlterConfigsResourceResponse as Response;
+    check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
+    let responses = request.resources.into_iter().map(|asked| {
+        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
+        let change = |_: &_| with_settings(client, asked.configs.iter().map(|config| (&config.name, &config.value)));
+        let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
+        let Refused { error_code, error_message } = Refused::of(altered);
+        Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
+    });
+    Ok(wire::AlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
+}
+
+/// Changes some settings.
+pub(super) fn incremental_alter_configs(
+    client: &Client,
+    _: &Call,
+    request: wire::IncrementalAlterConfigsRequestData,
+) -> Result<wire::IncrementalAlterConfigsResponseData, Closing> {
+    use wire::incremental_alter_configs_response::AlterConfigsResourceResponse as Response;
+    check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
+    let responses = request.resources.into_iter().map(|asked| {
+        let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
+        let change = |present: &_| with_changes(client, present, &asked.configs);
+        let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
+        let Refused { error_code, error_message } = Refused::of(altered);
+        Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
+    });
+    Ok(wire::IncrementalAlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
+}
+
+fn alter(
+    client: &Client,
+    kind: i8,
+    name: &str,
+    validate_only: bool,
+    change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, Refused>,
+) -> Result<(), Refused> {
+    if kind != TOPIC {
+        return Err(Refused::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
+    }
+    let config = change(find_topic(client, Operation::AlterConfigs, name)?.config())?;
+    client.engine().check_change(name)?;
+    if !validate_only {
+        client.engine().alter_topic(name, config)?;
+    }
+    Ok(())
+}
+
+/// The server's defaults for topics, but for these settings.
+pub(super) fn with_settings<'a>(
+    client: &Client,
+    given: impl Iterator<Item = (&'a KafkaString, &'a Option<KafkaString>)>,
+) -> Result<TopicConfig, Refused> {
+    let mut settings = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
+    for (name, value) in given {
+        settings.insert(name.as_str(), value.as_ref().ok_or_else(|| no_value(name))?.to_string());
+    }
+    read(&settings)
+}
+
+fn with_changes(client: &Client, present: &TopicConfig, changes: &[AlterableConfig]) -> Result<TopicConfig, Refused> {
+    let defaults = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
+    let mut settings = Settings::from_iter(present.to_properties());
+    let mut seen = std::collections::HashSet::new();
+    for change in changes {
+        let name = change.name.as_str();
+        if !seen.insert(name) {
+            return Err(Refused::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
+        }
+        let former = settings.remove(name).unwrap_or_default();
+        let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
+            (DELETE, _) => defaults.get(name).cloned(),
+            (_, None) => return Err(no_value(&change.name)),
+            (SET, Some(value)) => Some(value.to_owned()),
+            // The one list among the settings of a topic.
+            (operation @ (APPEND | SUBTRACT), Some(value)) if name == "cleanup.policy" => {
+                let given: Vec<_> = value.split(',').map(str::trim).collect();
+                let mut list: Vec<_> = former.split_terminator(',').filter(|item| !given.contains(item)).collect();
+                list.extend(given.into_iter().filter(|_| operation == APPEND));
+                Some(list.join(","))
+            }
+            _ => return Err(Refused::new(ErrorCode::InvalidConfig, format!("{name} can only be set or deleted"))),
+        };
+        settings.extend(value.map(|value| (name, value)));
+    }
+    read(&settings)
+}
+
+fn read(settings: &Settings<'_>) -> Result<TopicConfig, Refused> {
+    Ok(TopicConfig::from_properties(settings.iter().map(|(name, value)| (*name, value.as_str())))?)
+}
+
+fn no_value(name: &KafkaString) -> Refused {
+    Refused::new(ErrorCode::InvalidConfig, format!("{name} needs a value"))
+}
+
+pub(super) fn list_config_resources(
+    client: &Client,
+    call: &Call,
+    request: wire::ListConfigResourcesRequestData,
+) -> Result<wire::ListConfigResourcesResponseData, Closing> {
+    let allowed = client.check(Operation::DescribeConfigs, Resource::Cluster);
+    let kinds = &request.resource_types;
+    // Version 0 asks for subscriptions to the metrics of clients alone.
+    let is_asked = |kind| allowed.is_ok() && 0 < call.version && (kinds.is_empty() || kinds.contains(&kind));
+    let resource = |resource_type, name: &str| wire::ConfigResource {
+        resource_type,
+        resource_name: text(name),
+        ..Default::default()
+    };
+    let mut config_resources = Vec::from_iter(is_asked(BROKER).then(|| resource(BROKER, &client.node.id.to_string())));
+    if is_asked(TOPIC) {
+        config_resources.extend(visible_topics(client).map(|topic| resource(TOPIC, topic.name())));
+    }
+    let error_code = Refused::of(allowed).error_code;
+    Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })
+}

@@ -1,0 +1,101 @@
+//! Groups as administrators see them.
+
+use crate::group::GroupState;
+use crate::group::remote::{GroupMetadata, Members};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
+use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+
+pub(super) fn list_groups(
+    client: &Client,
+    _: &Call,
+    request: wire::ListGroupsRequestData,
+) -> Result<wire::ListGroupsResponseData, Closing> {
+    check_count([request.states_filter.len(), request.types_filter.len()])?;
+    let passes = |filter: &[KafkaString], value: &str| {
+        filter.is_empty() || filter.iter().any(|wanted| wanted.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
+    };
+    let sees_all = client.may(Operation::Describe, Resource::Cluster);
+    let groups = client.engine().groups().into_iter().filter_map(|group| {
+        let (state, kind) = (group.state.to_string(), client.engine().coordinator.group_type(&group.group)?);
+        let is_visible = sees_all || client.may(Operation::Describe, Resource::Group(&group.group));
+        (is_visible && passes(&request.states_filter, &state) && passes(&request.types_filter, kind)).then(|| {
+            wire::ListedGroup {
+                group_id: text(group.group),
+                protocol_type: text(group.protocol_type),
+                group_state: text(state),
+                group_type: text(kind),
+                ..Default::default()
+            }
+        })
+    });
+    Ok(wire::ListGroupsResponseData { groups: groups.collect(), ..Default::default() })
+}
+
+/// Of classic groups.
+pub(super) fn describe_groups(
+    client: &Client,
+    call: &Call,
+    request: wire::DescribeGroupsRequestData,
+) -> Result<wire::DescribeGroupsResponseData, Closing> {
+    let groups = distinct(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
+        let group =
+            describe(client, call, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
+                DescribedGroup { error_code, error_message, ..in_state(GroupState::Dead) }
+            });
+        let authorized_operations =
+            client.operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
+        DescribedGroup { group_id, authorized_operations, ..group }
+    });
+    Ok(wire::DescribeGroupsResponseData { groups: groups.collect(), ..Default::default() })
+}
+
+fn describe(client: &Client, call: &Call, name: &str) -> Result<DescribedGroup, Refused> {
+    client.check(Operation::Describe, Resource::Group(name))?;
+    match client.engine().coordinator.members(name) {
+        Some(Members::Classic(state, group)) => Ok(describe_classic(state, group)),
+        Some(Members::Nobody) => Ok(in_state(GroupState::Empty)),
+        _ if call.version < 6 => Ok(in_state(GroupState::Dead)),
+        _ => Err(Refused::new(ErrorCode::GroupIdNotFound, format!("there is no group {name} of the type classic"))),
+    }
+}
+
+/// What members have agreed on is shown while it holds.
+fn describe_classic(state: GroupState, group: GroupMetadata) -> DescribedGroup {
+    let is_stable = state == GroupState::Stable;
+    let agreed = |bytes: Vec<u8>| if is_stable { bytes.into() } else { Default::default() };
+    let members = group.members.into_iter().map(|member| DescribedGroupMember {
+        member_id: text(member.member_id),
+        group_instance_id: member.instance_id.map(text),
+        client_id: text(member.client_id),
+        client_host: text(member.client_host),
+        member_metadata: agreed(member.subscription),
+        member_assignment: agreed(member.assignment),
+        ..Default::default()
+    });
+    DescribedGroup {
+        protocol_type: text(group.protocol_type),
+        protocol_data: text(group.protocol.filter(|_| is_stable).unwrap_or_default()),
+        members: members.collect(),
+        ..in_state(state)
+    }
+}
+
+fn in_state(state: GroupState) -> DescribedGroup {
+    DescribedGroup { group_state: text(state.to_string()), ..Default::default() }
+}
+
+pub(super) fn delete_groups(
+    client: &Client,
+    _: &Call,
+    request: wire::DeleteGroupsRequestData,
+) -> Result<wire::DeleteGroupsResponseData, Closing> {
+    let results = distinct(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
+        let allowed = client.check(Operation::Delete, Resource::Group(group_id.as_str()));
+        let deleted =
+            allowed.and_then(|()| client.engine().delete_group(group_id.as_str()).map_err(Refused::by_coordinator));
+        wire::DeletableGroupResult { group_id, error_code: Refused::of(deleted).error_code, ..Default::default() }
+    });
+    Ok(wire::DeleteGroupsResponseData { results: results.collect(), ..Default::default() })
+}

@@ -1,0 +1,123 @@
+//! SASL on one connection, and what the connection may ask for meanwhile.
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::server::access::{Exchange, Step};
+use crate::server::client::Client;
+use crate::server::protocol::{Answer, Api, Call, Closing, ErrorCode, Refused, text, wire};
+use crate::server::threads::Lane;
+use crate::sync::Arc;
+
+pub(in crate::server) struct Login {
+    phase: Phase,
+    with_plain: bool,
+}
+
+enum Phase {
+    /// The listener has no SASL.
+    NotNeeded,
+    /// The client has until then. The exchange is there once it has named a mechanism.
+    Outside(Instant, Option<Exchange>),
+    /// It is in, until then if sessions end (KIP-368).
+    Inside(Option<Instant>),
+}
+
+/// An answer, and whether the connection goes on after it.
+type Outcome = (Answer, Result<(), Closing>);
+
+impl Login {
+    pub(in crate::server) fn not_needed() -> Self {
+        Login { phase: Phase::NotNeeded, with_plain: false }
+    }
+
+    pub(in crate::server) fn by(deadline: Instant, with_plain: bool) -> Self {
+        Login { phase: Phase::Outside(deadline, None), with_plain }
+    }
+
+    /// When the client has to be in, if it is not.
+    pub(in crate::server) fn deadline(&self) -> Option<Instant> {
+        if let Phase::Outside(deadline, _) = self.phase { Some(deadline) } else { None }
+    }
+
+    /// Refuses a call that is not served to this client now.
+    pub(in crate::server) fn admit(&self, client: &Client, api: Api) -> Result<(), Closing> {
+        let reason = match (&self.phase, api) {
+            (Phase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => return Ok(()),
+            (Phase::Outside(..), _) => "the client has not authenticated with SASL",
+            (Phase::Inside(Some(end)), _) if *end < Instant::now() => "the client has not authenticated again",
+            _ if client.principal().is_some_and(|user| client.node.access.users().has(user)) => return Ok(()),
+            _ => "the user was removed",
+        };
+        Err(Closing::because(reason))
+    }
+
+    /// Takes a `SaslHandshake` or a `SaslAuthenticate`.
+    pub(in crate::server) async fn step(
+        &mut self,
+        client: &Arc<Client>,
+        call: &Call,
+        body: Bytes,
+    ) -> Result<Outcome, Closing> {
+        if call.api == Api::SaslHandshake {
+            let request: wire::SaslHandshakeRequestData = call.decode(body)?;
+            let Refused { error_code, error_message } = Refused::of(self.handshake(client, request.mechanism.as_str()));
+            let mechanisms = Exchange::mechanisms(self.with_plain).map(text).collect();
+            let response = wire::SaslHandshakeResponseData { error_code, mechanisms, ..Default::default() };
+            return Ok((
+                Answer::to(call, &response)?,
+                error_message.map_or(Ok(()), |reason| Err(Closing::because(reason))),
+            ));
+        }
+        let message = call.decode::<wire::SaslAuthenticateRequestData>(body)?.auth_bytes;
+        let response =
+            self.authenticate(client, message).await.unwrap_or_else(|Refused { error_code, error_message }| {
+                wire::SaslAuthenticateResponseData { error_code, error_message, ..Default::default() }
+            });
+        Ok((
+            Answer::to(call, &response)?,
+            response.error_message.map_or(Ok(()), |reason| Err(Closing::because(reason))),
+        ))
+    }
+
+    fn handshake(&mut self, client: &Client, mechanism: &str) -> Result<(), Refused> {
+        let deadline = match self.phase {
+            Phase::Outside(deadline, None) => deadline,
+            Phase::Inside(_) => Instant::now() + client.node.config.get_authentication_timeout(),
+            Phase::NotNeeded | Phase::Outside(_, Some(_)) => return Err(unexpected()),
+        };
+        let reason = "the client's SASL mechanism is not offered: SCRAM is, and PLAIN with TLS";
+        let exchange = Exchange::begin(mechanism, self.with_plain);
+        let exchange = exchange.ok_or_else(|| Refused::new(ErrorCode::UnsupportedSaslMechanism, reason))?;
+        self.phase = Phase::Outside(deadline, Some(exchange));
+        Ok(())
+    }
+
+    async fn authenticate(
+        &mut self,
+        client: &Arc<Client>,
+        message: Bytes,
+    ) -> Result<wire::SaslAuthenticateResponseData, Refused> {
+        let failed =
+            || Refused::new(ErrorCode::SaslAuthenticationFailed, "authentication failed: wrong user or password");
+        let Phase::Outside(_, next) = &mut self.phase else { return Err(unexpected()) };
+        let exchange = next.take().ok_or_else(unexpected)?;
+        let step = client.wait_for(Lane::Passwords, move |client| exchange.step(&client.node.access.users(), &message));
+        let (step, answer) = step.await.ok().flatten().ok_or_else(failed)?;
+        let mut response = wire::SaslAuthenticateResponseData { auth_bytes: answer.into(), ..Default::default() };
+        match step {
+            Step::Next(exchange) => *next = Some(exchange),
+            Step::Done(user) if client.identify(&user) => {
+                let lifetime = client.node.config.get_connections_max_reauth();
+                self.phase = Phase::Inside((!lifetime.is_zero()).then(|| Instant::now() + lifetime));
+                response.session_lifetime_ms = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
+            }
+            Step::Done(_) => return Err(failed()),
+        }
+        Ok(response)
+    }
+}
+
+fn unexpected() -> Refused {
+    Refused::new(ErrorCode::IllegalSaslState, "this SASL request comes out of order, or the listener has no SASL")
+}

@@ -1,0 +1,207 @@
+//! Members of classic groups join, get their assignment, stay and leave.
+
+use uuid::Uuid;
+
+use super::waiting::woken;
+use super::{Request, Underway, millis, owned};
+use crate::group::remote::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
+use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::{Client, ID_LEN_MAX};
+use crate::server::protocol::{Answer, Call, Closing, ErrorCode, KafkaString, Refused, check_count, text, wire};
+use crate::server::threads::Lane;
+use crate::sync::Arc;
+use crate::topic::Waiter;
+
+/// Most bytes of all that a member says of itself.
+pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;
+
+pub(super) fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
+    let (asked, Request { client, call, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
+    check_count([asked.protocols.len()])?;
+    let names = [&asked.member_id, &asked.protocol_type].into_iter().chain(&asked.group_instance_id);
+    let allowed = client.check(Operation::Read, Resource::Group(asked.group_id.as_str()));
+    let allowed =
+        allowed.and(check_member(body.len(), names.chain(asked.protocols.iter().map(|protocol| &protocol.name))));
+    if let Err(Refused { error_code, .. }) = allowed {
+        let response = wire::JoinGroupResponseData { error_code, member_id: asked.member_id, ..Default::default() };
+        return Ok(Box::pin(async move { Answer::to(&call, &response) }));
+    }
+    let (group, join) = (asked.group_id.to_string(), joining(&client, &call, &asked));
+    let (member_id, protocol_type) = (asked.member_id.to_string(), join.protocol_type.clone());
+    Ok(Box::pin(async move {
+        let answer = ask(&client, move |coordinator, waiter| coordinator.join_remote(&group, join, waiter)).await?;
+        let response = match answer {
+            Ok(group::Answer::Joined(Ok(joined))) => joined_response(joined, protocol_type),
+            other => {
+                let refusal = refusal_in(other);
+                let member_id = if let Refusal::MemberIdRequired { member_id } = &refusal {
+                    text(member_id)
+                } else {
+                    text(member_id)
+                };
+                wire::JoinGroupResponseData {
+                    error_code: Refused::from(refusal).error_code,
+                    member_id,
+                    ..Default::default()
+                }
+            }
+        };
+        Answer::to(&call, &response)
+    }))
+}
+
+/// Refuses a member that could not be recorded: that would stop its whole group.
+pub(super) fn check_member<'a>(len: usize, mut names: impl Iterator<Item = &'a KafkaString>) -> Result<(), Refused> {
+    if len <= MEMBER_LEN_MAX && names.all(|name| name.len() <= ID_LEN_MAX) {
+        return Ok(());
+    }
+    let reason = format!("a member may take {MEMBER_LEN_MAX} bytes to describe itself, and {ID_LEN_MAX} for a name");
+    Err(Refused::new(ErrorCode::InvalidRequest, reason))
+}
+
+fn joining(client: &Client, call: &Call, asked: &wire::JoinGroupRequestData) -> JoinGroup {
+    let instance_id = owned(&asked.group_instance_id);
+    let name: String = instance_id.as_ref().unwrap_or(&call.client_id).chars().take(255).collect();
+    let protocol = |offer: &wire::JoinGroupRequestProtocol| Protocol {
+        name: offer.name.to_string(),
+        metadata: offer.metadata.to_vec(),
+    };
+    JoinGroup {
+        member_id: Some(asked.member_id.to_string()).filter(|id| !id.is_empty()),
+        fresh_id: format!("{name}-{}", Uuid::new_v4()),
+        requires_known_member_id: 4 <= call.version,
+        understands_skipping: 9 <= call.version,
+        instance_id,
+        client_id: call.client_id.clone(),
+        client_host: client.host(),
+        session_timeout: millis(asked.session_timeout_ms),
+        rebalance_timeout: millis(if call.version == 0 {
+            asked.session_timeout_ms
+        } else {
+            asked.rebalance_timeout_ms
+        }),
+        protocol_type: asked.protocol_type.to_string(),
+        protocols: asked.protocols.iter().map(protocol).collect(),
+    }
+}
+
+fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResponseData {
+    let members = joined.members.into_iter().map(|member| wire::JoinGroupResponseMember {
+        member_id: text(member.member_id),
+        group_instance_id: member.instance_id.map(text),
+        metadata: member.metadata.into(),
+        ..Default::default()
+    });
+    wire::JoinGroupResponseData {
+        generation_id: joined.generation,
+        protocol_type: Some(text(protocol_type)),
+        protocol_name: joined.protocol.map(text),
+        leader: text(joined.leader),
+        skip_assignment: joined.skip_assignment,
+        member_id: text(joined.member_id),
+        members: members.collect(),
+        ..Default::default()
+    }
+}
+
+pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
+    let (asked, Request { client, call, .. }): (wire::SyncGroupRequestData, _) = (request.decode()?, request);
+    check_count([asked.assignments.len()])?;
+    let group = asked.group_id.to_string();
+    let sync = SyncGroup {
+        member: identity(&asked.member_id, &asked.group_instance_id, asked.generation_id),
+        protocol_type: owned(&asked.protocol_type),
+        protocol: owned(&asked.protocol_name),
+        assignments: asked.assignments.iter().map(|one| (one.member_id.to_string(), one.assignment.to_vec())).collect(),
+    };
+    // The group has compared them with its own when it answers.
+    let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
+    Ok(Box::pin(async move {
+        let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
+        match client.check(Operation::Read, Resource::Group(&group)) {
+            Err(refused) => response.error_code = refused.error_code,
+            Ok(()) => match ask(&client, move |coordinator, waiter| Ok(coordinator.sync_remote(&group, sync, waiter)))
+                .await?
+            {
+                Ok(group::Answer::Synced(Ok(assignment))) => response.assignment = assignment.into(),
+                other => response.error_code = Refused::from(refusal_in(other)).error_code,
+            },
+        }
+        Answer::to(&call, &response)
+    }))
+}
+
+/// Asks on a thread that may wait for the disk, and waits for the other members without one.
+async fn ask(
+    client: &Arc<Client>,
+    ask: impl FnOnce(&Coordinator, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
+) -> Result<Result<group::Answer, Refusal>, Closing> {
+    let waiter = Arc::<Waiter>::default();
+    let told = Arc::clone(&waiter);
+    let call = match client.wait_for(Lane::Members, move |client| ask(&client.engine().coordinator, &told)).await? {
+        Ok(call) => call,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    loop {
+        match call.take() {
+            Some(answer) => return Ok(Ok(answer)),
+            None => woken(&waiter).await,
+        }
+    }
+}
+
+fn refusal_in(answer: Result<group::Answer, Refusal>) -> Refusal {
+    answer.map_or_else(Some, group::Answer::refusal).unwrap_or(Refusal::CoordinatorNotAvailable)
+}
+
+pub(super) fn heartbeat(
+    client: &Client,
+    _: &Call,
+    request: wire::HeartbeatRequestData,
+) -> Result<wire::HeartbeatResponseData, Closing> {
+    let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
+    let member = identity(&request.member_id, &request.group_instance_id, request.generation_id);
+    let outcome =
+        client.check(Operation::Read, Resource::Group(group)).and_then(|()| Ok(coordinator.heartbeat(group, &member)?));
+    Ok(wire::HeartbeatResponseData { error_code: Refused::of(outcome).error_code, ..Default::default() })
+}
+
+pub(super) fn leave_group(
+    client: &Client,
+    call: &Call,
+    request: wire::LeaveGroupRequestData,
+) -> Result<wire::LeaveGroupResponseData, Closing> {
+    check_count([request.members.len()])?;
+    let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
+    let mut response = wire::LeaveGroupResponseData::default();
+    if let Err(refused) = client.check(Operation::Read, Resource::Group(group)) {
+        response.error_code = refused.error_code;
+    } else if call.version < 3 {
+        let left: Result<(), _> =
+            coordinator.remove(group, &[leaving(&request.member_id, &None)]).into_iter().collect();
+        response.error_code = Refused::of(left).error_code;
+    } else {
+        let all: Vec<_> =
+            request.members.iter().map(|member| leaving(&member.member_id, &member.group_instance_id)).collect();
+        let left = request.members.into_iter().zip(coordinator.remove(group, &all));
+        response.members.extend(left.map(|(member, outcome)| wire::MemberResponse {
+            member_id: member.member_id,
+            group_instance_id: member.group_instance_id,
+            error_code: Refused::of(outcome).error_code,
+            ..Default::default()
+        }));
+    }
+    Ok(response)
+}
+
+pub(super) fn identity(member_id: &KafkaString, instance_id: &Option<KafkaString>, generation: i32) -> MemberIdentity {
+    MemberIdentity { member_id: member_id.to_string(), instance_id: owned(instance_id), generation }
+}
+
+pub(super) fn leaving(member_id: &KafkaString, instance_id: &Option<KafkaString>) -> LeavingMember {
+    LeavingMember {
+        member_id: Some(member_id.to_string()).filter(|id| !id.is_empty()),
+        instance_id: owned(instance_id),
+    }
+}

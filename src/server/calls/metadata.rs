@@ -1,0 +1,199 @@
+//! Which topics there are. The one node leads all their partitions.
+
+use super::cluster::this_node;
+use super::{LARGE, Request, Underway};
+use crate::error::ErrorKind;
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::wire::describe_topic_partitions_response::Cursor;
+use crate::server::protocol::{Call, Closing, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
+use crate::server::threads::Lane;
+use crate::sync::Arc;
+use crate::topic::{Partition, Topic, check_topic_name, is_internal};
+
+/// Most partitions in one answer to `DescribeTopicPartitions`: Kafka's `max.request.partition.size.limit`.
+const PAGE_MAX: i32 = 2000;
+
+/// Most topics that one request has created. For the others the client asks again.
+const CREATED_MAX: usize = 100;
+
+pub(super) type FoundTopic = Result<Arc<Topic>, Refused>;
+
+/// A topic for a client that wants to do something with it. One that may not does not learn whether it is there.
+pub(super) fn find_topic(client: &Client, operation: Operation, name: &str) -> FoundTopic {
+    client.check(operation, Resource::Topic(name))?;
+    Ok(client.engine().topics.get(name)?)
+}
+
+pub(super) fn find_topic_by_id(client: &Client, operation: Operation, id: KafkaUuid) -> FoundTopic {
+    let topic = client.engine().topics.find_by_id(*id.inner()).ok_or(ErrorCode::UnknownTopicId)?;
+    client.check(operation, Resource::Topic(topic.name())).map(|()| topic)
+}
+
+/// All that the client may know of, by name.
+pub(super) fn visible_topics(client: &Client) -> impl Iterator<Item = Arc<Topic>> {
+    let all = client.engine().topics.all();
+    all.into_iter().filter(|topic| client.may(Operation::Describe, Resource::Topic(topic.name())))
+}
+
+/// The leader epoch of what is appended now.
+pub(super) fn latest_epoch(partition: &Partition) -> i32 {
+    partition.leader_epoch_at(i64::MAX).unwrap_or(0)
+}
+
+/// A request that creates topics waits with the other changes, and keeps no question waiting.
+pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Closing> {
+    let creates = request.body.len() <= LARGE && {
+        let asked: wire::MetadataRequestData = request.decode()?;
+        let mut names = asked.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
+        asked.allow_auto_topic_creation && names.any(|name| is_to_be_created(&request.client, name.as_str()))
+    };
+    request.on(if creates { Lane::Changes } else { Lane::Questions }, answer)
+}
+
+fn answer(
+    client: &Client,
+    call: &Call,
+    request: wire::MetadataRequestData,
+) -> Result<wire::MetadataResponseData, Closing> {
+    let describe = |topic: Arc<Topic>| describe(client, &topic, request.include_topic_authorized_operations);
+    let mut creations = request.allow_auto_topic_creation.then_some(0..CREATED_MAX);
+    let find = |wire::MetadataRequestTopic { name, topic_id, .. }| {
+        let found = match &name {
+            Some(name) if topic_id.is_nil() => find_or_create(client, name.as_str(), creations.as_mut()),
+            _ => find_topic_by_id(client, Operation::Describe, topic_id),
+        };
+        let missing = |Refused { error_code, .. }| wire::MetadataResponseTopic {
+            error_code,
+            name,
+            topic_id,
+            ..Default::default()
+        };
+        found.map_or_else(missing, describe)
+    };
+    // In version 0 an empty list stands for all.
+    let topics = match request.topics.filter(|asked| !asked.is_empty() || 0 < call.version) {
+        Some(asked) => {
+            let key = |topic: &wire::MetadataRequestTopic| {
+                (topic.name.clone().filter(|_| topic.topic_id.is_nil()), topic.topic_id)
+            };
+            distinct(asked, key)?.into_iter().map(find).collect()
+        }
+        None => visible_topics(client).map(describe).collect(),
+    };
+    let (node_id, host, port) = this_node(client);
+    Ok(wire::MetadataResponseData {
+        brokers: vec![wire::MetadataResponseBroker { node_id, host, port, ..Default::default() }],
+        cluster_id: Some(text(&client.node.cluster_id)),
+        controller_id: node_id,
+        topics,
+        cluster_authorized_operations: client
+            .operations(Resource::Cluster, request.include_cluster_authorized_operations),
+        ..Default::default()
+    })
+}
+
+fn is_to_be_created(client: &Client, name: &str) -> bool {
+    client.node.config.get_auto_create_topics_enable()
+        && !is_internal(name)
+        && client.engine().topics.get(name).is_err()
+}
+
+/// Each topic that is created takes one of `creations`.
+fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> FoundTopic {
+    client.check(Operation::Describe, Resource::Topic(name))?;
+    check_topic_name(name)?;
+    if let Some(creations) = creations.filter(|_| is_to_be_created(client, name)) {
+        client.check(Operation::Create, Resource::Topic(name))?;
+        creations.next().ok_or(ErrorCode::LeaderNotAvailable)?;
+        let config = &client.node.config;
+        match client.engine().create_topic(name, config.get_num_partitions(), config.get_topic_defaults().clone()) {
+            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
+            created => return Ok(created?),
+        }
+    }
+    Ok(client.engine().topics.get(name)?)
+}
+
+fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::MetadataResponseTopic {
+    let partition = |partition: &Arc<Partition>| wire::MetadataResponsePartition {
+        partition_index: partition.name().partition(),
+        leader_id: client.node.id,
+        leader_epoch: latest_epoch(partition),
+        replica_nodes: vec![client.node.id],
+        isr_nodes: vec![client.node.id],
+        ..Default::default()
+    };
+    wire::MetadataResponseTopic {
+        name: Some(text(&**topic.name())),
+        topic_id: KafkaUuid::from_uuid(topic.id()),
+        is_internal: is_internal(topic.name()),
+        partitions: topic.partitions().iter().map(partition).collect(),
+        topic_authorized_operations: client.operations(Resource::Topic(topic.name()), with_operations),
+        ..Default::default()
+    }
+}
+
+/// The same in pages (KIP-966).
+pub(super) fn describe_topic_partitions(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeTopicPartitionsRequestData,
+) -> Result<wire::DescribeTopicPartitionsResponseData, Closing> {
+    check_count([request.topics.len()])?;
+    let mut names: std::collections::BTreeSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+    if names.is_empty() {
+        names.extend(visible_topics(client).map(|topic| topic.name().to_string()));
+    }
+    let cursor = request.cursor.unwrap_or_default();
+    let mut left = request.response_partition_limit.clamp(1, PAGE_MAX);
+    let mut response = wire::DescribeTopicPartitionsResponseData::default();
+    for name in names.split_off(cursor.topic_name.as_str()) {
+        let mut page = wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)), ..Default::default() };
+        match find_or_create(client, &name, None) {
+            Err(refused) => page.error_code = refused.error_code,
+            Ok(topic) => {
+                let count = topic.partition_count();
+                let first = if name == cursor.topic_name.as_str() { cursor.partition_index.clamp(0, count) } else { 0 };
+                let end = count.min(first + left);
+                let next = Cursor { topic_name: text(&name), partition_index: end, ..Default::default() };
+                response.next_cursor = (end < count).then(|| Box::new(next));
+                if left == 0 {
+                    break;
+                }
+                left -= end - first;
+                page = as_page(describe(client, &topic, true), first..end);
+            }
+        }
+        response.topics.push(page);
+        if response.next_cursor.is_some() {
+            break;
+        }
+    }
+    Ok(response)
+}
+
+fn as_page(
+    topic: wire::MetadataResponseTopic,
+    numbers: std::ops::Range<i32>,
+) -> wire::DescribeTopicPartitionsResponseTopic {
+    let partitions = topic.partitions.into_iter().filter(|partition| numbers.contains(&partition.partition_index));
+    let partitions = partitions.map(|partition| wire::DescribeTopicPartitionsResponsePartition {
+        partition_index: partition.partition_index,
+        leader_id: partition.leader_id,
+        leader_epoch: partition.leader_epoch,
+        replica_nodes: partition.replica_nodes,
+        isr_nodes: partition.isr_nodes,
+        eligible_leader_replicas: Some(Vec::new()),
+        last_known_elr: Some(Vec::new()),
+        ..Default::default()
+    });
+    wire::DescribeTopicPartitionsResponseTopic {
+        name: topic.name,
+        topic_id: topic.topic_id,
+        is_internal: topic.is_internal,
+        partitions: partitions.collect(),
+        topic_authorized_operations: topic.topic_authorized_operations,
+        ..Default::default()
+    }
+}

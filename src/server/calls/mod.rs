@@ -1,0 +1,127 @@
+//! What clients ask for: one file for each subject, and one function for each of Kafka's calls.
+//!
+//! Most are plain functions from a request to its answer, which run on a thread that may wait. Those that wait for other clients
+//! are futures, and take no thread meanwhile.
+
+mod cluster;
+mod commits;
+mod configs;
+mod consumer_groups;
+mod fetch;
+mod groups;
+mod login;
+mod members;
+mod metadata;
+mod offsets;
+mod produce;
+mod producer_ids;
+mod topics;
+mod waiting;
+
+use std::future::{Future, ready};
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+pub(super) use login::Login;
+
+use super::client::Client;
+use super::protocol::{Answer, Api, Call, Closing, KafkaString, RequestBody, ResponseBody};
+use super::threads::Lane::{self, Changes, Members, Questions};
+use crate::sync::Arc;
+
+/// An answer on its way. It is dropped if its client goes.
+pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Closing>> + Send>>;
+
+/// Requests above this size are decoded one at a time.
+const LARGE: usize = 64 << 10;
+
+/// Begins with a request. What a producer sends is in the log when this returns.
+pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> Result<Underway, Closing> {
+    client.engine().check_open().map_err(Closing::because)?;
+    let request = Request { client: Arc::clone(client), call, body };
+    match request.call.api {
+        Api::Produce => produce::produce(request).await,
+        Api::Fetch => fetch::fetch(request),
+        Api::ListOffsets => request.on(Questions, offsets::list_offsets),
+        Api::OffsetForLeaderEpoch => request.on(Questions, offsets::offset_for_leader_epoch),
+        Api::DeleteRecords => request.on(Changes, offsets::delete_records),
+        Api::InitProducerId => request.on(Members, producer_ids::init_producer_id),
+
+        Api::ApiVersions => Ok(Box::pin(ready(cluster::api_versions(&request)))),
+        Api::DescribeCluster => request.on(Questions, cluster::describe_cluster),
+        Api::FindCoordinator => request.on(Members, cluster::find_coordinator),
+        Api::DescribeLogDirs => request.on(Questions, cluster::describe_log_dirs),
+        Api::ListPartitionReassignments => request.on(Questions, cluster::list_partition_reassignments),
+        Api::SaslHandshake | Api::SaslAuthenticate => Err(Closing::because("SASL is the connection's own business")),
+
+        Api::Metadata => metadata::metadata(request),
+        Api::DescribeTopicPartitions => request.on(Questions, metadata::describe_topic_partitions),
+        Api::CreateTopics => request.on(Changes, topics::create_topics),
+        Api::DeleteTopics => request.on(Changes, topics::delete_topics),
+        Api::CreatePartitions => request.on(Changes, topics::create_partitions),
+        Api::DescribeConfigs => request.on(Questions, configs::describe_configs),
+        Api::AlterConfigs => request.on(Changes, configs::alter_configs),
+        Api::IncrementalAlterConfigs => request.on(Changes, configs::incremental_alter_configs),
+        Api::ListConfigResources => request.on(Questions, configs::list_config_resources),
+
+        Api::JoinGroup => members::join_group(request),
+        Api::SyncGroup => members::sync_group(request),
+        Api::Heartbeat => request.on(Members, members::heartbeat),
+        Api::LeaveGroup => request.on(Members, members::leave_group),
+        Api::ConsumerGroupHeartbeat => request.on(Members, consumer_groups::consumer_group_heartbeat),
+        Api::ConsumerGroupDescribe => request.on(Questions, consumer_groups::consumer_group_describe),
+        Api::OffsetCommit => request.on(Members, commits::offset_commit),
+        Api::OffsetFetch => request.on(Members, commits::offset_fetch),
+        Api::OffsetDelete => request.on(Changes, commits::offset_delete),
+        Api::ListGroups => request.on(Questions, groups::list_groups),
+        Api::DescribeGroups => request.on(Questions, groups::describe_groups),
+        Api::DeleteGroups => request.on(Changes, groups::delete_groups),
+    }
+}
+
+/// Whether a call can wait for as long as other clients like. It keeps nothing of its request meanwhile.
+pub(super) fn waits_for_others(api: Api) -> bool {
+    matches!(api, Api::Fetch | Api::JoinGroup | Api::SyncGroup)
+}
+
+/// A request whose body is still in its connection's buffer.
+struct Request<'a> {
+    client: Arc<Client>,
+    call: Call,
+    body: &'a mut [u8],
+}
+
+impl Request<'_> {
+    fn decode<T: RequestBody>(&self) -> Result<T, Closing> {
+        self.call.decode(Bytes::copy_from_slice(self.body))
+    }
+
+    /// Has it decoded and answered on a thread that may wait.
+    fn on<Q: RequestBody + 'static, A: ResponseBody + 'static>(
+        self,
+        lane: Lane,
+        answer: fn(&Client, &Call, Q) -> Result<A, Closing>,
+    ) -> Result<Underway, Closing> {
+        let (call, body) = (self.call, Bytes::copy_from_slice(self.body));
+        let lane = if LARGE < body.len() && !matches!(lane, Changes) { Lane::Large } else { lane };
+        let work = move |client: &Client| Answer::to(&call, &answer(client, &call, call.decode(body)?)?);
+        Ok(later(self.client, lane, Box::new(work)))
+    }
+}
+
+type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Closing> + Send>;
+
+/// Not generic, so that the machinery of a task is compiled once for all calls.
+fn later(client: Arc<Client>, lane: Lane, work: Work) -> Underway {
+    Box::pin(async move { client.wait_for(lane, work).await? })
+}
+
+/// A time of a request. A negative one is none.
+fn millis(count: i32) -> Duration {
+    Duration::from_millis(u64::try_from(count).unwrap_or(0))
+}
+
+fn owned(text: &Option<KafkaString>) -> Option<String> {
+    text.as_ref().map(KafkaString::to_string)
+}

@@ -1,0 +1,157 @@
+//! Records from producers.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::waiting::kept;
+use super::{Request, Underway, millis};
+use crate::broker::Engine;
+use crate::config::{StoreFullPolicy, TopicCompression};
+use crate::error::{Error, ErrorKind};
+use crate::group::Recorded;
+use crate::record::{BatchHeader, Compression};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::wire::PartitionProduceResponse;
+use crate::server::protocol::{Answer, Call, Closing, ErrorCode, ProduceRequest, Refused, text, wire};
+use crate::server::threads::Lane;
+use crate::sync::Arc;
+use crate::topic::{AppendedBatch, Partition};
+use crate::types::NO_TIMESTAMP;
+
+const ACKS_ALL: i16 = -1;
+
+/// The first version with batches in zstd.
+const WITH_ZSTD: i16 = 7;
+
+/// Why a batch is not acknowledged.
+enum Failure {
+    Refused(Refused),
+    /// It can name records.
+    Engine(Error),
+}
+
+type Taken = Result<(AppendedBatch, Arc<Partition>), Failure>;
+
+/// Appends the batches of a request, and answers when the promise of their topics holds.
+pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Closing> {
+    let request = ProduceRequest::read(&call, body)?;
+    let mut taken = Vec::new();
+    for topic in &request.topics {
+        for (number, at) in &topic.batches {
+            taken.push(take(&client, &call, &request, (&topic.name, *number), &mut body[at.clone()]).await);
+        }
+    }
+    if request.acks == 0 {
+        // No answer can say it: a client that loses its connection looks for the partition anew.
+        if let Some(failure) = taken.into_iter().find_map(Result::err) {
+            let code = ErrorCode::from(failed(failure).error_code);
+            return Err(Closing::because(format_args!("records with acks=0 were refused: {code:?}")));
+        }
+        return Ok(Box::pin(async { Ok(Answer::default()) }));
+    }
+    let deadline = (request.acks == ACKS_ALL).then(|| Instant::now() + millis(request.timeout_ms));
+    if deadline.is_some() {
+        // After all appends, so that the partitions of a request are synced together.
+        taken.iter().flatten().for_each(|(batch, partition)| recorded(batch, partition).hurry());
+    }
+    Ok(Box::pin(async move {
+        let (mut taken, mut responses) = (taken.into_iter(), Vec::with_capacity(request.topics.len()));
+        for topic in request.topics {
+            let mut partition_responses = Vec::with_capacity(topic.batches.len());
+            for ((index, _), taken) in topic.batches.into_iter().zip(&mut taken) {
+                let response = acknowledge(taken, deadline).await.unwrap_or_else(failed);
+                partition_responses.push(PartitionProduceResponse { index, ..response });
+            }
+            responses.push(wire::TopicProduceResponse {
+                name: text(topic.name),
+                partition_responses,
+                ..Default::default()
+            });
+        }
+        Answer::to(&call, &wire::ProduceResponseData { responses, ..Default::default() })
+    }))
+}
+
+async fn take(
+    client: &Client,
+    call: &Call,
+    request: &ProduceRequest,
+    (topic, number): (&str, i32),
+    batch: &mut [u8],
+) -> Taken {
+    let codec = BatchHeader::of_whole(batch).and_then(|header| header.compression().ok()).unwrap_or(Compression::None);
+    check(client, call, request, topic, codec).map_err(Failure::Refused)?;
+    let topic = client.engine().topics.get(topic).map_err(Failure::Engine)?;
+    let partition = topic.partition(number).map_err(Failure::Engine)?;
+    let appended = match (codec, topic.config().get_compression_type()) {
+        (Compression::None, TopicCompression::Producer) => append(client.engine(), partition, batch),
+        _ => client.node.lanes.run_here(Lane::Inflating, || append(client.engine(), partition, batch)).await,
+    };
+    Ok((appended.map_err(Failure::Engine)?, Arc::clone(partition)))
+}
+
+fn check(
+    client: &Client,
+    call: &Call,
+    request: &ProduceRequest,
+    topic: &str,
+    codec: Compression,
+) -> Result<(), Refused> {
+    if let Some(id) = &request.transactional_id {
+        client.check(Operation::Write, Resource::TransactionalId(id))?;
+    }
+    client.check(Operation::Write, Resource::Topic(topic))?;
+    if !(ACKS_ALL..=1).contains(&request.acks) {
+        return Err(ErrorCode::InvalidRequiredAcks.into());
+    }
+    if codec == Compression::Zstd && call.version < WITH_ZSTD {
+        return Err(ErrorCode::UnsupportedCompressionType.into());
+    }
+    Ok(())
+}
+
+/// A full store is an error after which clients try again, which is how they block.
+fn append(engine: &Engine, partition: &Arc<Partition>, batch: &mut [u8]) -> Result<AppendedBatch, Error> {
+    let makes_room = engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest;
+    match partition.take_batch(batch, false) {
+        Err(error) if makes_room && matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
+            engine.topics.drop_oldest(batch.len() as u64)?;
+            partition.take_batch(batch, false)
+        }
+        taken => taken,
+    }
+}
+
+fn recorded(batch: &AppendedBatch, partition: &Arc<Partition>) -> Recorded {
+    Recorded::new(Arc::clone(partition), batch.last_offset + 1)
+}
+
+/// With a deadline, waits for the topic's promise. The records stay if that takes too long.
+async fn acknowledge(taken: Taken, deadline: Option<Instant>) -> Result<PartitionProduceResponse, Failure> {
+    let (batch, partition) = taken?;
+    if let Some(deadline) = deadline {
+        let kept = timeout_at(deadline, kept(&recorded(&batch, &partition))).await;
+        kept.map_err(|_| Failure::Refused(ErrorCode::RequestTimedOut.into()))?.map_err(Failure::Engine)?;
+    }
+    Ok(PartitionProduceResponse {
+        base_offset: batch.base_offset,
+        log_append_time_ms: batch.log_append_time.unwrap_or(NO_TIMESTAMP),
+        log_start_offset: partition.log_start().unwrap_or(-1),
+        ..Default::default()
+    })
+}
+
+fn failed(failure: Failure) -> PartitionProduceResponse {
+    let (record_errors, Refused { error_code, error_message }) = match failure {
+        Failure::Refused(refused) => (Vec::new(), refused),
+        Failure::Engine(error) => {
+            let records = error.record_errors().iter().map(|record| wire::BatchIndexAndErrorMessage {
+                batch_index: i32::try_from(record.index).unwrap_or(i32::MAX),
+                batch_index_error_message: Some(text(record.reason)),
+                ..Default::default()
+            });
+            (records.collect(), error.into())
+        }
+    };
+    PartitionProduceResponse { error_code, error_message, record_errors, base_offset: -1, ..Default::default() }
+}

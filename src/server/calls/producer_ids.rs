@@ -1,0 +1,23 @@
+//! Ids of producers, by which repeated batches are found.
+
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::{Call, Closing, ErrorCode, Refused, wire};
+
+pub(super) fn init_producer_id(
+    client: &Client,
+    _: &Call,
+    request: wire::InitProducerIdRequestData,
+) -> Result<wire::InitProducerIdResponseData, Closing> {
+    let given = if request.transactional_id.is_some() {
+        Err(ErrorCode::TransactionalIdAuthorizationFailed.into()) // which clients do not ask for again
+    } else if client.may(Operation::Write, Resource::AnyTopic) {
+        // A new one each time, as Kafka gives it: a producer that asks again begins anew.
+        client.engine().producer_ids.next().map(|id| (id, 0)).map_err(Refused::by_coordinator)
+    } else {
+        Err(ErrorCode::ClusterAuthorizationFailed.into())
+    };
+    let (producer_id, producer_epoch) = *given.as_ref().unwrap_or(&(-1, -1));
+    let error_code = Refused::of(given).error_code;
+    Ok(wire::InitProducerIdResponseData { error_code, producer_id, producer_epoch, ..Default::default() })
+}

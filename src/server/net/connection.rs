@@ -1,0 +1,165 @@
+//! One client's connection: requests come in, answers go out in the same order.
+//!
+//! A producer's requests overlap, so that many wait for one sync. All others go one after the other, as in Kafka.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::frames::Frames;
+use super::memory::{FREE, Memory, Portion};
+use crate::config::ReadMode;
+use crate::server::calls::{self, Login, Underway};
+use crate::server::client::Client;
+use crate::server::protocol::{Answer, Api, Call, Closing};
+use crate::sync::Arc;
+
+/// Requests of a producer that wait for the disk at the same time.
+const OVERLAPPING_MAX: usize = 16;
+
+/// How long a client has to read an answer for which there is no memory.
+const SENDING_UNCOVERED_MAX: Duration = Duration::from_secs(2);
+
+pub(super) struct Connection<'m, S> {
+    stream: S,
+    client: Arc<Client>,
+    login: Login,
+    memory: &'m Memory,
+    frames: Frames<'m>,
+    /// In the order of the requests, each with the memory that it holds.
+    underway: VecDeque<(Underway, Portion<'m>)>,
+    /// What those ask for.
+    api: Api,
+}
+
+impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
+    pub(super) fn new(stream: S, client: Arc<Client>, login: Login, memory: &'m Memory) -> Self {
+        let (frames, underway) = (Frames::new(memory), VecDeque::new());
+        Connection { stream, client, login, memory, frames, underway, api: Api::ApiVersions }
+    }
+
+    /// Serves the client until it goes, breaks a rule, or `ending` turns true. What it has asked for by then is done and answered,
+    /// unless that waits for others.
+    pub(super) async fn serve(mut self, mut ending: watch::Receiver<bool>) -> Result<(), Closing> {
+        let mut ending = pin!(async move { drop(ending.wait_for(|ending| *ending).await) });
+        let (mut is_over, mut since) = (false, Instant::now());
+        let mut timer = pin!(sleep_until(since));
+        loop {
+            while self.begin_next().await? {
+                since = Instant::now();
+            }
+            if is_over && (self.underway.is_empty() || calls::waits_for_others(self.api)) {
+                return Ok(());
+            }
+            let was_within_request = self.frames.is_within_request();
+            let deadline = self.deadline(since);
+            deadline.into_iter().for_each(|(at, _)| timer.as_mut().reset(at));
+            tokio::select! {
+                biased;
+                answer = poll_fn(|context| poll_answers(&mut self.underway, context)) => {
+                    self.send(answer?).await?;
+                    since = Instant::now();
+                }
+                () = &mut ending, if !is_over => is_over = true,
+                () = &mut timer, if deadline.is_some() => {
+                    return deadline.and_then(|(_, reason)| reason).map_or(Ok(()), |reason| Err(Closing::because(reason)));
+                }
+                // Also while the client waits for an answer: one that is gone waits for nothing.
+                read = self.frames.read(&mut self.stream), if !is_over && self.frames.has_room() => {
+                    is_over = !read.unwrap_or(false);
+                    if !was_within_request {
+                        since = Instant::now();
+                    }
+                }
+            }
+        }
+    }
+
+    /// When the connection is closed if nothing more comes after `since`, and what is wrong then, if anything.
+    fn deadline(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
+        let config = &self.client.node.config;
+        if let Some(deadline) = self.login.deadline() {
+            Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
+        } else if self.frames.is_within_request() {
+            let reason = "the rest of a request did not come within socket.transfer.timeout.ms";
+            Some((since + config.get_socket_transfer_timeout(), Some(reason)))
+        } else {
+            // Behind a full buffer nobody sees that a client has gone.
+            let is_idle = self.underway.is_empty() || !self.frames.has_room();
+            is_idle.then(|| (since + config.get_connections_max_idle(), None))
+        }
+    }
+
+    /// Begins with the next request, if it is there and need not wait.
+    async fn begin_next(&mut self) -> Result<bool, Closing> {
+        let config = &self.client.node.config;
+        // Strangers get nothing of what all share.
+        let size_max = if self.client.principal().is_some() { config.get_socket_request_max_bytes() } else { FREE / 2 };
+        let Some(frame) = self.frames.first(size_max)? else { return Ok(false) };
+        let (call, at) = Call::read(frame)?;
+        let overlaps = [self.api, call.api] == [Api::Produce; 2] && self.underway.len() < OVERLAPPING_MAX;
+        if !self.underway.is_empty() && !overlaps {
+            return Ok(false);
+        }
+        self.api = call.api;
+        self.login.admit(&self.client, call.api)?;
+        if let Api::SaslHandshake | Api::SaslAuthenticate = call.api {
+            let body = Bytes::copy_from_slice(&frame[at..]);
+            self.frames.pop();
+            Box::pin(self.log_in(&call, body)).await?;
+        } else {
+            let underway = calls::begin(&self.client, call, &mut frame[at..]).await?;
+            let portion = self.frames.pop();
+            self.underway
+                .push_back((underway, if calls::waits_for_others(self.api) { Portion::default() } else { portion }));
+        }
+        Ok(true)
+    }
+
+    async fn log_in(&mut self, call: &Call, body: Bytes) -> Result<(), Closing> {
+        let (answer, outcome) = self.login.step(&self.client, call, body).await?;
+        if outcome.is_err() {
+            sleep(self.client.node.config.get_connection_failed_authentication_delay()).await;
+        }
+        self.send(answer).await.and(outcome)
+    }
+
+    async fn send(&mut self, mut answer: Answer) -> Result<(), Closing> {
+        let node = &self.client.node;
+        let is_mapped = self.api == Api::Fetch && node.engine.config.get_read_mode() == ReadMode::Mmap;
+        let covered = self.memory.try_cover(if is_mapped { 0 } else { answer.remaining() });
+        let limits = [
+            covered.is_none().then_some(SENDING_UNCOVERED_MAX),
+            self.login.deadline().map(|deadline| deadline - Instant::now()),
+        ];
+        let patience = limits.into_iter().flatten().fold(node.config.get_socket_transfer_timeout(), Duration::min);
+        let sent = timeout(patience, async {
+            self.stream.write_all_buf(&mut answer).await?;
+            self.stream.flush().await
+        });
+        Ok(sent.await.map_err(|_| Closing::because("the client does not read its answers in time"))??)
+    }
+}
+
+/// The answers that are there, from the first on, as one.
+fn poll_answers(
+    underway: &mut VecDeque<(Underway, Portion<'_>)>,
+    context: &mut Context<'_>,
+) -> Poll<Result<Answer, Closing>> {
+    let mut answers: Option<Answer> = None;
+    while let Some(Poll::Ready(answer)) = underway.front_mut().map(|(first, _)| first.as_mut().poll(context)) {
+        underway.pop_front();
+        match &mut answers {
+            Some(answers) => answers.append(answer?),
+            None => answers = Some(answer?),
+        }
+    }
+    answers.map_or(Poll::Pending, |answers| Poll::Ready(Ok(answers)))
+}

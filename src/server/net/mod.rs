@@ -1,0 +1,11 @@
+//! Sockets and connections, and the limits that keep one client from harming the others.
+
+mod connection;
+mod frames;
+mod listener;
+mod memory;
+mod network;
+mod places;
+
+pub(super) use listener::Listener;
+pub(super) use network::Network;

@@ -1,0 +1,116 @@
+//! New connections: accepted, counted, and encrypted where their listener says so.
+
+use std::future::Future;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection::Connection;
+use super::listener::{Listener, Security};
+use super::memory::Memory;
+use super::places::{Place, Places};
+use crate::error::Error;
+use crate::server::access::{ANONYMOUS, principal_of};
+use crate::server::calls::Login;
+use crate::server::client::{Address, Client, Node};
+use crate::server::protocol::Closing;
+use crate::sync::Arc;
+
+/// Time after an error of the system at which a connection is accepted again.
+const ACCEPT_AGAIN: Duration = Duration::from_millis(500);
+
+/// What the connections of all listeners share.
+pub(in crate::server) struct Network {
+    node: Arc<Node>,
+    places: Arc<Places>,
+    memory: Memory,
+    ending: watch::Receiver<bool>,
+}
+
+impl Network {
+    pub(in crate::server) fn new(node: &Arc<Node>, ending: watch::Receiver<bool>) -> Arc<Self> {
+        let memory = Memory::new(node.config.get_queued_max_request_bytes());
+        Arc::new(Network { node: Arc::clone(node), places: Arc::default(), memory, ending })
+    }
+
+    /// The task that accepts a listener's connections, and ends when the server and they have ended.
+    pub(in crate::server) fn accept(self: Arc<Self>, listener: Listener) -> Result<impl Future<Output = ()>, Error> {
+        tracing::info!("listening at {}; clients are told {}", listener.local_addr(), listener.advertised_addr());
+        let (socket, advertised, security) = listener.listen()?;
+        Ok(self.accept_all(socket, Arc::new(advertised), security))
+    }
+
+    async fn accept_all(self: Arc<Self>, socket: TcpListener, advertised: Arc<Address>, security: Security) {
+        let (mut tasks, mut ending, config) = (JoinSet::new(), self.ending.clone(), &self.node.config);
+        let rate = u32::try_from(config.get_max_connection_creation_rate()).unwrap_or(u32::MAX);
+        loop {
+            let accepted = tokio::select! {
+                _ = ending.changed() => break,
+                Some(_) = tasks.join_next() => continue,
+                accepted = socket.accept() => accepted,
+            };
+            let Ok((stream, peer)) =
+                accepted.inspect_err(|error| tracing::warn!("cannot accept a connection: {error}"))
+            else {
+                sleep(ACCEPT_AGAIN).await;
+                continue;
+            };
+            let from = peer.ip().to_canonical();
+            let Some(place) = self.places.take(from, config) else {
+                tracing::warn!(%peer, "connection refused: max.connections or max.connections.per.ip is reached");
+                continue;
+            };
+            let client = Arc::new(Client::new(Arc::clone(&self.node), Arc::clone(&advertised), peer));
+            tasks.spawn(Arc::clone(&self).serve(stream, client, security, place));
+            if !from.is_loopback() {
+                sleep(Duration::from_secs(1) / rate).await;
+            }
+        }
+        drop(socket);
+        while tasks.join_next().await.is_some() {}
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, client: Arc<Client>, security: Security, _place: Place) {
+        let _ = stream.set_nodelay(true); // it works without
+        let (peer, deadline) = (client.peer, Instant::now() + self.node.config.get_authentication_timeout());
+        let served = if security.has_tls {
+            Box::pin(self.serve_encrypted(stream, client, security, deadline)).await
+        } else {
+            let login = login(&client, ANONYMOUS, security, deadline);
+            Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
+        };
+        if let Err(reason) = served {
+            tracing::info!(%peer, "connection closed: {reason}");
+        }
+    }
+
+    async fn serve_encrypted(
+        &self,
+        stream: TcpStream,
+        client: Arc<Client>,
+        security: Security,
+        deadline: Instant,
+    ) -> Result<(), Closing> {
+        let failed =
+            |reason: &dyn std::fmt::Display| Closing::because(format_args!("the TLS handshake failed: {reason}"));
+        let acceptor = self.node.access.tls().ok_or_else(|| failed(&"there is no certificate"))?;
+        let accepted = timeout_at(deadline, acceptor.accept(stream)).await.map_err(|error| failed(&error))?;
+        let stream = accepted.map_err(|error| failed(&error))?;
+        let principal =
+            principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
+        let login = login(&client, &principal, security, deadline);
+        Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
+    }
+}
+
+/// Without SASL a client is `principal`, whom the connection itself shows.
+fn login(client: &Client, principal: &str, security: Security, deadline: Instant) -> Login {
+    if security.has_sasl {
+        return Login::by(deadline, security.has_tls || client.node.config.get_sasl_plain_without_tls());
+    }
+    client.identify(principal);
+    Login::not_needed()
+}

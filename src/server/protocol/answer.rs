@@ -1,0 +1,116 @@
+//! Answers: bytes that were made for them, and slices of the log that are sent as they are.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use super::call::Call;
+use super::codes::Closing;
+use super::messages::{Api, ResponseBody};
+use crate::primitive::{Encoding, Writer};
+
+/// Slices up to this size are copied: that costs less than a piece of its own.
+const COPIED_MAX: usize = 1024;
+
+/// What is still to be sent to a client, sizes and headers included. The default is no answer at all.
+#[derive(Debug, Default)]
+pub(in crate::server) struct Answer {
+    pieces: VecDeque<Bytes>,
+    len: usize,
+}
+
+impl Answer {
+    /// An answer that is one message.
+    pub(in crate::server) fn to(call: &Call, body: &impl ResponseBody) -> Result<Self, Closing> {
+        let mut bytes = BytesMut::with_capacity(128);
+        body.write_to(&mut bytes, call.version)?;
+        let mut writing = Writing::new(call);
+        writing.add(bytes.freeze());
+        writing.finish()
+    }
+
+    /// Puts the next answer behind this one, to be sent with it.
+    pub(in crate::server) fn append(&mut self, mut next: Answer) {
+        self.pieces.append(&mut next.pieces);
+        self.len += next.len;
+    }
+}
+
+impl Buf for Answer {
+    fn remaining(&self) -> usize {
+        self.len
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.pieces.front().map_or(&[], |piece| piece)
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
+            *slice = IoSlice::new(piece);
+        }
+        slices.len().min(self.pieces.len())
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        self.len -= count;
+        while let Some(piece) = self.pieces.front_mut() {
+            if count < piece.len() {
+                return piece.advance(count);
+            }
+            count -= piece.len();
+            self.pieces.pop_front();
+        }
+    }
+}
+
+/// An answer that is being put together.
+pub(in crate::server) struct Writing {
+    encoding: Encoding,
+    /// All that was made for it, beginning with room for the size.
+    own: Vec<u8>,
+    /// What goes in between, and before which byte of `own`.
+    slices: Vec<(usize, Bytes)>,
+}
+
+impl Writing {
+    /// Begins with the header.
+    pub(in crate::server) fn new(call: &Call) -> Self {
+        let (encoding, mut own) = (call.encoding(), Vec::with_capacity(128));
+        own.extend([0; 4]);
+        own.extend(call.correlation_id.to_be_bytes());
+        // A client that asks for versions may not know that there are newer headers.
+        if encoding == Encoding::Flexible && call.api != Api::ApiVersions {
+            own.push(0); // no tagged fields
+        }
+        Writing { encoding, own, slices: Vec::new() }
+    }
+
+    /// Writes the next fields.
+    pub(in crate::server) fn fields(&mut self) -> Writer<'_> {
+        Writer::new(&mut self.own, self.encoding)
+    }
+
+    /// Adds bytes that are somewhere already.
+    pub(in crate::server) fn add(&mut self, slice: Bytes) {
+        match slice.len() {
+            0..=COPIED_MAX => self.own.extend_from_slice(&slice),
+            _ => self.slices.push((self.own.len(), slice)),
+        }
+    }
+
+    pub(in crate::server) fn finish(mut self) -> Result<Answer, Closing> {
+        let len = self.own.len() + self.slices.iter().map(|(_, slice)| slice.len()).sum::<usize>();
+        let size = i32::try_from(len - 4).map_err(|_| Closing::because(format_args!("an answer has {len} bytes")))?;
+        self.own[..4].copy_from_slice(&size.to_be_bytes());
+        let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
+        for (at, slice) in self.slices {
+            pieces.extend([own.split_to(at - taken), slice]);
+            taken = at;
+        }
+        pieces.push_back(own);
+        pieces.retain(|piece| !piece.is_empty());
+        Ok(Answer { pieces, len })
+    }
+}

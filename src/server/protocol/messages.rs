@@ -1,0 +1,126 @@
+//! Kafka's messages, and which versions of them this server takes. The crate that encodes them is named here and nowhere else.
+
+use std::ops::RangeInclusive;
+
+use bytes::{Bytes, BytesMut};
+pub(in crate::server) use kacrab_protocol::generated::{self as wire, ErrorCode};
+pub(in crate::server) use kacrab_protocol::{KafkaString, KafkaUuid};
+
+use super::codes::Closing;
+
+/// The body of a request.
+pub(in crate::server) trait RequestBody: Sized {
+    fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing>;
+}
+
+/// The body of an answer.
+pub(in crate::server) trait ResponseBody {
+    fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Closing>;
+}
+
+macro_rules! apis {
+    ($($key:literal $api:ident in $versions:expr, $request:ident => $response:ident;)*) => {
+        /// What can be asked for, by Kafka's names and numbers.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(i16)]
+        #[expect(clippy::enum_variant_names, reason = "they are Kafka's")]
+        pub(in crate::server) enum Api {
+            $($api = $key,)*
+        }
+
+        impl Api {
+            pub(in crate::server) const ALL: &[Api] = &[$(Api::$api,)*];
+
+            pub(in crate::server) fn of(key: i16) -> Option<Self> {
+                match key {
+                    $($key => Some(Api::$api),)*
+                    _ => None,
+                }
+            }
+
+            pub(in crate::server) fn versions(self) -> RangeInclusive<i16> {
+                match self {
+                    $(Api::$api => $versions,)*
+                }
+            }
+
+            #[cfg(fuzzing)]
+            pub(super) fn decode(self, mut body: Bytes, version: i16) -> Result<(), Closing> {
+                match self {
+                    $(Api::$api => wire::$request::read_from(&mut body, version).map(drop),)*
+                }
+            }
+        }
+
+        $(
+            impl RequestBody for wire::$request {
+                fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing> {
+                    Self::read(bytes, version).map_err(Closing::because)
+                }
+            }
+
+            impl ResponseBody for wire::$response {
+                fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Closing> {
+                    self.write(bytes, version).map_err(Closing::because)
+                }
+            }
+        )*
+    };
+}
+
+apis! {
+    0 Produce in 3..=12, ProduceRequestData => ProduceResponseData;
+    1 Fetch in 4..=17, FetchRequestData => FetchResponseData;
+    2 ListOffsets in 1..=8, ListOffsetsRequestData => ListOffsetsResponseData;
+    3 Metadata in 0..=13, MetadataRequestData => MetadataResponseData;
+    8 OffsetCommit in 2..=9, OffsetCommitRequestData => OffsetCommitResponseData;
+    9 OffsetFetch in 1..=9, OffsetFetchRequestData => OffsetFetchResponseData;
+    10 FindCoordinator in 0..=4, FindCoordinatorRequestData => FindCoordinatorResponseData;
+    11 JoinGroup in 0..=9, JoinGroupRequestData => JoinGroupResponseData;
+    12 Heartbeat in 0..=4, HeartbeatRequestData => HeartbeatResponseData;
+    13 LeaveGroup in 0..=5, LeaveGroupRequestData => LeaveGroupResponseData;
+    14 SyncGroup in 0..=5, SyncGroupRequestData => SyncGroupResponseData;
+    15 DescribeGroups in 0..=6, DescribeGroupsRequestData => DescribeGroupsResponseData;
+    16 ListGroups in 0..=5, ListGroupsRequestData => ListGroupsResponseData;
+    17 SaslHandshake in 1..=1, SaslHandshakeRequestData => SaslHandshakeResponseData;
+    18 ApiVersions in 0..=4, ApiVersionsRequestData => ApiVersionsResponseData;
+    19 CreateTopics in 2..=7, CreateTopicsRequestData => CreateTopicsResponseData;
+    20 DeleteTopics in 1..=6, DeleteTopicsRequestData => DeleteTopicsResponseData;
+    21 DeleteRecords in 0..=2, DeleteRecordsRequestData => DeleteRecordsResponseData;
+    22 InitProducerId in 0..=5, InitProducerIdRequestData => InitProducerIdResponseData;
+    23 OffsetForLeaderEpoch in 2..=4, OffsetForLeaderEpochRequestData => OffsetForLeaderEpochResponseData;
+    32 DescribeConfigs in 1..=4, DescribeConfigsRequestData => DescribeConfigsResponseData;
+    33 AlterConfigs in 0..=2, AlterConfigsRequestData => AlterConfigsResponseData;
+    35 DescribeLogDirs in 1..=4, DescribeLogDirsRequestData => DescribeLogDirsResponseData;
+    36 SaslAuthenticate in 0..=2, SaslAuthenticateRequestData => SaslAuthenticateResponseData;
+    37 CreatePartitions in 0..=3, CreatePartitionsRequestData => CreatePartitionsResponseData;
+    42 DeleteGroups in 0..=2, DeleteGroupsRequestData => DeleteGroupsResponseData;
+    44 IncrementalAlterConfigs in 0..=1, IncrementalAlterConfigsRequestData => IncrementalAlterConfigsResponseData;
+    46 ListPartitionReassignments in 0..=0, ListPartitionReassignmentsRequestData => ListPartitionReassignmentsResponseData;
+    47 OffsetDelete in 0..=0, OffsetDeleteRequestData => OffsetDeleteResponseData;
+    60 DescribeCluster in 0..=2, DescribeClusterRequestData => DescribeClusterResponseData;
+    68 ConsumerGroupHeartbeat in 0..=1, ConsumerGroupHeartbeatRequestData => ConsumerGroupHeartbeatResponseData;
+    69 ConsumerGroupDescribe in 0..=1, ConsumerGroupDescribeRequestData => ConsumerGroupDescribeResponseData;
+    74 ListConfigResources in 0..=1, ListConfigResourcesRequestData => ListConfigResourcesResponseData;
+    75 DescribeTopicPartitions in 0..=0, DescribeTopicPartitionsRequestData => DescribeTopicPartitionsResponseData;
+}
+
+impl Api {
+    /// The versions that clients are told of. librdkafka looks for version 0 of these two before it compresses (KAFKA-18659) or
+    /// authenticates, and then uses a later one.
+    pub(in crate::server) fn offered(self) -> RangeInclusive<i16> {
+        match self {
+            Api::Produce | Api::SaslHandshake => 0..=*self.versions().end(),
+            _ => self.versions(),
+        }
+    }
+
+    pub(super) fn is_flexible(self, version: i16) -> bool {
+        kacrab_protocol::version::request_header_version(self as i16, version) == 2
+    }
+}
+
+/// Text for a message.
+pub(in crate::server) fn text(text: impl Into<String>) -> KafkaString {
+    KafkaString::from(text.into())
+}

@@ -1,0 +1,28 @@
+//! Requests and answers as bytes. A library encodes the messages; own code has the headers, and the two that carry records.
+
+mod answer;
+mod call;
+mod codes;
+mod messages;
+mod produce_request;
+
+pub(super) use answer::{Answer, Writing};
+pub(super) use call::{Call, THINGS_MAX, check_count, distinct};
+pub(super) use codes::{Closing, Refused};
+pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
+pub(super) use produce_request::ProduceRequest;
+
+/// Decodes a request. Where the server has its own decoder, the library has to find the same. For the fuzzer.
+#[cfg(fuzzing)]
+pub(crate) fn decode_request(frame: &[u8]) {
+    let Ok((call, at)) = Call::read(frame) else { return };
+    let body = bytes::Bytes::copy_from_slice(&frame[at..]);
+    if call.api != Api::Produce {
+        return drop(call.api.decode(body, call.version));
+    }
+    let Ok(own) = ProduceRequest::read(&call, &body) else { return };
+    let twin: wire::ProduceRequestData = call.decode(body.clone()).expect("the library reads what the server reads");
+    let batches = own.topics.iter().flat_map(|topic| &topic.batches).map(|(number, at)| (*number, &body[at.clone()]));
+    let twins = twin.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    assert!(batches.eq(twins.map(|data| (data.index, data.records.as_deref().unwrap_or_default()))));
+}

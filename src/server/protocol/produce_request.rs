@@ -1,0 +1,50 @@
+//! A producer's request. It is read here, and not by the library, so that batches stay where they are and can be changed there, and
+//! so that the largest of all requests takes no memory by its counts.
+
+use std::ops::Range;
+
+use super::call::{Call, check_count};
+use super::codes::Closing;
+use crate::primitive::Reader;
+
+#[derive(Debug)]
+pub(in crate::server) struct ProduceRequest {
+    pub(in crate::server) transactional_id: Option<String>,
+    pub(in crate::server) acks: i16,
+    pub(in crate::server) timeout_ms: i32,
+    pub(in crate::server) topics: Vec<ProduceTopic>,
+}
+
+#[derive(Debug)]
+pub(in crate::server) struct ProduceTopic {
+    pub(in crate::server) name: String,
+    /// Partitions, and where in the body their batches are.
+    pub(in crate::server) batches: Vec<(i32, Range<usize>)>,
+}
+
+impl ProduceRequest {
+    pub(in crate::server) fn read(call: &Call, body: &[u8]) -> Result<Self, Closing> {
+        let mut reader = Reader::new(body);
+        reader.set_encoding(call.encoding());
+        let transactional_id = reader.nullable_string()?.map(str::to_owned);
+        let (acks, timeout_ms) = (reader.i16()?, reader.i32()?);
+        let (mut topics, mut things) = (Vec::new(), 0);
+        for _ in 0..reader.array_count()? {
+            let (name, count) = (reader.string()?.to_owned(), reader.array_count()?);
+            things += count.max(1);
+            check_count([things])?;
+            let mut batches = Vec::new();
+            for _ in 0..count {
+                let (partition, len) = (reader.i32()?, reader.nullable_bytes()?.map_or(0, <[u8]>::len));
+                let end = body.len() - reader.remaining();
+                batches.push((partition, end - len..end));
+                reader.end_of_struct(|_, _| Ok(()))?;
+            }
+            topics.push(ProduceTopic { name, batches });
+            reader.end_of_struct(|_, _| Ok(()))?;
+        }
+        reader.end_of_struct(|_, _| Ok(()))?;
+        reader.end()?;
+        Ok(ProduceRequest { transactional_id, acks, timeout_ms, topics })
+    }
+}
