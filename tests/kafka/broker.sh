@@ -5,6 +5,7 @@
 # Partition directories are in DATA_DIR/logs, its own log is DATA_DIR/broker.out, of all its starts.
 # KEY=VALUE are extra broker settings. A broker nobody stops ends by itself
 # after THALWEG_KAFKA_TTL seconds (default 1800). Exit 77: no cache or no java.
+# THALWEG_KAFKA_JVM replaces the options of the JVM, which are those for a quick start.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/common.sh"
@@ -62,7 +63,7 @@ CONF
             { cat "$data/format.out" >&2; exit 1; }
     fi
     setsid timeout -k 30 "${THALWEG_KAFKA_TTL:-1800}" \
-        java -Xms128m -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xshare:auto \
+        java ${THALWEG_KAFKA_JVM:--Xms128m -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xshare:auto} \
         -Dorg.slf4j.simpleLogger.defaultLogLevel="${THALWEG_KAFKA_LOG:-info}" \
         -Dorg.slf4j.simpleLogger.showDateTime=true \
         -Dlog4j2.disable.jmx=true \

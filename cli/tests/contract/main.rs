@@ -29,6 +29,12 @@ fn a_cluster_keeps_them() {
     keep_all(&Store(Box::new(Cluster::connect(kafka.address()).unwrap())));
 }
 
+#[test]
+fn our_own_server_keeps_them() {
+    let server = thalweg::testing::server().unwrap();
+    keep_all(&Store(Box::new(Cluster::connect(server.bootstrap_servers()).unwrap())));
+}
+
 fn keep_all(store: &Store) {
     let wanted = std::env::var("PROMISE").unwrap_or_default();
     let mut broken = Vec::new();

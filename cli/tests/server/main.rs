@@ -5,4 +5,9 @@
 #[macro_use]
 mod wire;
 
+mod access;
+mod administration;
+mod bad_input;
+mod groups;
+mod listeners;
 mod records;

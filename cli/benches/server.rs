@@ -1,0 +1,181 @@
+//! The server beside a real Kafka: start, memory, and what each does with a second of processor time under Kafka's own performance
+//! tools. Linux only; the comparison needs what `tests/kafka/README.md` says.
+//!
+//! `cargo bench --manifest-path cli/Cargo.toml --bench server`, with `-- alone` to leave Kafka's broker out.
+
+#![expect(clippy::unwrap_used, reason = "a benchmark that fails should fail at once")]
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// Size and number of the records of one round.
+const LOADS: [(usize, usize); 2] = [(100, 5_000_000), (1000, 1_000_000)];
+
+/// Rounds after the first, in which Kafka's code is compiled.
+const ROUNDS: usize = 3;
+
+/// What Kafka's own start script gives the JVM.
+const KAFKAS_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
+
+/// Both acknowledge what the system has, as Kafka does by default.
+const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X max.connections=10000";
+
+fn main() {
+    let ready = median((0..21).map(|_| timed(|| thalweg::testing::server().inspect(|it| drop(greet(&it.bootstrap_servers()))).unwrap())));
+    println!("testing::server() to its first answer: {ready:.1} ms");
+    println!("thalweg serve to its first answer: {:.1} ms", median((0..21).map(|_| timed(Thalweg::start))));
+    idle_connections();
+    if !script("fetch.sh", "").stdout(Stdio::null()).status().unwrap().success() {
+        return;
+    }
+    for (size, count) in LOADS {
+        let copy = median((0..ROUNDS).map(|_| bare_copy(size * count)));
+        println!("\n{count} records of {size} bytes; a bare loop from a socket to a file: {copy:.0} MB a processor second");
+        load("thalweg", &Thalweg::start().1, size, count);
+        if std::env::args().all(|argument| argument != "alone") {
+            load("Kafka", &Kafka::start().1, size, count);
+        }
+    }
+}
+
+fn idle_connections() {
+    rlimit::increase_nofile_limit(u64::MAX).unwrap();
+    let server = Thalweg::start();
+    let before = server.1.megabytes("VmRSS");
+    let connections: Vec<_> = (0..5000).map(|_| greet(&server.1.address)).collect();
+    println!("{} idle connections: {:.1} MB more", connections.len(), server.1.megabytes("VmRSS") - before);
+}
+
+fn load(name: &str, server: &Process, size: usize, count: usize) {
+    println!("{name}: started with {:.2} processor seconds and {:.0} MB", server.seconds(), server.megabytes("VmRSS"));
+    let rounds: Vec<_> = (0..=ROUNDS)
+        .map(|round| {
+            let common = format!("--bootstrap-server {} --topic round-{round} --num-records {count}", server.address);
+            [format!("ProducerPerformance {common} --record-size {size} --throughput -1"), format!("ConsumerPerformance {common}")].map(|tool| {
+                let before = server.seconds();
+                let output = script("run.sh", &format!("org.apache.kafka.tools.{tool}")).output().unwrap();
+                assert!(String::from_utf8_lossy(&output.stdout).contains(&count.to_string()), "{output:?}");
+                (size * count) as f64 / 1e6 / (server.seconds() - before)
+            })
+        })
+        .collect();
+    for (at, work) in ["produce", "consume"].iter().enumerate() {
+        let later = median(rounds[1..].iter().map(|round| round[at]));
+        println!("  {work}: {:.0} MB a processor second in the first round, {later:.0} later", rounds[0][at]);
+    }
+    println!("  memory then: {:.0} MB, and {:.0} MB of mapped files", server.megabytes("RssAnon"), server.megabytes("RssFile"));
+}
+
+/// What the system alone takes: batches of the default size are read, written and answered, five at a time under way.
+fn bare_copy(bytes: usize) -> f64 {
+    const BATCH: usize = 16 << 10;
+    let (listener, mut file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempfile().unwrap());
+    let (mut client, mut server) = (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
+    [&client, &server].iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+    let (mut batch, before) = ([1; BATCH], processor_seconds("thread-self"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for sent in 0..bytes / BATCH {
+                client.read_exact(&mut [0][..usize::from(5 <= sent)]).and_then(|()| client.write_all(&[1; BATCH])).unwrap();
+            }
+        });
+        for _ in 0..bytes / BATCH {
+            server.read_exact(&mut batch).and_then(|()| file.write_all(&batch)).and_then(|()| server.write_all(&[0])).unwrap();
+        }
+    });
+    bytes as f64 / 1e6 / (processor_seconds("thread-self") - before)
+}
+
+/// A server that runs.
+struct Process {
+    id: String,
+    address: String,
+}
+
+impl Process {
+    fn seconds(&self) -> f64 {
+        processor_seconds(&self.id)
+    }
+
+    fn megabytes(&self, key: &str) -> f64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.id)).unwrap();
+        let line = status.lines().find(|line| line.starts_with(key)).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse::<f64>().unwrap() * 1024.0 / 1e6
+    }
+}
+
+/// In the program and in the kernel, in steps of 10 ms.
+fn processor_seconds(id: &str) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
+    stat.rsplit(") ").next().unwrap().split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
+}
+
+struct Thalweg(Child, Process);
+
+impl Thalweg {
+    fn start() -> Self {
+        let mut child = Command::new(env!("CARGO_BIN_EXE_thalweg")).args(SERVE.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let process = Process { id: child.id().to_string(), address: line.replace("listening on ", "") };
+        greet(&process.address);
+        Thalweg(child, process)
+    }
+}
+
+impl Drop for Thalweg {
+    fn drop(&mut self) {
+        let _ = Command::new("kill").arg(&self.1.id).status().and_then(|_| self.0.wait()); // so that it removes its directory
+    }
+}
+
+struct Kafka(tempfile::TempDir, Process);
+
+impl Kafka {
+    fn start() -> Self {
+        let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+        let (dir, port) = (tempfile::tempdir().unwrap(), (19_000..20_000).find(|port| is_free(*port) && is_free(port + 1)).unwrap());
+        let mut start = script("broker.sh", "start");
+        start.arg(dir.path()).args([&port.to_string(), "auto.create.topics.enable=true", "offsets.topic.num.partitions=1"]);
+        assert!(start.output().unwrap().status.success());
+        let parent = fs::read_to_string(dir.path().join("broker.pid")).unwrap();
+        let id = Command::new("pgrep").args(["-P", parent.trim()]).output().unwrap().stdout;
+        Kafka(dir, Process { id: String::from_utf8(id).unwrap().trim().to_owned(), address: format!("127.0.0.1:{port}") })
+    }
+}
+
+impl Drop for Kafka {
+    fn drop(&mut self) {
+        let _ = script("broker.sh", "stop").arg(self.0.path()).status(); // it ends by itself after a while, too
+    }
+}
+
+fn script(name: &str, arguments: &str) -> Command {
+    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kafka").join(name));
+    command.args(arguments.split_whitespace()).env("THALWEG_KAFKA_JVM", KAFKAS_JVM);
+    command
+}
+
+/// A connection that has had an answer to `ApiVersions`.
+fn greet(address: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]).unwrap();
+    assert_ne!(stream.read(&mut [0; 4096]).unwrap(), 0);
+    stream
+}
+
+/// Milliseconds, without the end of what was made.
+fn timed<T>(make: impl FnOnce() -> T) -> f64 {
+    let (begin, _made) = (Instant::now(), make());
+    begin.elapsed().as_secs_f64() * 1e3
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<_> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}

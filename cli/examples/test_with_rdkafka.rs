@@ -1,0 +1,27 @@
+//! A test of code that uses `rdkafka`, with a broker of its own and without Docker.
+//!
+//! `cargo run --manifest-path cli/Cargo.toml --example test_with_rdkafka`
+
+use std::error::Error;
+use std::time::Duration;
+
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{ClientConfig, Message};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let kafka = thalweg::testing::server()?; // goes away at the end, with its directory
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", kafka.bootstrap_servers());
+
+    let producer: BaseProducer = config.create()?;
+    producer.send(BaseRecord::to("orders").key("alice").payload("two pears")).map_err(|(error, _)| error)?;
+    producer.flush(Duration::from_secs(30))?;
+
+    let consumer: BaseConsumer = config.set("group.id", "billing").set("auto.offset.reset", "earliest").create()?;
+    consumer.subscribe(&["orders"])?;
+    let order = consumer.poll(Duration::from_secs(30)).ok_or("no order came")??;
+    assert_eq!(order.payload(), Some(&b"two pears"[..]));
+    println!("the order came back from {}", kafka.bootstrap_servers());
+    Ok(())
+}

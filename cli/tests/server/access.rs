@@ -1,0 +1,266 @@
+//! Nobody gets in who does not belong, and nobody does what no rule allows. Real clients try SCRAM in `tests/clients`.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use thalweg::server::{ClientAuth, Server, ServerConfig, remove_user, set_password};
+use thalweg::testing::TestServer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::administration::{change, create, delete_records, describe_configs, grow, metadata, reset_configs};
+use crate::groups::{commit, delete_offset, join, join_modern};
+use crate::records::{fetched, list_offset, produced};
+use crate::wire::*;
+
+/// The users alice and bob, whose passwords are their names in capitals, and rules.
+struct Files(TempDir);
+
+impl Files {
+    fn new(rules: &str) -> Self {
+        let files = Files(tempfile::tempdir().unwrap());
+        ["alice", "bob"].iter().for_each(|user| set_password(files.path("users"), user, &user.to_uppercase()).unwrap());
+        fs::write(files.path("rules"), rules).unwrap();
+        files
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn with_rules(&self) -> ServerConfig {
+        ServerConfig::new().listeners("127.0.0.1:0").acl_file(self.path("rules")).connection_failed_authentication_delay(Duration::ZERO)
+    }
+
+    fn with_passwords(&self) -> ServerConfig {
+        self.with_rules().credentials_file(self.path("users")).sasl_plain_without_tls(true)
+    }
+
+    fn with_tls(&self) -> ServerConfig {
+        self.with_rules().ssl_certificate_location(self.path("server.pem")).ssl_key_location(self.path("server.key"))
+    }
+
+    /// Makes a certificate that is its own authority. False without OpenSSL.
+    fn certify(&self, file: &str, name: &str) -> bool {
+        let arguments = format!(
+            "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /O=test/CN={name} \
+             -addext subjectAltName=DNS:localhost -keyout {file}.key -out {file}.pem"
+        );
+        let made = Command::new("openssl").args(arguments.split(' ')).current_dir(self.0.path()).output();
+        made.inspect(|made| assert!(made.status.success(), "{made:?}")).inspect_err(|_| println!("skip: no openssl")).is_ok()
+    }
+
+    fn connect(&self, server: &TestServer, certificate: Option<&str>) -> Wire<StreamOwned<ClientConnection, TcpStream>> {
+        let read = |file: &str| CertificateDer::from_pem_file(self.path(&format!("{file}.pem"))).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(read("server")).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = match certificate {
+            Some(file) => {
+                let key = PrivateKeyDer::from_pem_file(self.path(&format!("{file}.key"))).unwrap();
+                config.with_client_auth_cert(vec![read(file)], key).unwrap()
+            }
+            None => config.with_no_client_auth(),
+        };
+        let connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+        Wire(StreamOwned::new(connection, Wire::to(server).0))
+    }
+}
+
+fn say(wire: &mut Wire<impl Read + Write>, message: &str) -> k::SaslAuthenticateResponseData {
+    wire.ask(2, &m!(SaslAuthenticateRequestData { auth_bytes: message.to_owned().into() }))
+}
+
+fn log_in(wire: &mut Wire<impl Read + Write>, message: &str) -> Code {
+    match wire.ask(1, &m!(SaslHandshakeRequestData { mechanism: s("PLAIN") })).error_code {
+        0 => say(wire, message).error_code.into(),
+        code => code.into(),
+    }
+}
+
+fn as_user(server: &TestServer, user: &str) -> Wire {
+    let mut wire = Wire::to(server);
+    assert_eq!(log_in(&mut wire, &format!("\0{user}\0{}", user.to_uppercase())), Code::None);
+    wire
+}
+
+fn is_in(wire: &mut Wire<impl Read + Write>) -> bool {
+    wire.send(1, &m!(MetadataRequestData {}));
+    wire.next().is_some()
+}
+
+fn topics(wire: &mut Wire<impl Read + Write>) -> Vec<String> {
+    wire.ask(1, &m!(MetadataRequestData {})).topics.into_iter().map(|topic| topic.name.unwrap().to_string()).collect()
+}
+
+#[test]
+fn only_the_right_password_lets_in() {
+    let files = Files::new("");
+    let server = serve(files.with_passwords());
+    assert!(!is_in(&mut Wire::to(&server)) && is_in(&mut as_user(&server, "alice")));
+    for message in ["\0alice\0BOB", "\0alice\0", "\0alice\0ALICE\0", "\0eve\0EVE", "bob\0alice\0ALICE", ""] {
+        let mut wire = Wire::to(&server);
+        assert_eq!((log_in(&mut wire, message), wire.next()), (Code::SaslAuthenticationFailed, None), "{message:?}");
+    }
+    assert_eq!(Code::from(say(&mut Wire::to(&server), "\0alice\0ALICE").error_code), Code::IllegalSaslState);
+    assert_eq!(log_in(&mut as_user(&server, "alice"), "\0bob\0BOB"), Code::SaslAuthenticationFailed);
+    let strict = serve(files.with_passwords().sasl_plain_without_tls(false));
+    assert_eq!(log_in(&mut Wire::to(&strict), "\0alice\0ALICE"), Code::UnsupportedSaslMechanism);
+}
+
+#[test]
+fn scram_refuses_a_wrong_proof_and_does_not_tell_which_users_there_are() {
+    let files = Files::new("");
+    let server = serve(files.with_passwords());
+    let [known, unknown, again] = ["alice", "eve", "eve"].map(|user| {
+        let mut wire = Wire::to(&server);
+        wire.ask(1, &m!(SaslHandshakeRequestData { mechanism: s("SCRAM-SHA-256") }));
+        let challenge = say(&mut wire, &format!("n,,n={user},r=abc")).auth_bytes;
+        let (nonce, salt) = str::from_utf8(&challenge).unwrap().split_once(',').unwrap();
+        let answer = say(&mut wire, &format!("c=biws,{nonce},p={}=", "A".repeat(43)));
+        assert_eq!((answer.error_code.into(), wire.next()), (Code::SaslAuthenticationFailed, None));
+        salt.to_owned()
+    });
+    assert!(known.len() == unknown.len() && unknown == again);
+}
+
+#[test]
+fn strangers_get_little_time_and_room_and_sessions_end() {
+    let (files, soon) = (Files::new(""), Duration::from_millis(100));
+    let hasty = serve(files.with_passwords().authentication_timeout(soon));
+    let mut talker = Wire::to(&hasty);
+    eventually(|| {
+        talker.send(0, &m!(ApiVersionsRequestData {}));
+        talker.next().is_none()
+    });
+    let server = serve(files.with_passwords().authentication_timeout(2 * PATIENCE).connections_max_reauth(soon));
+    let mut large = Wire::to(&server);
+    large.0.write_all(&100_000_u32.to_be_bytes()).unwrap();
+    assert_eq!(large.next(), None);
+    let mut alice = as_user(&server, "alice");
+    assert_eq!(log_in(&mut alice, "\0alice\0ALICE"), Code::None);
+    eventually(|| !is_in(&mut alice));
+}
+
+#[test]
+fn changed_users_and_rules_hold_for_open_connections() {
+    let files = Files::new("allow * all topic *");
+    let server = serve(files.with_passwords());
+    let [mut alice, mut bob] = ["alice", "bob"].map(|user| as_user(&server, user));
+    assert_eq!(topics(&mut alice), ["t"]);
+    assert!(remove_user(files.path("users"), "bob").unwrap());
+    fs::write(files.path("rules"), "# nothing").unwrap();
+    eventually(|| topics(&mut alice).is_empty() && !is_in(&mut bob));
+}
+
+#[test]
+fn files_that_are_open_to_others_or_unclear_are_refused() {
+    let (files, server) = (Files::new(""), serve(ServerConfig::new()));
+    let refusal = |file: &Path| {
+        let error = Server::bind(server.broker(), files.with_passwords()).unwrap_err();
+        assert_eq!(error.file(), Some(file));
+        error.to_string()
+    };
+    for line in ["deny bob read topic", "deny bob raed topic t", "deny bob,eve all cluster", "deny bob read topic *x", "deny \"bob"] {
+        fs::write(files.path("rules"), format!("# first\n{line}")).unwrap();
+        assert!(refusal(&files.path("rules")).contains("line 2"), "{line}");
+    }
+    #[cfg(unix)]
+    for mode in [0o640, 0o604] {
+        fs::set_permissions(files.path("users"), std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        assert!(refusal(&files.path("users")).contains("chmod 600"));
+    }
+}
+
+#[test]
+fn a_denial_wins_and_a_star_stands_for_the_end_of_a_name() {
+    let files = Files::new("\u{feff}allow User:alice read topic a*  # hers\r\ndeny * all topic \"ax\"\r\nallow * write topic t\r\n");
+    let server = serve(files.with_passwords());
+    ["a", "ab", "ax", "ba"].iter().for_each(|name| drop(server.broker().create_topic(name, 1, Default::default()).unwrap()));
+    assert_eq!(topics(&mut as_user(&server, "alice")), ["a", "ab", "t"]);
+    assert_eq!(topics(&mut as_user(&server, "bob")), ["t"]);
+}
+
+#[test]
+fn every_call_needs_its_permission() {
+    type Ask = fn(&mut Wire, KafkaUuid) -> i16;
+    let calls: &[(&str, Ask)] = &[
+        ("write topic t", |wire, _| produced(wire.ask(9, &produce("t", &Bytes::new()))).error_code),
+        ("write topic *", |wire, _| wire.ask(4, &m!(InitProducerIdRequestData {})).error_code),
+        ("read topic t", |wire, _| fetched(wire.ask(12, &fetch("t", 9))).error_code),
+        ("read topic t", |wire, id| {
+            let mut request = fetch("", 9);
+            request.topics[0].topic_id = id;
+            fetched(wire.ask(13, &request)).error_code
+        }),
+        ("describe topic t", |wire, _| wire.ask(8, &list_offset("t", -1)).topics[0].partitions[0].error_code),
+        ("describe topic t", |wire, _| wire.ask(13, &metadata("t")).topics[0].error_code),
+        ("create topic u", |wire, _| wire.ask(13, &metadata("u")).topics[0].error_code),
+        ("create topic u", |wire, _| wire.ask(7, &create("u", 1, 1, "retention.ms")).topics[0].error_code),
+        ("alter topic t", |wire, _| wire.ask(3, &grow("t", 3)).results[0].error_code),
+        ("delete topic t", |wire, _| wire.ask(2, &delete_records("t", 0)).topics[0].partitions[0].error_code),
+        ("delete topic t", |wire, _| wire.ask(5, &m!(DeleteTopicsRequestData { topic_names: vec![s("t")] })).responses[0].error_code),
+        ("describe-configs topic t", |wire, _| wire.ask(4, &describe_configs(2, "t")).results[0].error_code),
+        ("alter-configs topic t", |wire, _| wire.ask(1, &change("t", 0, "retention.ms", "1")).responses[0].error_code),
+        ("alter-configs topic t", |wire, _| wire.ask(2, &reset_configs("t")).responses[0].error_code),
+        ("read group g", |wire, _| wire.ask(9, &join("g")).error_code),
+        ("read group g", |wire, _| wire.ask(5, &m!(SyncGroupRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.ask(4, &m!(HeartbeatRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.ask(5, &m!(LeaveGroupRequestData { group_id: s("g") })).error_code),
+        ("read group g", |wire, _| wire.ask(1, &join_modern("g")).error_code),
+        ("describe topic t", |wire, _| wire.ask(1, &join_modern("g")).error_code),
+        ("read group g", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
+        ("read topic t", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
+        ("describe group g", |wire, _| wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g") })).error_code),
+        ("describe group g", |wire, _| wire.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].error_code),
+        ("describe group g", |wire, _| wire.ask(0, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups[0].error_code),
+        ("delete group g", |wire, _| wire.ask(0, &delete_offset("g", "t")).error_code),
+        ("delete group g", |wire, _| wire.ask(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code),
+        ("describe cluster", |wire, _| wire.ask(4, &m!(DescribeLogDirsRequestData {})).error_code),
+        ("describe-configs cluster", |wire, _| wire.ask(4, &describe_configs(4, "")).results[0].error_code),
+        ("describe-configs cluster", |wire, _| wire.ask(1, &m!(ListConfigResourcesRequestData {})).error_code),
+    ];
+    let files = Files::new("");
+    for (number, (permission, ask)) in calls.iter().enumerate() {
+        let rules = format!("allow * all topic *\nallow * all group *\nallow * all cluster\ndeny bob {permission}");
+        fs::write(files.path("rules"), rules).unwrap();
+        let server = serve(files.with_passwords());
+        let id = topic_id(server.broker(), "t");
+        let refused = ["bob", "alice"].map(|user| (29..=31).contains(&ask(&mut as_user(&server, user), id)));
+        assert_eq!(refused, [true, false], "call {number}: {permission}");
+    }
+}
+
+#[test]
+fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
+    let files = Files::new("allow alice all topic t");
+    if ![("server", "server"), ("alice", "alice"), ("forged", "alice")].iter().all(|(file, name)| files.certify(file, name)) {
+        return;
+    }
+    let config = files.with_tls().ssl_ca_location(files.path("alice.pem"));
+    let server = serve(config.clone().ssl_client_auth(ClientAuth::Required));
+    let (mut alice, batch) = (files.connect(&server, Some("alice")), batch(&[1; 500_000]));
+    alice.ask(9, &produce("t", &batch));
+    assert!(fetched(alice.ask(12, &fetch("t", 0))).records == Some(batch));
+    assert!(!is_in(&mut files.connect(&server, None)) && !is_in(&mut files.connect(&server, Some("forged"))));
+    let lenient = config.ssl_client_auth(ClientAuth::Requested);
+    assert!(topics(&mut files.connect(&serve(lenient.clone()), None)).is_empty());
+
+    // Without an advertised address none of them listens, so the error tells how far each has come.
+    let both = files.with_tls().credentials_file(files.path("users"));
+    let is_enough = [files.with_tls(), files.with_passwords(), lenient, both.clone()].map(|config| {
+        !Server::bind(server.broker(), config.listeners("0.0.0.0:0")).unwrap_err().to_string().contains("open.to.everyone")
+    });
+    assert_eq!(is_enough, [false, false, false, true]);
+    assert_eq!(log_in(&mut files.connect(&serve(both), None), "\0bob\0BOB"), Code::None);
+
+    files.certify("server", "renewed");
+    eventually(|| is_in(&mut files.connect(&server, Some("alice"))));
+}

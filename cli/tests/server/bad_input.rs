@@ -1,0 +1,128 @@
+//! Clients that are broken, slow or gone harm nobody else.
+
+use std::io::Write;
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use thalweg::server::ServerConfig;
+use thalweg::testing::TestServer;
+
+use crate::administration::{change, delete_records, describe_configs, metadata};
+use crate::groups::{commit, delete_offset, join, join_modern};
+use crate::records::{list_offset, produced};
+use crate::wire::*;
+
+fn is_served(wire: &mut Wire) -> bool {
+    wire.send(0, &m!(ApiVersionsRequestData {}));
+    wire.next().is_some()
+}
+
+#[test]
+fn what_is_no_request_closes_its_connection_alone() {
+    let server = serve(ServerConfig::new());
+    let mut other = Wire::to(&server);
+    let many_topics = m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s("t")) }); 10_001]) });
+    let many_batches = m!(ProduceRequestData { acks: 1, topic_data: vec![Default::default(); 10_001] });
+    for (what, bytes) in [
+        ("a negative size", vec![0xff; 4]),
+        ("a huge size", vec![0x7f, 0, 0, 0]),
+        ("5 MiB that are no records", vec![0, 0x50, 0, 0, 0, 3]),
+        ("another protocol", b"GET / HTTP/1.1\r\n\r\n".to_vec()),
+        ("nothing", sized(b"")),
+        ("an unknown key", sized(b"\x7f\x7f\0\0\0\0\0\0\xff\xff")),
+        ("an old version", frame(0, 2, &[0; 10])),
+        ("a new version", frame(3, 99, &[0; 4])),
+        ("a huge count", frame(3, 1, &[0x7f, 0xff, 0xff, 0xff])),
+        ("a long varint", frame(3, 9, &[0xff; 9])),
+        ("no UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
+        ("bytes behind the end", frame(3, 1, &[0; 5])),
+        ("many topics", frame(3, 9, &many_topics.body(9))),
+        ("many batches", frame(0, 9, &many_batches.body(9))),
+    ] {
+        let mut wire = Wire::to(&server);
+        wire.0.write_all(&bytes).unwrap();
+        assert!(wire.next().is_none() && is_served(&mut other), "{what}");
+    }
+}
+
+/// Has `misbehave` take the only place that a server has, and sees it come free.
+fn loses_its_place(config: ServerConfig, misbehave: impl FnOnce(&TestServer, &mut Wire)) {
+    let server = serve(config.max_connections(1));
+    let mut wire = Wire::to(&server);
+    misbehave(&server, &mut wire);
+    eventually(|| is_served(&mut Wire::to(&server)));
+}
+
+#[test]
+fn a_client_that_vanishes_in_a_fetch_loses_its_place() {
+    loses_its_place(ServerConfig::new(), |server, wire| {
+        (0..3).for_each(|_| wire.send(12, &fetch("t", 0)));
+        assert!(!is_served(&mut Wire::to(server)));
+        wire.0.shutdown(Shutdown::Both).unwrap();
+    });
+}
+
+#[test]
+fn so_does_one_that_is_silent_or_sends_half_a_request_or_does_not_read() {
+    let soon = Duration::from_millis(200);
+    loses_its_place(ServerConfig::new().connections_max_idle(soon), |_, _| {});
+    loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |_, wire| wire.0.write_all(&[0, 0, 0, 9, 0]).unwrap());
+    loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |server, wire| {
+        let partition = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap();
+        partition.append_batch(&batch(&vec![1; 900_000]), thalweg::Acks::All).unwrap();
+        (0..200).for_each(|_| wire.send(12, &fetch("t", 0)));
+    });
+}
+
+#[test]
+fn producers_take_turns_with_little_memory_and_announced_sizes_take_none() {
+    let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
+    let mut halves: Vec<_> = (0..20).map(|_| Wire::to(&server)).collect();
+    halves.iter_mut().for_each(|wire| wire.0.write_all(&[1, 0, 0, 0, 0, 0, 0, 9]).unwrap());
+    let request = produce("t", &batch(&vec![1; 900_000]));
+    std::thread::scope(|scope| {
+        for _ in 0..16 {
+            scope.spawn(|| assert_eq!(produced(Wire::to(&server).ask(9, &request)).error_code, 0));
+        }
+    });
+}
+
+#[test]
+fn no_changed_byte_of_a_request_makes_the_server_panic() {
+    static PANICS: AtomicUsize = AtomicUsize::new(0);
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.fetch_add((std::thread::current().name() == Some("thalweg-server")).into(), Ordering::Relaxed);
+        print(panic);
+    }));
+    fn framed<R: Request>(version: i16, request: R) -> Vec<u8> {
+        frame(R::KEY, version, &request.body(version))
+    }
+    let server = serve(ServerConfig::new().auto_create_topics_enable(false));
+    let mut answered = 0;
+    for request in [
+        framed(9, produce("t", &batch(b"a"))),
+        framed(12, fetch("t", 0)),
+        framed(8, list_offset("t", 0)),
+        framed(12, metadata("t")),
+        framed(3, join("g")),
+        framed(1, join_modern("h")),
+        framed(9, commit("i", "t", 0)),
+        framed(0, delete_offset("i", "t")),
+        framed(2, delete_records("t", 0)),
+        framed(4, describe_configs(2, "t")),
+        framed(1, change("t", 2, "cleanup.policy", "compact")),
+        framed(0, m!(DescribeTopicPartitionsRequestData { cursor: Some(Box::default()) })),
+    ] {
+        for (at, byte) in (4..request.len()).flat_map(|at| [0, 0x7f, 0x80].map(|byte| (at, byte))) {
+            let (mut wire, mut changed) = (Wire::to(&server), request.clone());
+            changed[at] = byte;
+            wire.0.write_all(&changed).unwrap();
+            let _ = wire.0.shutdown(Shutdown::Write); // ends what would wait
+            answered += usize::from(wire.next().is_some());
+        }
+    }
+    assert!(answered > 500, "only {answered} came as far as an answer");
+    assert_eq!(PANICS.load(Ordering::Relaxed), 0);
+}

@@ -1,0 +1,187 @@
+//! Members of groups, and their offsets.
+
+use std::time::Duration;
+
+use thalweg::server::{Server, ServerConfig};
+use thalweg::{AssignmentStrategy, Broker, BrokerConfig, Consumer, ConsumerConfig, GroupProtocol, TopicConfig};
+
+use crate::wire::*;
+
+/// A consumer's subscription to `t`.
+const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff";
+
+pub(crate) fn join(group: &str) -> k::JoinGroupRequestData {
+    let protocols = vec![m!(JoinGroupRequestProtocol { name: s("range"), metadata: SUBSCRIPTION.into() })];
+    let (session_timeout_ms, rebalance_timeout_ms) = (60_000, 60_000);
+    m!(JoinGroupRequestData { group_id: s(group), session_timeout_ms, rebalance_timeout_ms, protocol_type: s("consumer"), protocols })
+}
+
+pub(crate) fn join_modern(group: &str) -> k::ConsumerGroupHeartbeatRequestData {
+    m!(ConsumerGroupHeartbeatRequestData {
+        group_id: s(group),
+        member_id: s("remote"),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec![s("t")]),
+        topic_partitions: Some(Vec::new()),
+    })
+}
+
+pub(crate) fn commit(group: &str, topic: &str, committed_offset: i64) -> k::OffsetCommitRequestData {
+    let partitions = vec![m!(OffsetCommitRequestPartition { committed_offset, committed_metadata: Some(s("note")) })];
+    m!(OffsetCommitRequestData { group_id: s(group), topics: vec![m!(OffsetCommitRequestTopic { name: s(topic), partitions })] })
+}
+
+pub(crate) fn delete_offset(group: &str, topic: &str) -> k::OffsetDeleteRequestData {
+    let topics = vec![m!(OffsetDeleteRequestTopic { name: s(topic), partitions: vec![Default::default()] })];
+    m!(OffsetDeleteRequestData { group_id: s(group), topics })
+}
+
+/// What `g` has committed for the first partition of `t`.
+fn committed(wire: &mut Wire, version: i16) -> i64 {
+    if version < 8 {
+        let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
+        return wire.ask(version, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0].committed_offset;
+    }
+    let groups = vec![m!(OffsetFetchRequestGroup { group_id: s("g") })];
+    wire.ask(version, &m!(OffsetFetchRequestData { groups })).groups[0].topics[0].partitions[0].committed_offset
+}
+
+/// Becomes the only member of `g`. Returns its heartbeat.
+fn lead(wire: &mut Wire, version: i16) -> k::HeartbeatRequestData {
+    let mut joined = wire.ask(version, &join("g"));
+    if version >= 4 {
+        assert_eq!(Code::from(joined.error_code), Code::MemberIdRequired);
+        joined = wire.ask(version, &k::JoinGroupRequestData { member_id: joined.member_id, ..join("g") });
+    }
+    assert_eq!((&joined.leader, &joined.members[0].metadata[..]), (&joined.member_id, SUBSCRIPTION));
+    let (member_id, generation_id) = (joined.member_id, joined.generation_id);
+    let assignments = vec![m!(SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: "mine".into() })];
+    let sync = m!(SyncGroupRequestData { group_id: s("g"), member_id: member_id.clone(), generation_id, assignments });
+    assert_eq!(wire.ask(version.min(5), &sync).assignment, "mine");
+    m!(HeartbeatRequestData { group_id: s("g"), member_id, generation_id })
+}
+
+#[test]
+fn a_member_lives_its_life_in_every_version() {
+    let server = serve(ServerConfig::new());
+    let mut wire = Wire::to(&server);
+    for version in 0..=9 {
+        let beat = lead(&mut wire, version);
+        assert_eq!(wire.ask(version.min(4), &beat).error_code, 0);
+        for (generation, code) in [(beat.generation_id, Code::None), (99, Code::IllegalGeneration), (-1, Code::UnknownMemberId)] {
+            let mut request = commit("g", "t", 100 + i64::from(generation));
+            (request.member_id, request.generation_id_or_member_epoch) = (beat.member_id.clone(), generation);
+            assert_eq!(Code::from(wire.ask(version.max(2), &request).topics[0].partitions[0].error_code), code);
+        }
+        assert_eq!(committed(&mut wire, version.max(1)), 100 + i64::from(beat.generation_id));
+        let groups = wire.ask(version.min(6), &m!(DescribeGroupsRequestData { groups: vec![s("g"), s("none")] })).groups;
+        assert_eq!([&groups[0].group_state, &groups[0].members[0].client_host].map(KafkaString::as_str), ["Stable", "/127.0.0.1"]);
+        assert_eq!((groups[1].group_state.as_str(), groups[1].error_code), ("Dead", if version < 6 { 0 } else { 69 }));
+        assert_eq!(wire.ask(version.min(5), &m!(ListGroupsRequestData {})).groups[0].group_id, s("g"));
+        let delete = m!(DeleteGroupsRequestData { groups_names: vec![s("g")] });
+        assert_eq!(Code::from(wire.ask(version.min(2), &delete).results[0].error_code), Code::NonEmptyGroup);
+        assert_eq!(Code::from(wire.ask(0, &delete_offset("g", "t")).topics[0].partitions[0].error_code), Code::GroupSubscribedToTopic);
+        let member_id = beat.member_id.clone();
+        let leave = match version {
+            ..3 => m!(LeaveGroupRequestData { group_id: s("g"), member_id }),
+            _ => m!(LeaveGroupRequestData { group_id: s("g"), members: vec![m!(MemberIdentity { member_id })] }),
+        };
+        assert_eq!(wire.ask(version.min(5), &leave).error_code, 0);
+        assert_eq!(Code::from(wire.ask(version.min(4), &beat).error_code), Code::UnknownMemberId);
+    }
+    wire.ask(0, &delete_offset("g", "t"));
+    assert_eq!(committed(&mut wire, 7), -1);
+}
+
+#[test]
+fn each_partition_of_a_commit_has_its_own_outcome() {
+    let server = serve(ServerConfig::new());
+    let (mut wire, mut request) = (Wire::to(&server), commit("g", "t", 5));
+    request.topics[0].partitions.extend([
+        m!(OffsetCommitRequestPartition { partition_index: 1, committed_metadata: Some(s(&"x".repeat(5000))) }),
+        m!(OffsetCommitRequestPartition { partition_index: 2 }),
+    ]);
+    let codes: Vec<Code> = wire.ask(9, &request).topics[0].partitions.iter().map(|one| one.error_code.into()).collect();
+    assert_eq!(codes, [Code::None, Code::OffsetMetadataTooLarge, Code::UnknownTopicOrPartition]);
+    assert_eq!(committed(&mut wire, 7), 5);
+    wire.ask(9, &commit("g", "t", -1));
+    assert_eq!(committed(&mut wire, 7), -1);
+    for group in ["", "__schedule", &"g".repeat(40_000)] {
+        assert_eq!(Code::from(wire.ask(9, &commit(group, "t", 1)).topics[0].partitions[0].error_code), Code::InvalidGroupId);
+    }
+}
+
+#[test]
+fn a_member_stays_through_a_restart_of_the_server() {
+    let (dir, mut beat) = (tempfile::tempdir().unwrap(), None);
+    for _ in 0..2 {
+        let broker = Broker::open(dir.path()).unwrap();
+        let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+        let mut wire = Wire::connect(server.local_addr());
+        let cluster_id = wire.ask(13, &m!(MetadataRequestData {})).cluster_id.unwrap();
+        let (beat, first_id) = beat.get_or_insert_with(|| (lead(&mut wire, 9), cluster_id.clone()));
+        assert_eq!((wire.ask(4, beat).error_code, &*first_id, cluster_id.len()), (0, &cluster_id, 22));
+    }
+}
+
+fn has_partitions(consumer: &mut Consumer, count: usize) -> bool {
+    consumer.poll(Duration::ZERO).unwrap();
+    consumer.assignment().len() == count
+}
+
+#[test]
+fn a_local_member_shares_with_a_remote_one_and_takes_over_when_that_vanishes() {
+    let settings = BrokerConfig::new().group_min_session_timeout(Duration::from_millis(1));
+    let server = thalweg::testing::server_with(settings, ServerConfig::new()).unwrap();
+    server.broker().create_topic("t", 2, TopicConfig::new()).unwrap();
+    let config = ConsumerConfig::new().group_id("g").partition_assignment_strategy([AssignmentStrategy::Range]);
+    let mut local = server.broker().consumer(config).unwrap();
+    local.subscribe(&["t"]).unwrap();
+    eventually(|| has_partitions(&mut local, 2));
+    let mut wire = Wire::to(&server);
+    wire.send(3, &k::JoinGroupRequestData { session_timeout_ms: 3000, ..join("g") });
+    eventually(|| has_partitions(&mut local, 1));
+    let k::JoinGroupResponseData { member_id, generation_id, .. } = wire.receive::<k::JoinGroupRequestData>(3);
+    let assignment = wire.ask(3, &m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id })).assignment;
+    let other = 1 - local.assignment()[0].partition();
+    assert_eq!(assignment[2..17], [&b"\0\0\0\x01\0\x01t\0\0\0\x01"[..], &other.to_be_bytes()].concat());
+    drop(wire);
+    eventually(|| has_partitions(&mut local, 2));
+}
+
+#[test]
+fn the_coordinator_shares_out_between_a_local_and_a_remote_member() {
+    let server = serve(ServerConfig::new());
+    let config = ConsumerConfig::new().group_id("g").group_protocol(GroupProtocol::Consumer);
+    let (mut local, mut wire) = (server.broker().consumer(config).unwrap(), Wire::to(&server));
+    local.subscribe(&["t"]).unwrap();
+    for version in 0..=1 {
+        eventually(|| has_partitions(&mut local, 2));
+        let mut beat = join_modern("g");
+        beat.member_epoch = wire.ask(version, &beat).member_epoch;
+        let mut given = Vec::new();
+        eventually(|| {
+            given = wire.ask(version, &beat).assignment.unwrap().topic_partitions;
+            has_partitions(&mut local, 1) && !given.is_empty()
+        });
+        assert_eq!(given[0].partitions, [1 - local.assignment()[0].partition()]);
+        let group = wire.ask(version, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups.remove(0);
+        assert_eq!(group.members.iter().map(|member| member.client_host.as_str()).collect::<Vec<_>>(), ["embedded", "/127.0.0.1"]);
+        for (member_epoch, code) in [(99, Code::FencedMemberEpoch), (-1, Code::None), (-1, Code::UnknownMemberId)] {
+            beat.member_epoch = member_epoch;
+            assert_eq!(Code::from(wire.ask(version, &beat).error_code), code);
+        }
+    }
+}
+
+#[test]
+fn a_group_takes_neither_huge_members_nor_any_number() {
+    let server = serve(ServerConfig::new());
+    let (mut wire, mut huge) = (Wire::to(&server), join("g"));
+    huge.protocols[0].metadata = vec![0; 1 << 20].into();
+    for request in [huge, k::JoinGroupRequestData { group_instance_id: Some(s(&"i".repeat(40_000))), ..join("g") }] {
+        assert_eq!(Code::from(wire.ask(9, &request).error_code), Code::InvalidRequest);
+    }
+    let mut codes = (0..1001).map(|_| Code::from(wire.ask(9, &join("g")).error_code));
+    assert_eq!(codes.position(|code| code == Code::GroupMaxSizeReached), Some(1000));
+}
