@@ -25,7 +25,10 @@ const KAFKAS_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX
 const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X max.connections=10000";
 
 fn main() {
-    let ready = median((0..21).map(|_| timed(|| thalweg::testing::server().inspect(|it| drop(greet(&it.bootstrap_servers()))).unwrap())));
+    let ready = median(
+        (0..21)
+            .map(|_| timed(|| thalweg::testing::server().inspect(|it| drop(greet(&it.bootstrap_servers()))).unwrap())),
+    );
     println!("testing::server() to its first answer: {ready:.1} ms");
     println!("thalweg serve to its first answer: {:.1} ms", median((0..21).map(|_| timed(Thalweg::start))));
     idle_connections();
@@ -34,7 +37,9 @@ fn main() {
     }
     for (size, count) in LOADS {
         let copy = median((0..ROUNDS).map(|_| bare_copy(size * count)));
-        println!("\n{count} records of {size} bytes; a bare loop from a socket to a file: {copy:.0} MB a processor second");
+        println!(
+            "\n{count} records of {size} bytes; a bare loop from a socket to a file: {copy:.0} MB a processor second"
+        );
         load("thalweg", &Thalweg::start().1, size, count);
         if std::env::args().all(|argument| argument != "alone") {
             load("Kafka", &Kafka::start().1, size, count);
@@ -55,7 +60,11 @@ fn load(name: &str, server: &Process, size: usize, count: usize) {
     let rounds: Vec<_> = (0..=ROUNDS)
         .map(|round| {
             let common = format!("--bootstrap-server {} --topic round-{round} --num-records {count}", server.address);
-            [format!("ProducerPerformance {common} --record-size {size} --throughput -1"), format!("ConsumerPerformance {common}")].map(|tool| {
+            [
+                format!("ProducerPerformance {common} --record-size {size} --throughput -1"),
+                format!("ConsumerPerformance {common}"),
+            ]
+            .map(|tool| {
                 let before = server.seconds();
                 let output = script("run.sh", &format!("org.apache.kafka.tools.{tool}")).output().unwrap();
                 assert!(String::from_utf8_lossy(&output.stdout).contains(&count.to_string()), "{output:?}");
@@ -67,24 +76,36 @@ fn load(name: &str, server: &Process, size: usize, count: usize) {
         let later = median(rounds[1..].iter().map(|round| round[at]));
         println!("  {work}: {:.0} MB a processor second in the first round, {later:.0} later", rounds[0][at]);
     }
-    println!("  memory then: {:.0} MB, and {:.0} MB of mapped files", server.megabytes("RssAnon"), server.megabytes("RssFile"));
+    println!(
+        "  memory then: {:.0} MB, and {:.0} MB of mapped files",
+        server.megabytes("RssAnon"),
+        server.megabytes("RssFile")
+    );
 }
 
 /// What the system alone takes: batches of the default size are read, written and answered, five at a time under way.
 fn bare_copy(bytes: usize) -> f64 {
     const BATCH: usize = 16 << 10;
     let (listener, mut file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempfile().unwrap());
-    let (mut client, mut server) = (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
+    let (mut client, mut server) =
+        (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), listener.accept().unwrap().0);
     [&client, &server].iter().for_each(|stream| stream.set_nodelay(true).unwrap());
     let (mut batch, before) = ([1; BATCH], processor_seconds("thread-self"));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for sent in 0..bytes / BATCH {
-                client.read_exact(&mut [0][..usize::from(5 <= sent)]).and_then(|()| client.write_all(&[1; BATCH])).unwrap();
+                client
+                    .read_exact(&mut [0][..usize::from(5 <= sent)])
+                    .and_then(|()| client.write_all(&[1; BATCH]))
+                    .unwrap();
             }
         });
         for _ in 0..bytes / BATCH {
-            server.read_exact(&mut batch).and_then(|()| file.write_all(&batch)).and_then(|()| server.write_all(&[0])).unwrap();
+            server
+                .read_exact(&mut batch)
+                .and_then(|()| file.write_all(&batch))
+                .and_then(|()| server.write_all(&[0]))
+                .unwrap();
         }
     });
     bytes as f64 / 1e6 / (processor_seconds("thread-self") - before)
@@ -111,14 +132,22 @@ impl Process {
 /// In the program and in the kernel, in steps of 10 ms.
 fn processor_seconds(id: &str) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
-    stat.rsplit(") ").next().unwrap().split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
+    stat.rsplit(") ")
+        .next()
+        .unwrap()
+        .split(' ')
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<f64>().unwrap() / 100.0)
+        .sum()
 }
 
 struct Thalweg(Child, Process);
 
 impl Thalweg {
     fn start() -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_thalweg")).args(SERVE.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child =
+            Command::new(env!("CARGO_BIN_EXE_thalweg")).args(SERVE.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let process = Process { id: child.id().to_string(), address: line.replace("listening on ", "") };
         greet(&process.address);
@@ -137,13 +166,21 @@ struct Kafka(tempfile::TempDir, Process);
 impl Kafka {
     fn start() -> Self {
         let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        let (dir, port) = (tempfile::tempdir().unwrap(), (19_000..20_000).find(|port| is_free(*port) && is_free(port + 1)).unwrap());
+        let (dir, port) =
+            (tempfile::tempdir().unwrap(), (19_000..20_000).find(|port| is_free(*port) && is_free(port + 1)).unwrap());
         let mut start = script("broker.sh", "start");
-        start.arg(dir.path()).args([&port.to_string(), "auto.create.topics.enable=true", "offsets.topic.num.partitions=1"]);
+        start.arg(dir.path()).args([
+            &port.to_string(),
+            "auto.create.topics.enable=true",
+            "offsets.topic.num.partitions=1",
+        ]);
         assert!(start.output().unwrap().status.success());
         let parent = fs::read_to_string(dir.path().join("broker.pid")).unwrap();
         let id = Command::new("pgrep").args(["-P", parent.trim()]).output().unwrap().stdout;
-        Kafka(dir, Process { id: String::from_utf8(id).unwrap().trim().to_owned(), address: format!("127.0.0.1:{port}") })
+        Kafka(
+            dir,
+            Process { id: String::from_utf8(id).unwrap().trim().to_owned(), address: format!("127.0.0.1:{port}") },
+        )
     }
 }
 

@@ -36,7 +36,10 @@ impl Files {
     }
 
     fn with_rules(&self) -> ServerConfig {
-        ServerConfig::new().listeners("127.0.0.1:0").acl_file(self.path("rules")).connection_failed_authentication_delay(Duration::ZERO)
+        ServerConfig::new()
+            .listeners("127.0.0.1:0")
+            .acl_file(self.path("rules"))
+            .connection_failed_authentication_delay(Duration::ZERO)
     }
 
     fn with_passwords(&self) -> ServerConfig {
@@ -54,13 +57,20 @@ impl Files {
              -addext subjectAltName=DNS:localhost -keyout {file}.key -out {file}.pem"
         );
         let made = Command::new("openssl").args(arguments.split(' ')).current_dir(self.0.path()).output();
-        made.inspect(|made| assert!(made.status.success(), "{made:?}")).inspect_err(|_| println!("skip: no openssl")).is_ok()
+        made.inspect(|made| assert!(made.status.success(), "{made:?}"))
+            .inspect_err(|_| println!("skip: no openssl"))
+            .is_ok()
     }
 
-    fn connect(&self, server: &TestServer, certificate: Option<&str>) -> Wire<StreamOwned<ClientConnection, TcpStream>> {
+    fn connect(
+        &self,
+        server: &TestServer,
+        certificate: Option<&str>,
+    ) -> Wire<StreamOwned<ClientConnection, TcpStream>> {
         let read = |file: &str| CertificateDer::from_pem_file(self.path(&format!("{file}.pem"))).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read("server")).unwrap();
+        #[allow(deprecated, reason = "there is one provider to choose from")]
         let config = ClientConfig::builder().with_root_certificates(roots);
         let config = match certificate {
             Some(file) => {
@@ -168,7 +178,13 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
         assert_eq!(error.file(), Some(file));
         error.to_string()
     };
-    for line in ["deny bob read topic", "deny bob raed topic t", "deny bob,eve all cluster", "deny bob read topic *x", "deny \"bob"] {
+    for line in [
+        "deny bob read topic",
+        "deny bob raed topic t",
+        "deny bob,eve all cluster",
+        "deny bob read topic *x",
+        "deny \"bob",
+    ] {
         fs::write(files.path("rules"), format!("# first\n{line}")).unwrap();
         assert!(refusal(&files.path("rules")).contains("line 2"), "{line}");
     }
@@ -181,9 +197,13 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
 
 #[test]
 fn a_denial_wins_and_a_star_stands_for_the_end_of_a_name() {
-    let files = Files::new("\u{feff}allow User:alice read topic a*  # hers\r\ndeny * all topic \"ax\"\r\nallow * write topic t\r\n");
+    let files = Files::new(
+        "\u{feff}allow User:alice read topic a*  # hers\r\ndeny * all topic \"ax\"\r\nallow * write topic t\r\n",
+    );
     let server = serve(files.with_passwords());
-    ["a", "ab", "ax", "ba"].iter().for_each(|name| drop(server.broker().create_topic(name, 1, Default::default()).unwrap()));
+    ["a", "ab", "ax", "ba"]
+        .iter()
+        .for_each(|name| drop(server.broker().create_topic(name, 1, Default::default()).unwrap()));
     assert_eq!(topics(&mut as_user(&server, "alice")), ["a", "ab", "t"]);
     assert_eq!(topics(&mut as_user(&server, "bob")), ["t"]);
 }
@@ -206,7 +226,9 @@ fn every_call_needs_its_permission() {
         ("create topic u", |wire, _| wire.ask(7, &create("u", 1, 1, "retention.ms")).topics[0].error_code),
         ("alter topic t", |wire, _| wire.ask(3, &grow("t", 3)).results[0].error_code),
         ("delete topic t", |wire, _| wire.ask(2, &delete_records("t", 0)).topics[0].partitions[0].error_code),
-        ("delete topic t", |wire, _| wire.ask(5, &m!(DeleteTopicsRequestData { topic_names: vec![s("t")] })).responses[0].error_code),
+        ("delete topic t", |wire, _| {
+            wire.ask(5, &m!(DeleteTopicsRequestData { topic_names: vec![s("t")] })).responses[0].error_code
+        }),
         ("describe-configs topic t", |wire, _| wire.ask(4, &describe_configs(2, "t")).results[0].error_code),
         ("alter-configs topic t", |wire, _| wire.ask(1, &change("t", 0, "retention.ms", "1")).responses[0].error_code),
         ("alter-configs topic t", |wire, _| wire.ask(2, &reset_configs("t")).responses[0].error_code),
@@ -219,10 +241,16 @@ fn every_call_needs_its_permission() {
         ("read group g", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
         ("read topic t", |wire, _| wire.ask(9, &commit("g", "t", 0)).topics[0].partitions[0].error_code),
         ("describe group g", |wire, _| wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g") })).error_code),
-        ("describe group g", |wire, _| wire.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].error_code),
-        ("describe group g", |wire, _| wire.ask(0, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups[0].error_code),
+        ("describe group g", |wire, _| {
+            wire.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].error_code
+        }),
+        ("describe group g", |wire, _| {
+            wire.ask(0, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups[0].error_code
+        }),
         ("delete group g", |wire, _| wire.ask(0, &delete_offset("g", "t")).error_code),
-        ("delete group g", |wire, _| wire.ask(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code),
+        ("delete group g", |wire, _| {
+            wire.ask(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code
+        }),
         ("describe cluster", |wire, _| wire.ask(4, &m!(DescribeLogDirsRequestData {})).error_code),
         ("describe-configs cluster", |wire, _| wire.ask(4, &describe_configs(4, "")).results[0].error_code),
         ("describe-configs cluster", |wire, _| wire.ask(1, &m!(ListConfigResourcesRequestData {})).error_code),
@@ -241,7 +269,10 @@ fn every_call_needs_its_permission() {
 #[test]
 fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
     let files = Files::new("allow alice all topic t");
-    if ![("server", "server"), ("alice", "alice"), ("forged", "alice")].iter().all(|(file, name)| files.certify(file, name)) {
+    if ![("server", "server"), ("alice", "alice"), ("forged", "alice")]
+        .iter()
+        .all(|(file, name)| files.certify(file, name))
+    {
         return;
     }
     let config = files.with_tls().ssl_ca_location(files.path("alice.pem"));
@@ -256,7 +287,10 @@ fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
     // Without an advertised address none of them listens, so the error tells how far each has come.
     let both = files.with_tls().credentials_file(files.path("users"));
     let is_enough = [files.with_tls(), files.with_passwords(), lenient, both.clone()].map(|config| {
-        !Server::bind(server.broker(), config.listeners("0.0.0.0:0")).unwrap_err().to_string().contains("open.to.everyone")
+        !Server::bind(server.broker(), config.listeners("0.0.0.0:0"))
+            .unwrap_err()
+            .to_string()
+            .contains("open.to.everyone")
     });
     assert_eq!(is_enough, [false, false, false, true]);
     assert_eq!(log_in(&mut files.connect(&serve(both), None), "\0bob\0BOB"), Code::None);

@@ -11,9 +11,16 @@ pub(crate) fn metadata(topic: &str) -> k::MetadataRequestData {
     m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s(topic)) })]) })
 }
 
-pub(crate) fn create(topic: &str, num_partitions: i32, replication_factor: i16, key: &str) -> k::CreateTopicsRequestData {
+pub(crate) fn create(
+    topic: &str,
+    num_partitions: i32,
+    replication_factor: i16,
+    key: &str,
+) -> k::CreateTopicsRequestData {
     let configs = vec![m!(CreatableTopicConfig { name: s(key), value: Some(s("5000")) })];
-    m!(CreateTopicsRequestData { topics: vec![m!(CreatableTopic { name: s(topic), num_partitions, replication_factor, configs })] })
+    m!(CreateTopicsRequestData {
+        topics: vec![m!(CreatableTopic { name: s(topic), num_partitions, replication_factor, configs })]
+    })
 }
 
 pub(crate) fn grow(topic: &str, count: i32) -> k::CreatePartitionsRequestData {
@@ -21,12 +28,27 @@ pub(crate) fn grow(topic: &str, count: i32) -> k::CreatePartitionsRequestData {
 }
 
 pub(crate) fn describe_configs(resource_type: i8, name: &str) -> k::DescribeConfigsRequestData {
-    m!(DescribeConfigsRequestData { resources: vec![m!(DescribeConfigsResource { resource_type, resource_name: s(name) })] })
+    m!(DescribeConfigsRequestData {
+        resources: vec![m!(DescribeConfigsResource { resource_type, resource_name: s(name) })]
+    })
 }
 
-pub(crate) fn change(topic: &str, config_operation: i8, key: &str, value: &str) -> k::IncrementalAlterConfigsRequestData {
-    let configs = vec![m!(incremental_alter_configs_request::AlterableConfig { name: s(key), config_operation, value: Some(s(value)) })];
-    let resource = m!(incremental_alter_configs_request::AlterConfigsResource { resource_type: 2, resource_name: s(topic), configs });
+pub(crate) fn change(
+    topic: &str,
+    config_operation: i8,
+    key: &str,
+    value: &str,
+) -> k::IncrementalAlterConfigsRequestData {
+    let configs = vec![m!(incremental_alter_configs_request::AlterableConfig {
+        name: s(key),
+        config_operation,
+        value: Some(s(value))
+    })];
+    let resource = m!(incremental_alter_configs_request::AlterConfigsResource {
+        resource_type: 2,
+        resource_name: s(topic),
+        configs
+    });
     m!(IncrementalAlterConfigsRequestData { resources: vec![resource] })
 }
 
@@ -57,7 +79,18 @@ fn a_topic_is_created_for_a_client_that_asks_for_it() {
         assert_eq!(Code::from(wire.ask(13, &request).topics[0].error_code), code);
     }
     let strict = serve(ServerConfig::new().auto_create_topics_enable(false));
-    assert_eq!(Code::from(Wire::to(&strict).ask(13, &metadata("u")).topics[0].error_code), Code::UnknownTopicOrPartition);
+    assert_eq!(
+        Code::from(Wire::to(&strict).ask(13, &metadata("u")).topics[0].error_code),
+        Code::UnknownTopicOrPartition
+    );
+}
+
+#[test]
+fn librdkafka_asks_for_all_topics_with_three_bytes_too_many() {
+    let server = serve(ServerConfig::new());
+    let mut wire = Wire::to(&server);
+    std::io::Write::write_all(&mut wire.0, &frame(3, 13, &[0, 0, 0, 0, 1, 0, 0])).unwrap();
+    assert_eq!(wire.receive::<k::MetadataRequestData>(13).topics[0].name, Some(s("t")));
 }
 
 #[test]
@@ -72,12 +105,16 @@ fn a_topic_lives_its_life_in_every_version() {
         (0..2).for_each(|_| drop(wire.ask(9, &produce("u", &batch))));
         let sizes = wire.ask(version.clamp(1, 4), &m!(DescribeLogDirsRequestData {})).results.remove(0);
         assert_eq!(sizes.topics[1].partitions[0].partition_size as usize, 2 * batch.len());
-        let starts = [1, 3, -1].map(|to| wire.ask(version.min(2), &delete_records("u", to)).topics[0].partitions[0].low_watermark);
+        let starts = [1, 3, -1]
+            .map(|to| wire.ask(version.min(2), &delete_records("u", to)).topics[0].partitions[0].low_watermark);
         assert_eq!(starts, [1, -1, 2]);
 
         wire.ask(version.min(1), &change("u", 2, "cleanup.policy", "compact"));
         wire.ask(version.min(1), &change("u", 3, "cleanup.policy", "delete"));
-        assert_eq!(config(), defaults.clone().retention(Some(Duration::from_secs(5))).cleanup_policy(CleanupPolicy::Compact));
+        assert_eq!(
+            config(),
+            defaults.clone().retention(Some(Duration::from_secs(5))).cleanup_policy(CleanupPolicy::Compact)
+        );
         wire.ask(version.min(1), &change("u", 1, "retention.ms", ""));
         let mut set = wire.ask(version.clamp(1, 4), &describe_configs(2, "u")).results.remove(0).configs;
         set.retain(|entry| entry.config_source == 1);
@@ -87,7 +124,9 @@ fn a_topic_lives_its_life_in_every_version() {
 
         let delete = match version {
             ..6 => m!(DeleteTopicsRequestData { topic_names: vec![s("u")] }),
-            _ => m!(DeleteTopicsRequestData { topics: vec![m!(DeleteTopicState { topic_id: topic_id(server.broker(), "u") })] }),
+            _ => m!(DeleteTopicsRequestData {
+                topics: vec![m!(DeleteTopicState { topic_id: topic_id(server.broker(), "u") })]
+            }),
         };
         let codes = [(); 2].map(|()| wire.ask(version.clamp(1, 6), &delete).responses[0].error_code);
         assert_eq!(codes, [0, if version < 6 { 3 } else { 100 }]);
@@ -115,7 +154,10 @@ fn what_is_refused_or_only_validated_changes_nothing() {
         assert_eq!(Code::from(wire.ask(7, &request).topics[0].error_code), code);
     }
     assert_eq!(Code::from(wire.ask(3, &grow("t", 2)).results[0].error_code), Code::InvalidPartitions);
-    assert_eq!(Code::from(wire.ask(1, &change("t", 2, "retention.ms", "1")).responses[0].error_code), Code::InvalidConfig);
+    assert_eq!(
+        Code::from(wire.ask(1, &change("t", 2, "retention.ms", "1")).responses[0].error_code),
+        Code::InvalidConfig
+    );
     wire.ask(3, &k::CreatePartitionsRequestData { validate_only: true, ..grow("t", 3) });
     wire.ask(1, &k::IncrementalAlterConfigsRequestData { validate_only: true, ..change("t", 0, "retention.ms", "1") });
     let [topic] = &server.broker().topics()[..] else { panic!("a topic was created") };
@@ -132,10 +174,18 @@ fn pages_of_any_size_have_each_partition_once() {
         for _ in 0..5_u32.div_ceil(response_partition_limit as u32) {
             let page = wire.ask(0, &request);
             for topic in &page.topics {
-                seen.extend(topic.partitions.iter().map(|one| format!("{}{}", topic.name.as_ref().unwrap(), one.partition_index)));
+                seen.extend(
+                    topic
+                        .partitions
+                        .iter()
+                        .map(|one| format!("{}{}", topic.name.as_ref().unwrap(), one.partition_index)),
+                );
             }
             request.cursor = page.next_cursor.map(|at| {
-                Box::new(m!(describe_topic_partitions_request::Cursor { topic_name: at.topic_name, partition_index: at.partition_index }))
+                Box::new(m!(describe_topic_partitions_request::Cursor {
+                    topic_name: at.topic_name,
+                    partition_index: at.partition_index
+                }))
             });
         }
         assert_eq!((seen.join(" "), request.cursor), ("t0 t1 u0 u1 u2".into(), None));

@@ -22,7 +22,8 @@ fn is_served(wire: &mut Wire) -> bool {
 fn what_is_no_request_closes_its_connection_alone() {
     let server = serve(ServerConfig::new());
     let mut other = Wire::to(&server);
-    let many_topics = m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s("t")) }); 10_001]) });
+    let many_topics =
+        m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s("t")) }); 10_001]) });
     let many_batches = m!(ProduceRequestData { acks: 1, topic_data: vec![Default::default(); 10_001] });
     for (what, bytes) in [
         ("a negative size", vec![0xff; 4]),
@@ -36,7 +37,7 @@ fn what_is_no_request_closes_its_connection_alone() {
         ("a huge count", frame(3, 1, &[0x7f, 0xff, 0xff, 0xff])),
         ("a long varint", frame(3, 9, &[0xff; 9])),
         ("no UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
-        ("bytes behind the end", frame(3, 1, &[0; 5])),
+        ("bytes behind the batches", frame(0, 3, &[0; 13])),
         ("many topics", frame(3, 9, &many_topics.body(9))),
         ("many batches", frame(0, 9, &many_batches.body(9))),
     ] {
@@ -67,7 +68,9 @@ fn a_client_that_vanishes_in_a_fetch_loses_its_place() {
 fn so_does_one_that_is_silent_or_sends_half_a_request_or_does_not_read() {
     let soon = Duration::from_millis(200);
     loses_its_place(ServerConfig::new().connections_max_idle(soon), |_, _| {});
-    loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |_, wire| wire.0.write_all(&[0, 0, 0, 9, 0]).unwrap());
+    loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |_, wire| {
+        wire.0.write_all(&[0, 0, 0, 9, 0]).unwrap()
+    });
     loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |server, wire| {
         let partition = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap();
         partition.append_batch(&batch(&vec![1; 900_000]), thalweg::Acks::All).unwrap();

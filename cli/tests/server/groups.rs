@@ -13,7 +13,13 @@ const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff";
 pub(crate) fn join(group: &str) -> k::JoinGroupRequestData {
     let protocols = vec![m!(JoinGroupRequestProtocol { name: s("range"), metadata: SUBSCRIPTION.into() })];
     let (session_timeout_ms, rebalance_timeout_ms) = (60_000, 60_000);
-    m!(JoinGroupRequestData { group_id: s(group), session_timeout_ms, rebalance_timeout_ms, protocol_type: s("consumer"), protocols })
+    m!(JoinGroupRequestData {
+        group_id: s(group),
+        session_timeout_ms,
+        rebalance_timeout_ms,
+        protocol_type: s("consumer"),
+        protocols
+    })
 }
 
 pub(crate) fn join_modern(group: &str) -> k::ConsumerGroupHeartbeatRequestData {
@@ -28,7 +34,10 @@ pub(crate) fn join_modern(group: &str) -> k::ConsumerGroupHeartbeatRequestData {
 
 pub(crate) fn commit(group: &str, topic: &str, committed_offset: i64) -> k::OffsetCommitRequestData {
     let partitions = vec![m!(OffsetCommitRequestPartition { committed_offset, committed_metadata: Some(s("note")) })];
-    m!(OffsetCommitRequestData { group_id: s(group), topics: vec![m!(OffsetCommitRequestTopic { name: s(topic), partitions })] })
+    m!(OffsetCommitRequestData {
+        group_id: s(group),
+        topics: vec![m!(OffsetCommitRequestTopic { name: s(topic), partitions })]
+    })
 }
 
 pub(crate) fn delete_offset(group: &str, topic: &str) -> k::OffsetDeleteRequestData {
@@ -40,7 +49,8 @@ pub(crate) fn delete_offset(group: &str, topic: &str) -> k::OffsetDeleteRequestD
 fn committed(wire: &mut Wire, version: i16) -> i64 {
     if version < 8 {
         let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
-        return wire.ask(version, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0].committed_offset;
+        return wire.ask(version, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0]
+            .committed_offset;
     }
     let groups = vec![m!(OffsetFetchRequestGroup { group_id: s("g") })];
     wire.ask(version, &m!(OffsetFetchRequestData { groups })).groups[0].topics[0].partitions[0].committed_offset
@@ -68,19 +78,28 @@ fn a_member_lives_its_life_in_every_version() {
     for version in 0..=9 {
         let beat = lead(&mut wire, version);
         assert_eq!(wire.ask(version.min(4), &beat).error_code, 0);
-        for (generation, code) in [(beat.generation_id, Code::None), (99, Code::IllegalGeneration), (-1, Code::UnknownMemberId)] {
+        for (generation, code) in
+            [(beat.generation_id, Code::None), (99, Code::IllegalGeneration), (-1, Code::UnknownMemberId)]
+        {
             let mut request = commit("g", "t", 100 + i64::from(generation));
             (request.member_id, request.generation_id_or_member_epoch) = (beat.member_id.clone(), generation);
             assert_eq!(Code::from(wire.ask(version.max(2), &request).topics[0].partitions[0].error_code), code);
         }
         assert_eq!(committed(&mut wire, version.max(1)), 100 + i64::from(beat.generation_id));
-        let groups = wire.ask(version.min(6), &m!(DescribeGroupsRequestData { groups: vec![s("g"), s("none")] })).groups;
-        assert_eq!([&groups[0].group_state, &groups[0].members[0].client_host].map(KafkaString::as_str), ["Stable", "/127.0.0.1"]);
+        let groups =
+            wire.ask(version.min(6), &m!(DescribeGroupsRequestData { groups: vec![s("g"), s("none")] })).groups;
+        assert_eq!(
+            [&groups[0].group_state, &groups[0].members[0].client_host].map(KafkaString::as_str),
+            ["Stable", "/127.0.0.1"]
+        );
         assert_eq!((groups[1].group_state.as_str(), groups[1].error_code), ("Dead", if version < 6 { 0 } else { 69 }));
         assert_eq!(wire.ask(version.min(5), &m!(ListGroupsRequestData {})).groups[0].group_id, s("g"));
         let delete = m!(DeleteGroupsRequestData { groups_names: vec![s("g")] });
         assert_eq!(Code::from(wire.ask(version.min(2), &delete).results[0].error_code), Code::NonEmptyGroup);
-        assert_eq!(Code::from(wire.ask(0, &delete_offset("g", "t")).topics[0].partitions[0].error_code), Code::GroupSubscribedToTopic);
+        assert_eq!(
+            Code::from(wire.ask(0, &delete_offset("g", "t")).topics[0].partitions[0].error_code),
+            Code::GroupSubscribedToTopic
+        );
         let member_id = beat.member_id.clone();
         let leave = match version {
             ..3 => m!(LeaveGroupRequestData { group_id: s("g"), member_id }),
@@ -107,7 +126,10 @@ fn each_partition_of_a_commit_has_its_own_outcome() {
     wire.ask(9, &commit("g", "t", -1));
     assert_eq!(committed(&mut wire, 7), -1);
     for group in ["", "__schedule", &"g".repeat(40_000)] {
-        assert_eq!(Code::from(wire.ask(9, &commit(group, "t", 1)).topics[0].partitions[0].error_code), Code::InvalidGroupId);
+        assert_eq!(
+            Code::from(wire.ask(9, &commit(group, "t", 1)).topics[0].partitions[0].error_code),
+            Code::InvalidGroupId
+        );
     }
 }
 
@@ -165,8 +187,12 @@ fn the_coordinator_shares_out_between_a_local_and_a_remote_member() {
             has_partitions(&mut local, 1) && !given.is_empty()
         });
         assert_eq!(given[0].partitions, [1 - local.assignment()[0].partition()]);
-        let group = wire.ask(version, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups.remove(0);
-        assert_eq!(group.members.iter().map(|member| member.client_host.as_str()).collect::<Vec<_>>(), ["embedded", "/127.0.0.1"]);
+        let group =
+            wire.ask(version, &m!(ConsumerGroupDescribeRequestData { group_ids: vec![s("g")] })).groups.remove(0);
+        assert_eq!(
+            group.members.iter().map(|member| member.client_host.as_str()).collect::<Vec<_>>(),
+            ["embedded", "/127.0.0.1"]
+        );
         for (member_epoch, code) in [(99, Code::FencedMemberEpoch), (-1, Code::None), (-1, Code::UnknownMemberId)] {
             beat.member_epoch = member_epoch;
             assert_eq!(Code::from(wire.ask(version, &beat).error_code), code);

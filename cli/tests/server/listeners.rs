@@ -13,7 +13,9 @@ fn a_newer_client_is_told_which_versions_it_can_ask_in() {
     let mut wire = Wire::to(&server);
     wire.0.write_all(&sized(b"\0\x12\0\x05\0\0\0\x01 not read")).unwrap();
     assert_eq!(wire.next().unwrap()[..], [0, 0, 0, 1, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
-    let mut ask = |name| wire.ask(3, &m!(ApiVersionsRequestData { client_software_name: s(name), client_software_version: s("1") }));
+    let mut ask = |name| {
+        wire.ask(3, &m!(ApiVersionsRequestData { client_software_name: s(name), client_software_version: s("1") }))
+    };
     assert_eq!(["apache-kafka-java", "", "-a", "a b"].map(|name| ask(name).error_code), [0, 42, 42, 42]);
     assert_eq!(ask("x").api_keys[0], m!(ApiVersion { api_key: 0, min_version: 0, max_version: 12 }));
 }

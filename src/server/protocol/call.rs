@@ -40,11 +40,9 @@ impl Call {
         Ok((call, frame.len() - reader.remaining()))
     }
 
-    /// The body, which has to be all of these bytes.
+    /// The body. Bytes behind its end are ignored, as Kafka ignores them: librdkafka sends three when it asks for all topics.
     pub(in crate::server) fn decode<T: RequestBody>(&self, mut bytes: Bytes) -> Result<T, Closing> {
-        let body = T::read_from(&mut bytes, self.version)?;
-        Reader::new(&bytes).end()?;
-        Ok(body)
+        T::read_from(&mut bytes, self.version)
     }
 
     pub(in crate::server) fn encoding(&self) -> Encoding {
