@@ -95,7 +95,7 @@ impl Log {
 
     /// Whether a transaction that begins at `first` was written here, and did not come with the log from elsewhere.
     pub(crate) fn is_written_here(&self, first: Offset) -> bool {
-        self.gaps_below() <= first
+        self.place.gaps_below <= first
     }
 
     /// Has a transaction that an earlier process left open hold readers back until it is ended.

@@ -179,8 +179,8 @@ impl Walk {
     }
 
     /// Where the oldest transaction begins that is still to be ended.
-    fn first_open(&self) -> Option<Offset> {
-        self.open.values().copied().filter(|first| self.gaps_below <= *first).min()
+    fn first_open(&self, log: &Log) -> Option<Offset> {
+        self.open.values().copied().filter(|first| log.is_written_here(*first)).min()
     }
 
     /// What is not committed among `offsets`; `None` if all is.
@@ -324,7 +324,7 @@ impl Log {
     pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
         let mut stable = self.open_transactions.stable_below(self.high_watermark());
         if self.is_followed() {
-            stable = stable.min(self.walked(|walk, _| walk.first_open())?.unwrap_or(stable));
+            stable = stable.min(self.walked(|walk, _| walk.first_open(self))?.unwrap_or(stable));
         }
         Ok(stable.max(self.log_start()))
     }
@@ -368,7 +368,7 @@ impl Log {
         }
         self.walked(|walk, walked| {
             fetched.transactions = walk.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
-            if let Some(first) = walk.first_open() {
+            if let Some(first) = walk.first_open(self) {
                 fetched.last_stable = fetched.last_stable.min(first).max(fetched.log_start());
             }
             std::ptr::eq(view, walked).then_some(fetched)

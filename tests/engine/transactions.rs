@@ -8,8 +8,9 @@ use std::{fs, thread};
 use thalweg::IsolationLevel::{ReadCommitted, ReadUncommitted};
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{
-    AutoOffsetReset, Broker, BrokerConfig, CleanupPolicy, Consumer, ConsumerConfig, ErrorKind, FetchOptions,
-    IsolationLevel, Offset, OffsetAndMetadata, Partition, Producer, ProducerConfig, ProducerRecord, TopicConfig,
+    AutoOffsetReset, Broker, BrokerConfig, CleanupPolicy, Consumer, ConsumerConfig, Durability, ErrorKind,
+    FetchOptions, IsolationLevel, Offset, OffsetAndMetadata, Partition, Producer, ProducerConfig, ProducerRecord,
+    TopicConfig,
 };
 
 use crate::shares;
@@ -267,7 +268,10 @@ fn compaction_stops_in_front_of_an_open_transaction_and_deletion_does_not() {
 
 /// Writes transaction `number`: to partitions 1 and 2, and as the offset of partition 0.
 fn fill(broker: &Broker, producer: &Producer, number: Offset) {
-    (1..3).for_each(|partition| write(producer, partition, &number.to_string()));
+    let value = number.to_string();
+    // One of them is durable before anything that the coordinator has not synced.
+    producer.send(ProducerRecord::new("t", &value).partition(1).durability(Durability::Fsync)).unwrap().detach();
+    write(producer, 2, &value);
     send_offset(broker, producer, number);
 }
 
@@ -285,7 +289,7 @@ fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
 fn with_input() -> Simulated {
     let world = Simulated::new(BrokerConfig::new().store_reserve_bytes(0).offsets_topic_num_partitions(1));
     world.broker.create_topic("t", 3, fast()).unwrap();
-    let input = ProducerRecord::new("t", "input").partition(0).durability(thalweg::Durability::Fsync);
+    let input = ProducerRecord::new("t", "input").partition(0).durability(Durability::Fsync);
     world.broker.producer(ProducerConfig::new()).unwrap().send_all(vec![input; 9]).unwrap().wait().unwrap();
     world
 }
