@@ -35,6 +35,8 @@ pub(crate) struct Rules {
     pub(crate) level: Option<i32>,
     /// Most bytes that its records may take when they are inflated.
     pub(crate) inflated_max: usize,
+    /// Whether it may be in a transaction: somebody asks the coordinator then.
+    pub(crate) takes_transactional: bool,
 }
 
 impl Rules {
@@ -55,6 +57,7 @@ impl Rules {
                 TopicCompression::Producer => None,
             },
             inflated_max: config.inflated_max(),
+            takes_transactional: false,
         }
     }
 
@@ -150,7 +153,7 @@ const OLD_SIZE_FIELD_MIN: i32 = 14;
 /// No bytes make it panic, or take more memory than a few times the limits in `rules`.
 pub(crate) fn validate(bytes: &mut [u8], rules: &Rules, inflater: &mut Inflater) -> Result<Option<Vec<u8>>, Rejection> {
     let batch = sole_batch(bytes, rules)?;
-    let source = check_header(&batch)?;
+    let source = check_header(&batch, rules)?;
     let area = batch.records_area(inflater, rules.inflated_max).map_err(area_rejection)?;
     // As many records as offsets, with deltas that increase and stay within: they are 0, 1, 2 and so on.
     batch.check_records(area).map_err(Rejection::Malformed)?;
@@ -189,7 +192,7 @@ fn sole_batch<'a>(bytes: &'a [u8], rules: &Rules) -> Result<Batch<'a>, Rejection
 }
 
 /// What clients may not say of a batch. Returns its codec.
-fn check_header(batch: &Batch<'_>) -> Result<Compression, Rejection> {
+fn check_header(batch: &Batch<'_>, rules: &Rules) -> Result<Compression, Rejection> {
     let attributes = batch.attributes();
     if attributes.bits() & !Attributes::OF_CLIENTS != 0 {
         let reason = if batch.is_control() {
@@ -206,8 +209,8 @@ fn check_header(batch: &Batch<'_>) -> Result<Compression, Rejection> {
     if batch.producer_id().is_some() && (batch.base_sequence() < 0 || batch.producer_epoch() < 0) {
         return Err(Rejection::Refused("it has a producer id, and not the epoch and the sequence that belong to it"));
     }
-    if batch.is_transactional() {
-        return Err(Rejection::Unsupported("transactions"));
+    if batch.is_transactional() && !rules.takes_transactional {
+        return Err(Rejection::Unsupported("a batch of a transaction without its transactional.id"));
     }
     Ok(codec)
 }
@@ -254,6 +257,7 @@ fn rebuild(batch: &Batch<'_>, area: &[u8], target: Compression, rules: &Rules) -
         producer_id: batch.producer_id().unwrap_or(-1),
         producer_epoch: batch.producer_epoch(),
         base_sequence: batch.base_sequence(),
+        transactional: batch.is_transactional(),
         ..BatchFields::default()
     });
     for (delta, record) in (0..).zip(RecordIter::with_create_time(*batch, area)) {

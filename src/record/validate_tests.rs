@@ -15,6 +15,7 @@ const DAY: i64 = 86_400_000;
 
 fn rules() -> Rules {
     Rules {
+        takes_transactional: false,
         max_message_bytes: 100_000,
         compacted: false,
         timestamp_type: TimestampType::CreateTime,
@@ -208,7 +209,9 @@ fn attribute_bits_that_are_not_a_clients() {
     for bit in 5..16 {
         assert!(is_refused(&patched(21, (1_u16 << bit).to_be_bytes())), "bit {bit}");
     }
-    assert!(matches!(rejection(&patched(21, 0x10_u16.to_be_bytes())), Rejection::Unsupported("transactions")));
+    assert!(
+        matches!(rejection(&patched(21, 0x10_u16.to_be_bytes())), Rejection::Unsupported(what) if what.contains("transaction"))
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::partition::Partition;
 use super::topic_name::is_internal;
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Inflating, Log};
+use crate::log::{Appended, Inflating, Log};
 use crate::record::{Rejection, Rules, validate};
 use crate::sync::Arc;
 use crate::types::{Durability, Offset, Timestamp};
@@ -81,15 +81,26 @@ impl Partition {
     /// As [`append_batch`](Partition::append_batch), without the wait and without a copy: the header is changed in its place.
     /// `synced_by_caller` says that a sync follows at once.
     pub(crate) fn take_batch(self: &Arc<Self>, batch: &mut [u8], synced_by_caller: bool) -> Result<AppendedBatch> {
+        self.take_batch_by(batch, false, |checked| self.append(checked, Durability::Os, synced_by_caller))
+    }
+
+    /// As [`take_batch`](Partition::take_batch), where `append` appends what was checked. With `takes_transactional` it sees to it
+    /// that the batch's transaction is open.
+    pub(crate) fn take_batch_by(
+        &self,
+        batch: &mut [u8],
+        takes_transactional: bool,
+        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
+    ) -> Result<AppendedBatch> {
         let log = self.log_for_batch(batch.len())?;
-        let rules = Rules::of(&log.config(), self.clock().now());
+        let rules = Rules { takes_transactional, ..Rules::of(&log.config(), self.clock().now()) };
         let rebuilt = validate(batch, &rules, &mut Inflating::begin());
         let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
         let checked = rebuilt.as_deref_mut().unwrap_or(batch);
         if !log.usage().has_room(checked.len() as u64) {
             return Err(log.usage().full().in_partition(self.name()));
         }
-        let appended = self.append(checked, Durability::Os, synced_by_caller);
+        let appended = append(checked);
         self.wake_waiters();
         let appended = appended?;
         Ok(AppendedBatch {

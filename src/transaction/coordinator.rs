@@ -57,7 +57,7 @@ impl TransactionCoordinator {
             if known.metadata.state == TransactionState::Dead {
                 return Err(turn.concurrent()); // it has just expired, and the next call makes it anew
             }
-            if 0 <= present.epoch && ![None, Some(present), known.former].contains(&known_as) {
+            if 0 <= present.epoch && ![None, Some(present), known.metadata.former].contains(&known_as) {
                 return Err(Error::new(ErrorKind::ProducerFenced { transactional_id: id.to_owned() }));
             }
         }
@@ -67,11 +67,9 @@ impl TransactionCoordinator {
             i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is kept for fencing
             epoch => ProducerEpoch { epoch, ..present },
         };
-        {
-            let mut known = turn.lock();
-            turn.record(&mut known, |it| *it = TransactionMetadata::empty(producer, timeout_ms, it.updated))?;
-            known.former = known_as; // the answer may get lost
-        }
+        let empty = TransactionMetadata::empty(producer, timeout_ms, self.clock.now());
+        // The answer may get lost, and then it asks again as what it was.
+        turn.record(&mut turn.lock(), |metadata| *metadata = TransactionMetadata { former: known_as, ..empty })?;
         turn.sync().map(|()| producer)
     }
 
@@ -88,11 +86,12 @@ impl TransactionCoordinator {
             metadata.partitions.extend(partitions.iter().cloned());
             if begins {
                 (metadata.state, metadata.began) = (TransactionState::Ongoing, metadata.updated);
+                metadata.former = None;
             }
         })?;
         if begins {
             let due = self.clock.instant() + Duration::from_millis(known.metadata.timeout_ms.unsigned_abs().into());
-            (known.due, known.former) = (Some(due), None);
+            known.due = Some(due);
             self.timer.wake_at(self, due);
         }
         Ok(())

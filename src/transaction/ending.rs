@@ -28,7 +28,7 @@ impl TransactionCoordinator {
         let entry = self.entry(id)?;
         let turn = entry.take_turn(deadline)?;
         let known = turn.lock();
-        if !commits && known.former == Some(producer) {
+        if !commits && known.metadata.former == Some(producer) {
             return Ok(()); // the coordinator has done it
         }
         turn.check(&known, producer)?;
@@ -59,10 +59,9 @@ impl TransactionCoordinator {
         let state = known.metadata.state;
         if state == Ongoing {
             turn.record(&mut known, |metadata| {
-                metadata.state = PrepareAbort;
+                (metadata.state, metadata.former) = (PrepareAbort, former);
                 metadata.producer.epoch = metadata.producer.epoch.saturating_add(1);
             })?;
-            known.former = former;
         }
         drop(known);
         let _committing = (state == PrepareCommit).then(|| self.begin_commit(turn, deadline)).transpose()?;

@@ -24,8 +24,6 @@ pub(super) struct Entry {
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) metadata: TransactionMetadata,
-    /// A producer whose epoch is over though no other has come: it may ask for the next one. Not recorded.
-    pub(super) former: Option<ProducerEpoch>,
     /// When the coordinator ends the transaction by itself; `None` if there is none.
     pub(super) due: Option<Instant>,
     /// The offset behind its last record.
@@ -39,7 +37,7 @@ pub(super) struct Turn<'a>(&'a Entry);
 impl Entry {
     pub(super) fn new(id: String, log: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
         let recorded = log.log_end().unwrap_or(0);
-        let known = Mutex::new(Known { metadata, former: None, due: None, recorded, is_taken: false });
+        let known = Mutex::new(Known { metadata, due: None, recorded, is_taken: false });
         Arc::new(Entry { id, log, known, turn_ended: Condvar::new() })
     }
 
@@ -61,7 +59,7 @@ impl Entry {
     /// Refuses all but the producer that has the id.
     pub(super) fn check(&self, known: &Known, producer: ProducerEpoch) -> Result<()> {
         let present = known.metadata.producer;
-        let kind = if known.former == Some(producer) {
+        let kind = if known.metadata.former == Some(producer) {
             let reason = "it was open for longer than transaction.timeout.ms, or when the broker stopped";
             ErrorKind::TransactionAbortable { reason }
         } else if producer.id != present.id || known.metadata.state == TransactionState::Dead {

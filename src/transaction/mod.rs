@@ -30,6 +30,10 @@ mod ending;
 mod entry;
 mod record;
 mod recovery;
+#[cfg(feature = "server")]
+mod remote;
 mod state_log;
 
 pub(crate) use coordinator::TransactionCoordinator;
+#[cfg(feature = "server")]
+pub(crate) use record::TransactionState;

@@ -48,6 +48,9 @@ impl TransactionState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransactionMetadata {
     pub(crate) producer: ProducerEpoch,
+    /// A producer whose epoch is over though no other has come: it may ask for the next one. Kafka's value has no place for it, so
+    /// it is in a header of the record.
+    pub(super) former: Option<ProducerEpoch>,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
     /// Those that need a marker.
@@ -61,7 +64,7 @@ impl TransactionMetadata {
     /// Of a producer that has had no transaction.
     pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, updated: Timestamp) -> Self {
         let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
-        TransactionMetadata { producer, timeout_ms, state, partitions, updated, began: -1 }
+        TransactionMetadata { producer, former: None, timeout_ms, state, partitions, updated, began: -1 }
     }
 
     /// The numbers of its partitions, by topic.
@@ -118,8 +121,28 @@ impl TransactionMetadata {
         }
         let (updated, began) = (reader.i64()?, reader.i64()?);
         let state = TransactionState::ALL.into_iter().find(|state| *state as i8 == code);
-        Ok(state.map(|state| TransactionMetadata { producer, timeout_ms, state, partitions, updated, began }))
+        Ok(state.map(|state| TransactionMetadata {
+            producer,
+            former: None,
+            timeout_ms,
+            state,
+            partitions,
+            updated,
+            began,
+        }))
     }
+}
+
+/// The header with [`former`](TransactionMetadata::former): i64 producer id, i16 epoch. Kafka looks at no headers.
+pub(super) const FORMER: &str = "thalweg.former";
+
+pub(super) fn encode_former(former: ProducerEpoch) -> Vec<u8> {
+    [&former.id.to_be_bytes()[..], &former.epoch.to_be_bytes()].concat()
+}
+
+pub(super) fn decode_former(header: &[u8]) -> Option<ProducerEpoch> {
+    let mut reader = Reader::new(header);
+    Some(ProducerEpoch { id: reader.i64().ok()?, epoch: reader.i16().ok()? })
 }
 
 pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {

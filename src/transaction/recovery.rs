@@ -109,8 +109,10 @@ fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, kno
         log.resume_transaction(id, first);
         if let Some(entry) = entry {
             let metadata = &mut entry.lock().metadata;
-            if metadata.state != TransactionState::PrepareCommit {
+            if !metadata.state.is_prepared() {
                 metadata.state = TransactionState::Ongoing;
+            }
+            if metadata.state != TransactionState::PrepareCommit {
                 metadata.producer.epoch = metadata.producer.epoch.max(state.epoch);
                 metadata.partitions.insert(partition.name().clone());
             }

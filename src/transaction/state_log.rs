@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::record::{TransactionMetadata, decode_key, encode_key};
+use super::record::{FORMER, TransactionMetadata, decode_former, decode_key, encode_former, encode_key};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::partition_for_group;
@@ -34,8 +34,14 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
         |why: &dyn std::fmt::Display| Error::illegal_argument(format!("the transaction cannot be recorded: {why}"));
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
+    let former = metadata.and_then(|metadata| metadata.former).map(encode_former);
     let mut batch = BatchBuilder::new();
-    batch.push(partition.clock().now(), Some(&key), value.as_deref(), std::iter::empty());
+    batch.push(
+        partition.clock().now(),
+        Some(&key),
+        value.as_deref(),
+        former.iter().map(|former| (FORMER, Some(&former[..]))),
+    );
     let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
     Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
 }
@@ -54,9 +60,13 @@ pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, Transactio
                 Error::new(kind).in_partition(partition.name())
             };
             let Some(id) = decode_key(record.key().unwrap_or_default()).map_err(|why| corrupt(&why))? else { continue };
+            let former = record
+                .headers()
+                .find(|header| header.key() == FORMER)
+                .and_then(|header| decode_former(header.value()?));
             match record.value().map(TransactionMetadata::decode) {
                 None => known.remove(id),
-                Some(Ok(Some(metadata))) => known.insert(id.to_owned(), metadata),
+                Some(Ok(Some(metadata))) => known.insert(id.to_owned(), TransactionMetadata { former, ..metadata }),
                 Some(Ok(None)) => return Err(corrupt(&"the record of a transaction is of a newer version")),
                 Some(Err(why)) => return Err(corrupt(&why)),
             };

@@ -11,3 +11,4 @@ mod bad_input;
 mod groups;
 mod listeners;
 mod records;
+mod transactions;

@@ -1,6 +1,6 @@
 //! Committed offsets are written, read and forgotten.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::members::identity;
 use super::metadata::{FoundTopic, find_topic};
@@ -110,20 +110,25 @@ pub(super) fn offset_fetch(
     check_count(
         asked.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
     )?;
-    let mut groups = asked.iter().map(|group| fetch_group(client, group));
+    let mut groups = asked.iter().map(|group| fetch_group(client, group, request.require_stable));
     if MANY_GROUPS <= call.version {
         return Ok(wire::OffsetFetchResponseData { groups: groups.collect(), ..Default::default() });
     }
     Ok(in_old_form(groups.next().unwrap_or_default()))
 }
 
-fn fetch_group(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> wire::OffsetFetchResponseGroup {
+fn fetch_group(
+    client: &Client,
+    asked: &wire::OffsetFetchRequestGroup,
+    requires_stable: bool,
+) -> wire::OffsetFetchResponseGroup {
     let (coordinator, group) = (&client.engine().coordinator, asked.group_id.as_str());
     let allowed = client.check(Operation::Describe, Resource::Group(group)).and_then(|()| {
         let member_id = asked.member_id.as_ref().filter(|id| !id.is_empty());
         Ok(member_id.map_or(Ok(()), |id| coordinator.check_fetch(group, &identity(id, &None, asked.member_epoch)))?)
     });
     let partitions = if allowed.is_ok() || asked.topics.is_some() { partitions_of(client, asked) } else { Vec::new() };
+    let unstable = if requires_stable { coordinator.unstable(group) } else { HashSet::new() };
     let mut committed =
         allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(Refused::by_coordinator));
     let mut offsets = committed.as_mut().map(std::mem::take).unwrap_or_default().into_iter();
@@ -133,6 +138,8 @@ fn fetch_group(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> wire::
         let error_code =
             Refused::of(outcome.clone().and(client.check(Operation::Describe, Resource::Topic(name)))).error_code;
         let partitions = partitions.iter().map(|partition| {
+            let is_unstable = error_code == 0 && unstable.contains(partition);
+            let error_code = if is_unstable { ErrorCode::UnstableOffsetCommit.code() } else { error_code };
             let offset =
                 offsets.next().flatten().filter(|_| error_code == 0).unwrap_or_else(|| OffsetAndMetadata::new(-1));
             wire::OffsetFetchResponsePartitions {

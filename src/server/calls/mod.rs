@@ -16,6 +16,8 @@ mod offsets;
 mod produce;
 mod producer_ids;
 mod topics;
+mod transaction_states;
+mod transactions;
 mod waiting;
 
 use std::future::{Future, ready};
@@ -47,6 +49,14 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::OffsetForLeaderEpoch => request.on(Questions, offsets::offset_for_leader_epoch),
         Api::DeleteRecords => request.on(Changes, offsets::delete_records),
         Api::InitProducerId => request.on(Members, producer_ids::init_producer_id),
+
+        Api::AddPartitionsToTxn => request.on(Members, transactions::add_partitions_to_txn),
+        Api::AddOffsetsToTxn => request.on(Members, transactions::add_offsets_to_txn),
+        Api::TxnOffsetCommit => request.on(Members, transactions::txn_offset_commit),
+        Api::EndTxn => request.on(Members, transactions::end_txn),
+        Api::DescribeProducers => request.on(Questions, transaction_states::describe_producers),
+        Api::DescribeTransactions => request.on(Questions, transaction_states::describe_transactions),
+        Api::ListTransactions => request.on(Questions, transaction_states::list_transactions),
 
         Api::ApiVersions => Ok(Box::pin(ready(cluster::api_versions(&request)))),
         Api::DescribeCluster => request.on(Questions, cluster::describe_cluster),

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::metadata::{FoundTopic, find_topic, latest_epoch};
 use crate::config::IsolationLevel;
 use crate::group::Recorded;
-use crate::log::OffsetSpec;
+use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
@@ -24,7 +24,9 @@ pub(super) fn list_offsets(
         let partitions = asked.partitions.iter().map(|asked| {
             let mut response =
                 wire::ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..Default::default() };
-            response.error_code = Refused::of(list_offset(call, &topic, asked, &mut response)).error_code;
+            response.error_code =
+                Refused::of(list_offset(call, isolation_level(request.isolation_level), &topic, asked, &mut response))
+                    .error_code;
             response
         });
         wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: asked.name, ..Default::default() }
@@ -34,6 +36,7 @@ pub(super) fn list_offsets(
 
 fn list_offset(
     call: &Call,
+    level: IsolationLevel,
     topic: &FoundTopic,
     asked: &wire::ListOffsetsPartition,
     response: &mut wire::ListOffsetsPartitionResponse,
@@ -48,7 +51,13 @@ fn list_offset(
         _ => return Err(ErrorCode::UnsupportedVersion.into()),
     };
     show_all(&partition);
-    if let Some(found) = partition.list_offset(spec)? {
+    let (found, end) = (partition.list_offset(spec)?, partition.end_at(level)?);
+    let found = match spec {
+        OffsetSpec::Latest => found.map(|found| TimestampOffset { offset: end, ..found }),
+        OffsetSpec::Timestamp(_) | OffsetSpec::MaxTimestamp => found.filter(|found| found.offset < end),
+        _ => found,
+    };
+    if let Some(found) = found {
         (response.timestamp, response.offset) = (found.timestamp, found.offset);
         response.leader_epoch = partition.leader_epoch_at(found.offset).filter(|_| 4 <= call.version).unwrap_or(-1);
     }

@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::waiting::kept;
-use super::{Request, Underway, millis};
+use super::{Request, Underway, millis, transactions};
 use crate::broker::Engine;
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
@@ -84,10 +84,11 @@ async fn take(
     let topic = client.engine().topics.get(topic).map_err(Failure::Engine)?;
     let partition = topic.partition(number).map_err(Failure::Engine)?;
     let appended = match (codec, topic.config().get_compression_type()) {
-        (Compression::None, TopicCompression::Producer) => append(client.engine(), partition, batch),
-        _ => client.node.lanes.run_here(Lane::Inflating, || append(client.engine(), partition, batch)).await,
+        (Compression::None, TopicCompression::Producer) => append(client.engine(), request, partition, batch),
+        _ => client.node.lanes.run_here(Lane::Inflating, || append(client.engine(), request, partition, batch)).await,
     };
-    Ok((appended.map_err(Failure::Engine)?, Arc::clone(partition)))
+    let failure = |error| transactions::in_other_words(call, &error).map_or(Failure::Engine(error), Failure::Refused);
+    Ok((appended.map_err(failure)?, Arc::clone(partition)))
 }
 
 fn check(
@@ -111,12 +112,21 @@ fn check(
 }
 
 /// A full store is an error after which clients try again, which is how they block.
-fn append(engine: &Engine, partition: &Arc<Partition>, batch: &mut [u8]) -> Result<AppendedBatch, Error> {
+fn append(
+    engine: &Engine,
+    request: &ProduceRequest,
+    partition: &Arc<Partition>,
+    batch: &mut [u8],
+) -> Result<AppendedBatch, Error> {
+    let take = |batch: &mut [u8]| match &request.transactional_id {
+        Some(id) => transactions::take_batch(engine, id, partition, batch),
+        None => partition.take_batch(batch, false),
+    };
     let makes_room = engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest;
-    match partition.take_batch(batch, false) {
+    match take(batch) {
         Err(error) if makes_room && matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
             engine.topics.drop_oldest(batch.len() as u64)?;
-            partition.take_batch(batch, false)
+            take(batch)
         }
         taken => taken,
     }

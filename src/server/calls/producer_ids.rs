@@ -1,16 +1,17 @@
 //! Ids of producers, by which repeated batches are found.
 
+use super::transactions;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{Call, Closing, ErrorCode, Refused, wire};
 
 pub(super) fn init_producer_id(
     client: &Client,
-    _: &Call,
+    call: &Call,
     request: wire::InitProducerIdRequestData,
 ) -> Result<wire::InitProducerIdResponseData, Closing> {
-    let given = if request.transactional_id.is_some() {
-        Err(ErrorCode::TransactionalIdAuthorizationFailed.into()) // which clients do not ask for again
+    let given = if let Some(id) = &request.transactional_id {
+        transactions::init(client, call, id, &request).map(|producer| (producer.id, producer.epoch))
     } else if client.may(Operation::Write, Resource::AnyTopic) {
         // A new one each time, as Kafka gives it: a producer that asks again begins anew.
         client.engine().producer_ids.next().map(|id| (id, 0)).map_err(Refused::by_coordinator)

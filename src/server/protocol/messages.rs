@@ -89,6 +89,10 @@ apis! {
     21 DeleteRecords in 0..=2, DeleteRecordsRequestData => DeleteRecordsResponseData;
     22 InitProducerId in 0..=5, InitProducerIdRequestData => InitProducerIdResponseData;
     23 OffsetForLeaderEpoch in 2..=4, OffsetForLeaderEpochRequestData => OffsetForLeaderEpochResponseData;
+    24 AddPartitionsToTxn in 0..=3, AddPartitionsToTxnRequestData => AddPartitionsToTxnResponseData;
+    25 AddOffsetsToTxn in 0..=3, AddOffsetsToTxnRequestData => AddOffsetsToTxnResponseData;
+    26 EndTxn in 0..=3, EndTxnRequestData => EndTxnResponseData;
+    28 TxnOffsetCommit in 0..=3, TxnOffsetCommitRequestData => TxnOffsetCommitResponseData;
     32 DescribeConfigs in 1..=4, DescribeConfigsRequestData => DescribeConfigsResponseData;
     33 AlterConfigs in 0..=2, AlterConfigsRequestData => AlterConfigsResponseData;
     35 DescribeLogDirs in 1..=4, DescribeLogDirsRequestData => DescribeLogDirsResponseData;
@@ -99,6 +103,9 @@ apis! {
     46 ListPartitionReassignments in 0..=0, ListPartitionReassignmentsRequestData => ListPartitionReassignmentsResponseData;
     47 OffsetDelete in 0..=0, OffsetDeleteRequestData => OffsetDeleteResponseData;
     60 DescribeCluster in 0..=2, DescribeClusterRequestData => DescribeClusterResponseData;
+    61 DescribeProducers in 0..=0, DescribeProducersRequestData => DescribeProducersResponseData;
+    65 DescribeTransactions in 0..=0, DescribeTransactionsRequestData => DescribeTransactionsResponseData;
+    66 ListTransactions in 0..=2, ListTransactionsRequestData => ListTransactionsResponseData;
     68 ConsumerGroupHeartbeat in 0..=1, ConsumerGroupHeartbeatRequestData => ConsumerGroupHeartbeatResponseData;
     69 ConsumerGroupDescribe in 0..=1, ConsumerGroupDescribeRequestData => ConsumerGroupDescribeResponseData;
     74 ListConfigResources in 0..=1, ListConfigResourcesRequestData => ListConfigResourcesResponseData;

@@ -1,0 +1,245 @@
+//! Transactions.
+
+use thalweg::server::{Server, ServerConfig};
+use thalweg::{Broker, Compression, TopicConfig};
+
+use crate::records::{fetched, list_offset, produced};
+use crate::wire::*;
+
+requests! {
+    24 AddPartitionsToTxnRequestData => AddPartitionsToTxnResponseData;
+    25 AddOffsetsToTxnRequestData => AddOffsetsToTxnResponseData;
+    26 EndTxnRequestData => EndTxnResponseData;
+    28 TxnOffsetCommitRequestData => TxnOffsetCommitResponseData;
+    61 DescribeProducersRequestData => DescribeProducersResponseData;
+    65 DescribeTransactionsRequestData => DescribeTransactionsResponseData;
+    66 ListTransactionsRequestData => ListTransactionsResponseData;
+}
+
+/// A producer with a connection. All that it does is about partition 0.
+struct Writer {
+    wire: Wire,
+    name: &'static str,
+    id: i64,
+    epoch: i16,
+    version: i16,
+}
+
+impl Writer {
+    fn new(wire: Wire) -> Self {
+        let mut writer = Writer { wire, name: "id", id: -1, epoch: -1, version: 3 };
+        assert_eq!(writer.init(60_000), Code::None);
+        writer
+    }
+
+    fn init(&mut self, transaction_timeout_ms: i32) -> Code {
+        let (transactional_id, producer_id, producer_epoch) = (Some(s(self.name)), self.id, self.epoch);
+        let request =
+            m!(InitProducerIdRequestData { transactional_id, transaction_timeout_ms, producer_id, producer_epoch });
+        let answer = self.wire.ask(4, &request);
+        if answer.error_code == 0 {
+            (self.id, self.epoch) = (answer.producer_id, answer.producer_epoch);
+        }
+        answer.error_code.into()
+    }
+
+    fn add(&mut self, topics: &[&str]) -> Vec<Code> {
+        let topics = topics.iter().map(|name| m!(AddPartitionsToTxnTopic { name: s(name), partitions: vec![0] }));
+        let request = m!(AddPartitionsToTxnRequestData {
+            v3_and_below_transactional_id: s(self.name),
+            v3_and_below_producer_id: self.id,
+            v3_and_below_producer_epoch: self.epoch,
+            v3_and_below_topics: topics.collect(),
+        });
+        let topics = self.wire.ask(self.version, &request).results_by_topic_v3_and_below;
+        topics.iter().map(|topic| topic.results_by_partition[0].partition_error_code.into()).collect()
+    }
+
+    fn batch(&self, sequence: i32) -> Bytes {
+        let mut batch = batch(b"v").to_vec();
+        batch[22] |= 0x10;
+        batch[43..57].copy_from_slice(
+            &[&self.id.to_be_bytes()[..], &self.epoch.to_be_bytes(), &sequence.to_be_bytes()].concat(),
+        );
+        let shift = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
+        let crc = !batch[21..].iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift));
+        batch[17..21].copy_from_slice(&crc.to_be_bytes());
+        batch.into()
+    }
+
+    fn send(&mut self, sequence: i32) -> Code {
+        let request =
+            k::ProduceRequestData { transactional_id: Some(s(self.name)), ..produce("t", &self.batch(sequence)) };
+        produced(self.wire.ask(9, &request)).error_code.into()
+    }
+
+    fn add_group(&mut self, group: &str) -> Code {
+        let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
+        let request =
+            m!(AddOffsetsToTxnRequestData { transactional_id, producer_id, producer_epoch, group_id: s(group) });
+        self.wire.ask(self.version, &request).error_code.into()
+    }
+
+    fn commit(&mut self, group: &str, committed_offset: i64) -> Code {
+        let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
+        let partitions = vec![m!(TxnOffsetCommitRequestPartition { committed_offset })];
+        let topics = vec![m!(TxnOffsetCommitRequestTopic { name: s("t"), partitions })];
+        let request = m!(TxnOffsetCommitRequestData {
+            transactional_id,
+            producer_id,
+            producer_epoch,
+            group_id: s(group),
+            topics
+        });
+        self.wire.ask(self.version, &request).topics[0].partitions[0].error_code.into()
+    }
+
+    fn end(&mut self, committed: bool) -> Code {
+        let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
+        let request = m!(EndTxnRequestData { transactional_id, producer_id, producer_epoch, committed });
+        self.wire.ask(self.version, &request).error_code.into()
+    }
+
+    /// A record in `t` and an offset of `g`.
+    fn fill(&mut self, number: i32) {
+        let codes = [self.add(&["t"])[0], self.send(number), self.add_group("g"), self.commit("g", number.into())];
+        assert_eq!(codes, [Code::None; 4]);
+    }
+}
+
+fn committed(wire: &mut Wire, require_stable: bool) -> (Code, i64) {
+    let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
+    let mut answer = wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics, require_stable }));
+    let answer = answer.topics[0].partitions.remove(0);
+    (answer.error_code.into(), answer.committed_offset)
+}
+
+/// The last stable offset, and where aborted transactions begin.
+fn stable(wire: &mut Wire) -> (i64, Vec<i64>) {
+    let answer = fetched(wire.ask(12, &k::FetchRequestData { isolation_level: 1, max_wait_ms: 0, ..fetch("t", 0) }));
+    let listed = wire.ask(7, &k::ListOffsetsRequestData { isolation_level: 1, ..list_offset("t", -1) });
+    assert_eq!(listed.topics[0].partitions[0].offset, answer.last_stable_offset);
+    (answer.last_stable_offset, answer.aborted_transactions.unwrap().iter().map(|it| it.first_offset).collect())
+}
+
+#[test]
+fn records_and_offsets_wait_for_the_end_in_every_version_also_where_batches_are_compressed_anew() {
+    let server = serve(ServerConfig::new());
+    server.broker().alter_topic("t", TopicConfig::new().compression_type(Compression::Lz4)).unwrap();
+    let (mut writer, mut wire, mut offset) = (Writer::new(Wire::to(&server)), Wire::to(&server), -1);
+    for (version, commits) in (0..).zip([true, false, true, false]) {
+        writer.version = version;
+        writer.fill(version.into());
+        assert_eq!(writer.send(version.into()), Code::None, "a repeat");
+        assert_eq!(stable(&mut wire).0, 2 * i64::from(version));
+        assert_eq!(
+            [true, false].map(|stable| committed(&mut wire, stable)),
+            [(Code::UnstableOffsetCommit, -1), (Code::None, offset)]
+        );
+        assert_eq!(
+            [commits, commits, !commits].map(|how| writer.end(how)),
+            [Code::None, Code::None, Code::InvalidTxnState]
+        );
+        offset = if commits { version.into() } else { offset };
+        assert_eq!(committed(&mut wire, true), (Code::None, offset));
+    }
+    assert_eq!(stable(&mut wire), (8, vec![2, 6]));
+}
+
+#[test]
+fn nothing_is_written_that_no_marker_would_end() {
+    let server = serve(ServerConfig::new());
+    let mut writer = Writer::new(Wire::to(&server));
+    assert_eq!([0, -1, 900_001].map(|timeout| writer.init(timeout)), [Code::InvalidTransactionTimeout; 3]);
+    let codes = [Code::OperationNotAttempted, Code::UnknownTopicOrPartition, Code::InvalidTopicException];
+    assert_eq!(writer.add(&["t", "none", "__transaction_state"]), codes);
+    assert_eq!([writer.send(0), writer.commit("g", 0), writer.end(true)], [Code::InvalidTxnState; 3]);
+    writer.fill(0);
+    let without_id = produce("t", &writer.batch(1));
+    assert_ne!(produced(writer.wire.ask(9, &without_id)).error_code, 0);
+    let mut next = Writer::new(Wire::to(&server));
+    assert_eq!([writer.send(1), writer.commit("g", 1)], [Code::InvalidProducerEpoch; 2]);
+    assert_eq!([writer.add(&["t"])[0], writer.end(false), writer.init(1000)], [Code::ProducerFenced; 3]);
+    writer.version = 1;
+    assert_eq!(writer.end(true), Code::InvalidProducerEpoch);
+    next.id += 1;
+    assert_eq!(next.add(&["t"]), [Code::InvalidProducerIdMapping]);
+    next.name = "";
+    assert_eq!(next.init(1000), Code::InvalidRequest);
+    assert_eq!(stable(&mut next.wire), (2, vec![0]));
+}
+
+#[test]
+fn restarts_abort_and_the_producer_goes_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || {
+        let broker = Broker::open(dir.path()).unwrap();
+        (Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker)
+    };
+    let first = start();
+    first.1.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let mut writer = Writer::new(Wire::connect(first.0.local_addr()));
+    writer.fill(0);
+    drop(first);
+    drop(start()); // which the producer misses
+    let second = start();
+    writer.wire = Wire::connect(second.0.local_addr());
+    assert_eq!(committed(&mut writer.wire, true), (Code::None, -1));
+    assert_eq!([writer.send(1), writer.end(true)], [Code::TransactionAbortable, Code::UnknownProducerId]);
+    assert_eq!([writer.end(false), writer.init(60_000)], [Code::None; 2]);
+    writer.fill(0);
+    assert_eq!((writer.end(true), stable(&mut writer.wire)), (Code::None, (4, vec![0])));
+}
+
+#[test]
+fn tools_see_and_producers_do_what_the_rules_allow() {
+    let rules = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&rules, "allow * all topic t\nallow * all group g\nallow * write transactional-id id\n").unwrap();
+    let server = serve(ServerConfig::new().acl_file(rules.path()));
+    let local = server.broker().producer(thalweg::ProducerConfig::new().transactional_id("secret")).unwrap();
+    local.init_transactions().unwrap();
+    let (mut writer, mut wire) = (Writer::new(Wire::to(&server)), Wire::to(&server));
+    writer.fill(0);
+    assert_eq!(writer.add(&["other"]), [Code::TopicAuthorizationFailed]);
+    assert_eq!([writer.add_group("other"), writer.commit("other", 0)], [Code::GroupAuthorizationFailed; 2]);
+    writer.name = "secret";
+    let codes = [
+        writer.init(1),
+        writer.add(&["t"])[0],
+        writer.send(1),
+        writer.add_group("g"),
+        writer.commit("g", 0),
+        writer.end(true),
+    ];
+    assert_eq!(codes, [Code::TransactionalIdAuthorizationFailed; 6]);
+
+    let states = wire
+        .ask(0, &m!(DescribeTransactionsRequestData { transactional_ids: vec![s("id"), s("secret")] }))
+        .transaction_states;
+    assert_eq!(
+        (states[0].transaction_state.as_str(), states[0].producer_id, states[0].topics.len()),
+        ("Ongoing", writer.id, 1)
+    );
+    assert_eq!(Code::from(states[1].error_code), Code::TransactionalIdAuthorizationFailed);
+    for (request, count) in [
+        (m!(ListTransactionsRequestData {}), 1),
+        (
+            m!(ListTransactionsRequestData {
+                state_filters: vec![s("Ongoing")],
+                transactional_id_pattern: Some(s("i."))
+            }),
+            1,
+        ),
+        (m!(ListTransactionsRequestData { state_filters: vec![s("Empty")] }), 0),
+        (m!(ListTransactionsRequestData { producer_id_filters: vec![writer.id + 1] }), 0),
+        (m!(ListTransactionsRequestData { duration_filter: 3_600_000 }), 0),
+        (m!(ListTransactionsRequestData { transactional_id_pattern: Some(s("i")) }), 0),
+    ] {
+        assert_eq!(wire.ask(2, &request).transaction_states.len(), count, "{request:?}");
+    }
+    let topic = |name| m!(describe_producers_request::TopicRequest { name: s(name), partition_indexes: vec![0] });
+    let topics = wire.ask(0, &m!(DescribeProducersRequestData { topics: vec![topic("t"), topic("other")] })).topics;
+    let producer = &topics[0].partitions[0].active_producers[0];
+    assert_eq!((producer.producer_id, producer.last_sequence, producer.current_txn_start_offset), (writer.id, 0, 0));
+    assert_eq!(Code::from(topics[1].partitions[0].error_code), Code::TopicAuthorizationFailed);
+}

@@ -1,0 +1,137 @@
+//! What tools are told of transactions and producers.
+
+use std::collections::HashSet;
+
+use super::metadata::find_topic;
+use super::offsets::partition_in_epoch;
+use crate::client::TopicPattern;
+use crate::server::access::{Operation, Resource};
+use crate::server::client::{Client, ID_LEN_MAX};
+use crate::server::protocol::wire::{
+    describe_producers_response as producers, describe_transactions_response as described,
+    list_transactions_response as listed,
+};
+use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::topic::Partition;
+use crate::transaction::TransactionState;
+
+pub(super) fn describe_producers(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeProducersRequestData,
+) -> Result<wire::DescribeProducersResponseData, Closing> {
+    check_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
+    let mut topics = Vec::new();
+    for asked in distinct(request.topics, |topic| topic.name.clone())? {
+        let topic = find_topic(client, Operation::Read, asked.name.as_str());
+        let partitions = distinct(asked.partition_indexes, |number| *number)?.into_iter().map(|partition_index| {
+            let mut found = partition_in_epoch(&topic, partition_index, -1).and_then(|found| producers_of(&found));
+            let active_producers = found.as_mut().map(std::mem::take).unwrap_or_default();
+            let Refused { error_code, error_message } = Refused::of(found);
+            producers::PartitionResponse {
+                partition_index,
+                error_code,
+                error_message,
+                active_producers,
+                ..Default::default()
+            }
+        });
+        topics.push(producers::TopicResponse {
+            name: asked.name,
+            partitions: partitions.collect(),
+            ..Default::default()
+        });
+    }
+    Ok(wire::DescribeProducersResponseData { topics, ..Default::default() })
+}
+
+fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, Refused> {
+    let known = partition.log()?.producers(partition.clock().now())?;
+    let states = known.into_iter().map(|(producer_id, state)| producers::ProducerState {
+        producer_id,
+        producer_epoch: state.epoch.into(),
+        last_sequence: state.batches().last().map_or(-1, |batch| batch.last_sequence),
+        last_timestamp: state.last_timestamp,
+        coordinator_epoch: state.coordinator_epoch,
+        current_txn_start_offset: state.transaction_start.unwrap_or(-1),
+        ..Default::default()
+    });
+    Ok(states.collect())
+}
+
+pub(super) fn describe_transactions(
+    client: &Client,
+    _: &Call,
+    request: wire::DescribeTransactionsRequestData,
+) -> Result<wire::DescribeTransactionsResponseData, Closing> {
+    let states =
+        distinct(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
+            match describe(client, transactional_id.as_str()) {
+                Ok(state) => described::TransactionState { transactional_id, ..state },
+                Err(Refused { error_code, .. }) => {
+                    described::TransactionState { transactional_id, error_code, ..Default::default() }
+                }
+            }
+        });
+    Ok(wire::DescribeTransactionsResponseData { transaction_states: states.collect(), ..Default::default() })
+}
+
+fn describe(client: &Client, id: &str) -> Result<described::TransactionState, Refused> {
+    client.check(Operation::Describe, Resource::TransactionalId(id))?;
+    let known = client.engine().transactions.describe(id).ok_or(ErrorCode::TransactionalIdNotFound)?;
+    let topics =
+        known.topics().into_iter().filter(|(topic, _)| client.may(Operation::Describe, Resource::Topic(topic)));
+    let topics =
+        topics.map(|(topic, partitions)| described::TopicData { topic: text(topic), partitions, ..Default::default() });
+    Ok(described::TransactionState {
+        transaction_state: name_of(known.state),
+        transaction_timeout_ms: known.timeout_ms,
+        transaction_start_time_ms: known.began,
+        producer_id: known.producer.id,
+        producer_epoch: known.producer.epoch,
+        topics: topics.collect(),
+        ..Default::default()
+    })
+}
+
+pub(super) fn list_transactions(
+    client: &Client,
+    _: &Call,
+    request: wire::ListTransactionsRequestData,
+) -> Result<wire::ListTransactionsResponseData, Closing> {
+    check_count([request.state_filters.len(), request.producer_id_filters.len()])?;
+    let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
+    let compile = |text: &str| (text.len() <= ID_LEN_MAX).then(|| TopicPattern::new(text).ok()).flatten().ok_or(());
+    let Ok(pattern) = pattern.map(|pattern| compile(pattern.as_str())).transpose() else {
+        let error_code = ErrorCode::InvalidRegularExpression.code();
+        return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
+    };
+    let states: HashSet<_> = request.state_filters.into_iter().collect();
+    let producers: HashSet<_> = request.producer_id_filters.into_iter().collect();
+    let now = client.engine().clock.now();
+    let wanted = client.engine().transactions.describe_all().filter(|(id, known)| {
+        client.may(Operation::Describe, Resource::TransactionalId(id))
+            && (states.is_empty() || states.contains(&name_of(known.state)))
+            && (producers.is_empty() || producers.contains(&known.producer.id))
+            && (request.duration_filter < 0 || request.duration_filter < now.saturating_sub(known.began))
+            && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
+    });
+    let wanted = wanted.map(|(id, known)| listed::TransactionState {
+        transactional_id: text(id),
+        producer_id: known.producer.id,
+        transaction_state: name_of(known.state),
+        ..Default::default()
+    });
+    let (transaction_states, names) = (wanted.collect(), TransactionState::ALL.map(name_of));
+    // Kafka has one more, in which nothing stays here.
+    let unknown = states.into_iter().filter(|state| !names.contains(state) && state.as_str() != "PrepareEpochFence");
+    Ok(wire::ListTransactionsResponseData {
+        transaction_states,
+        unknown_state_filters: unknown.collect(),
+        ..Default::default()
+    })
+}
+
+fn name_of(state: TransactionState) -> KafkaString {
+    text(format!("{state:?}"))
+}

@@ -1,0 +1,215 @@
+//! Transactions, by Kafka's first protocol: a producer adds a partition before it writes to it.
+//!
+//! No call waits for another one of its `transactional.id`, or for a backup: it is told to come again.
+
+use super::commits::{check_commit_size, to_commit};
+use super::members::identity;
+use super::metadata::find_topic;
+use super::millis;
+use super::offsets::partition_in_epoch;
+use crate::broker::Engine;
+use crate::client::OffsetAndMetadata;
+use crate::error::{Error, ErrorKind};
+use crate::group::{Refusal, TransactionalCommit};
+use crate::record::{BatchHeader, ProducerEpoch};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::{Api, Call, Closing, ErrorCode, KafkaString, Refused, check_count, wire};
+use crate::sync::Arc;
+use crate::topic::{AppendedBatch, Partition, is_internal};
+use crate::types::{Durability, TopicPartition};
+
+/// InitProducerId with a `transactional.id`.
+pub(super) fn init(
+    client: &Client,
+    call: &Call,
+    id: &KafkaString,
+    request: &wire::InitProducerIdRequestData,
+) -> Result<ProducerEpoch, Refused> {
+    let (engine, id) = (client.engine(), allowed(client, id)?);
+    let known_as = match (request.producer_id, request.producer_epoch) {
+        (-1, -1) => None,
+        (id @ 0.., epoch @ 0..) => Some(ProducerEpoch { id, epoch }),
+        _ => return Err(ErrorCode::InvalidRequest.into()),
+    };
+    let (timeout, now) = (millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
+    engine
+        .transactions
+        .init((id, timeout), known_as, || engine.producer_ids.next(), now)
+        .map_err(|error| refused(call, error))
+}
+
+/// Adds all of them or none.
+pub(super) fn add_partitions_to_txn(
+    client: &Client,
+    call: &Call,
+    request: wire::AddPartitionsToTxnRequestData,
+) -> Result<wire::AddPartitionsToTxnResponseData, Closing> {
+    check_count(request.v3_and_below_topics.iter().map(|topic| topic.partitions.len()))?;
+    let id = allowed(client, &request.v3_and_below_transactional_id);
+    let mut names = Vec::new();
+    let topics = request.v3_and_below_topics.iter().map(|asked| {
+        let topic = id.clone().and_then(|_| find_topic(client, Operation::Write, asked.name.as_str()));
+        let topic = topic.and_then(|topic| {
+            if is_internal(topic.name()) { Err(ErrorCode::InvalidTopicException.into()) } else { Ok(topic) }
+        });
+        let results = asked.partitions.iter().map(|&partition_index| {
+            let found = partition_in_epoch(&topic, partition_index, -1).map(|found| names.push(found.name().clone()));
+            let partition_error_code = Refused::of(found).error_code;
+            wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code, ..Default::default() }
+        });
+        wire::AddPartitionsToTxnTopicResult {
+            name: asked.name.clone(),
+            results_by_partition: results.collect(),
+            ..Default::default()
+        }
+    });
+    let mut topics: Vec<_> = topics.collect();
+    let results = topics.iter_mut().flat_map(|topic| &mut topic.results_by_partition);
+    let (passed, failed): (Vec<_>, Vec<_>) = results.partition(|result| result.partition_error_code == 0);
+    let producer = ProducerEpoch { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch };
+    let added = match id {
+        Ok(id) if failed.is_empty() => {
+            client.engine().transactions.add_durably(id, producer, &names).map_err(|error| refused(call, error))
+        }
+        _ => Err(ErrorCode::OperationNotAttempted.into()),
+    };
+    let error_code = Refused::of(added).error_code;
+    passed.into_iter().for_each(|result| result.partition_error_code = error_code);
+    Ok(wire::AddPartitionsToTxnResponseData { results_by_topic_v3_and_below: topics, ..Default::default() })
+}
+
+pub(super) fn add_offsets_to_txn(
+    client: &Client,
+    call: &Call,
+    request: wire::AddOffsetsToTxnRequestData,
+) -> Result<wire::AddOffsetsToTxnResponseData, Closing> {
+    let (engine, group) = (client.engine(), request.group_id.as_str());
+    let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
+    let added = allowed(client, &request.transactional_id).and_then(|id| {
+        client.check(Operation::Read, Resource::Group(group))?;
+        let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
+        engine
+            .transactions
+            .add_durably(id, producer, std::slice::from_ref(partition.name()))
+            .map_err(|error| refused(call, error))
+    });
+    Ok(wire::AddOffsetsToTxnResponseData { error_code: Refused::of(added).error_code, ..Default::default() })
+}
+
+pub(super) fn txn_offset_commit(
+    client: &Client,
+    call: &Call,
+    request: wire::TxnOffsetCommitRequestData,
+) -> Result<wire::TxnOffsetCommitResponseData, Closing> {
+    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let allowed = allowed(client, &request.transactional_id)
+        .and_then(|_| client.check(Operation::Read, Resource::Group(request.group_id.as_str())));
+    let mut offsets = Vec::new();
+    let topics = request.topics.iter().map(|asked| {
+        let topic = allowed.clone().and_then(|()| find_topic(client, Operation::Read, asked.name.as_str()));
+        let partitions = asked.partitions.iter().map(|asked| {
+            let offset = OffsetAndMetadata::new(asked.committed_offset).with_leader_epoch(asked.committed_leader_epoch);
+            let checked = to_commit(client, &topic, asked.partition_index, offset, &asked.committed_metadata);
+            let error_code = Refused::of(checked.map(|offset| offsets.push(offset))).error_code;
+            wire::TxnOffsetCommitResponsePartition {
+                partition_index: asked.partition_index,
+                error_code,
+                ..Default::default()
+            }
+        });
+        wire::TxnOffsetCommitResponseTopic {
+            name: asked.name.clone(),
+            partitions: partitions.collect(),
+            ..Default::default()
+        }
+    });
+    let mut topics: Vec<_> = topics.collect();
+    if !offsets.is_empty() {
+        let error_code = Refused::of(commit(client.engine(), call, &request, &offsets)).error_code;
+        let passed =
+            topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
+        passed.for_each(|partition| partition.error_code = error_code);
+    }
+    Ok(wire::TxnOffsetCommitResponseData { topics, ..Default::default() })
+}
+
+fn commit(
+    engine: &Engine,
+    call: &Call,
+    request: &wire::TxnOffsetCommitRequestData,
+    offsets: &[(TopicPartition, OffsetAndMetadata)],
+) -> Result<(), Refused> {
+    let (id, group) = (request.transactional_id.as_str(), request.group_id.as_str());
+    check_commit_size(group, offsets.len())?;
+    let member = Some(identity(&request.member_id, &request.group_instance_id, request.generation_id));
+    let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
+    let commit = TransactionalCommit { group, member, may_be_nameless: true, offsets };
+    let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
+    let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
+    let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
+    match engine.transactions.within(id, producer, partition.name(), append).map_err(|error| refused(call, error))? {
+        // Rule: Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
+        Err(Refusal::GroupIdNotFound | Refusal::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
+        outcome => Ok(outcome?),
+    }
+}
+
+/// Answers when the markers are durable.
+pub(super) fn end_txn(
+    client: &Client,
+    call: &Call,
+    request: wire::EndTxnRequestData,
+) -> Result<wire::EndTxnResponseData, Closing> {
+    let (engine, producer) =
+        (client.engine(), ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch });
+    let ended = allowed(client, &request.transactional_id).and_then(|id| {
+        engine
+            .transactions
+            .end(id, producer, request.committed, Some(engine.clock.instant()))
+            .map_err(|error| refused(call, error))
+    });
+    Ok(wire::EndTxnResponseData { error_code: Refused::of(ended).error_code, ..Default::default() })
+}
+
+/// Appends a batch that comes with a `transactional.id`, if the transaction is open and has the partition.
+pub(super) fn take_batch(
+    engine: &Engine,
+    id: &str,
+    partition: &Arc<Partition>,
+    batch: &mut [u8],
+) -> Result<AppendedBatch, Error> {
+    partition.take_batch_by(batch, true, |batch| {
+        let Some(header) = BatchHeader::of_whole(batch).filter(|header| header.is_transactional()) else {
+            return partition.append(batch, Durability::Os, false);
+        };
+        let producer = ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() };
+        engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Os, false))
+    })
+}
+
+fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused> {
+    client.check(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
+}
+
+fn refused(call: &Call, error: Error) -> Refused {
+    in_other_words(call, &error).unwrap_or_else(|| Refused::by_coordinator(error))
+}
+
+/// An error of the coordinator by the code that clients know for this call, where that is not its own.
+pub(super) fn in_other_words(call: &Call, error: &Error) -> Option<Refused> {
+    use Api::{AddOffsetsToTxn, AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
+    let code = match (error.kind(), (call.api, call.version)) {
+        (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {
+            ErrorCode::InvalidProducerEpoch
+        }
+        // Clients abort after it, and ask for a new epoch (KIP-360).
+        (ErrorKind::TransactionAbortable { .. }, (AddPartitionsToTxn | AddOffsetsToTxn | EndTxn, _)) => {
+            ErrorCode::UnknownProducerId
+        }
+        (ErrorKind::ConcurrentTransactions { .. }, (Produce, _)) => ErrorCode::NotEnoughReplicas,
+        (ErrorKind::ConcurrentTransactions { .. }, (TxnOffsetCommit, _)) => ErrorCode::CoordinatorLoadInProgress,
+        _ => return None,
+    };
+    Some(Refused::new(code, error))
+}
