@@ -63,6 +63,23 @@ settings! {
         num_partitions: i32 = 1;
         fn num_partitions(count: i32) = count, get_num_partitions;
 
+        /// `group.share.max.size`: remote members of one share group. Default 200, range 1 to 1000.
+        "group.share.max.size" in "1 to 1000" if |count| (1..=1000).contains(count);
+        group_share_max_size: usize = 200;
+        fn group_share_max_size(count: usize) = count, get_group_share_max_size;
+
+        /// `group.share.session.timeout.ms`: how long a remote member of a share group may send no heartbeat before it is taken out and
+        /// its records are released. A group can have its own. Default 45000, range 1 to 2147483647.
+        "group.share.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_share_session_timeout: Duration = Duration::from_secs(45);
+        fn group_share_session_timeout(time: Duration) = in_whole_millis(time), get_group_share_session_timeout;
+
+        /// `group.share.heartbeat.interval.ms`: how often such a member sends one, and so how soon it learns of new partitions and of a
+        /// restart. A group can have its own. Default 5000, at least 1 and less than the time-out.
+        "group.share.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_share_heartbeat_interval: Duration = Duration::from_secs(5);
+        fn group_share_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_share_heartbeat_interval;
+
         /// `socket.request.max.bytes`: the largest request. Default 17825792 (17 MiB: 16, and the largest batch that topics take by
         /// default), range 1024 to 2147483647.
         "socket.request.max.bytes" in "1024 to 2147483647 bytes" if |bytes| (1024..=I32_MAX as usize).contains(bytes);
@@ -220,6 +237,14 @@ impl ServerConfig {
     pub(crate) fn check(&self) -> Result<()> {
         keys::check(SERVER_KEYS, self)?;
         self.topic_defaults.check()?;
+        if self.group_share_session_timeout <= self.group_share_heartbeat_interval {
+            let value = self.group_share_heartbeat_interval.as_millis().to_string();
+            return Err(invalid(
+                "group.share.heartbeat.interval.ms",
+                &value,
+                "less than group.share.session.timeout.ms",
+            ));
+        }
         match (&self.ssl_certificate_location, &self.ssl_key_location, &self.ssl_ca_location, self.ssl_client_auth) {
             (Some(_), None, ..) => Err(invalid("ssl.key.location", "", "the key of the certificate")),
             (None, Some(_), ..) | (None, _, Some(_), _) => {

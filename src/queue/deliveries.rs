@@ -117,8 +117,14 @@ impl Deliveries {
         // Counted before it is known: whoever closes waits for those who are just taking one.
         self.pool.in_hand.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        let want =
-            Want { member: self.pool.member.number, count: 1, is_whole: false, is_first: true, lock: self.pool.lock };
+        let want = Want {
+            member: self.pool.member.number,
+            count: 1,
+            bytes: usize::MAX,
+            is_whole: false,
+            is_first: true,
+            lock: self.pool.lock,
+        };
         let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.member.acquire(want) };
         match taken {
             Ok(Some(acquired)) => Ok(Some(Delivery::new(&self.pool, acquired))),

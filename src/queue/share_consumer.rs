@@ -201,6 +201,7 @@ impl ShareConsumer {
             let want = Want {
                 member: self.member.number,
                 count: left,
+                bytes: usize::MAX,
                 is_whole,
                 is_first: self.polled.is_empty(),
                 lock: self.config.get_share_record_lock_duration(),

@@ -7,7 +7,8 @@ use super::protocol::{Closing, ErrorCode, Refused};
 use super::threads::{Lane, Lanes};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
-use crate::sync::{Arc, OnceLock};
+use crate::share::remote::{RemoteMembers, Session};
+use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 
 /// Longest id of a group, a member or a transaction, in bytes: it has to fit into a record's string, with a little more.
@@ -23,6 +24,7 @@ pub(super) struct Node {
     pub(super) id: i32,
     pub(super) access: Access,
     pub(super) lanes: Lanes,
+    pub(super) share_members: Arc<RemoteMembers>,
 }
 
 /// A host by name or number, and a port.
@@ -38,13 +40,15 @@ pub(super) struct Client {
     /// Where the client reaches this server.
     pub(super) server_address: Arc<Address>,
     pub(super) peer: SocketAddr,
+    /// They end with the connection, and release their records.
+    pub(super) share_sessions: Mutex<Vec<Arc<Session>>>,
     /// Who it is. Until that is known it may do nothing.
     principal: OnceLock<String>,
 }
 
 impl Client {
     pub(super) fn new(node: Arc<Node>, server_address: Arc<Address>, peer: SocketAddr) -> Self {
-        Client { node, server_address, peer, principal: OnceLock::new() }
+        Client { node, server_address, peer, share_sessions: Mutex::default(), principal: OnceLock::new() }
     }
 
     pub(super) fn engine(&self) -> &Arc<Engine> {

@@ -15,6 +15,7 @@ use super::threads::{Lane, Lanes, Threads};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
+use crate::share::remote::RemoteMembers;
 use crate::sync::Arc;
 
 /// How long clients wait for their answers once the server ends.
@@ -44,6 +45,7 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     advertised: Vec<String>,
     ending: watch::Sender<bool>,
+    share_members: Arc<RemoteMembers>,
     /// `None` once it has ended.
     threads: Option<Threads>,
     accepting: Vec<JoinHandle<()>>,
@@ -66,12 +68,22 @@ impl Server {
         let listeners = Listener::open_all(&config)?;
         let (cluster_id, id) = broker.identity()?;
         let (threads, lanes) = (Threads::start(&config)?, Lanes::new(&config));
-        let node = Arc::new(Node { engine: Arc::clone(broker.engine()), config, cluster_id, id, access, lanes });
+        let share_members = RemoteMembers::new(&broker.engine().shares, &config);
+        let node = Arc::new(Node {
+            engine: Arc::clone(broker.engine()),
+            config,
+            cluster_id,
+            id,
+            access,
+            lanes,
+            share_members,
+        });
         let handle = threads.handle().clone();
         let mut server = Server {
             addresses: listeners.iter().map(Listener::local_addr).collect(),
             advertised: listeners.iter().map(Listener::advertised_addr).collect(),
             ending: watch::Sender::new(false),
+            share_members: Arc::clone(&node.share_members),
             threads: Some(threads),
             accepting: Vec::new(),
         };
@@ -109,6 +121,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         let Some(threads) = self.threads.take() else { return };
+        self.share_members.note_ending();
         let _ = self.ending.send(true);
         let accepting = std::mem::take(&mut self.accepting);
         threads.end(async {

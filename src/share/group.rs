@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::in_flight::{InFlight, Micros};
 use super::rules::Rules;
-use super::share_partition::{SharePartition, micros};
+use super::share_partition::{Round, SharePartition, micros};
 use super::state_log::{StateLog, StateWriter};
 use super::state_record::StateKey;
 use crate::clock::Clock;
@@ -31,9 +31,19 @@ pub(super) struct Shared {
     pub(super) log: StateLog,
     /// What [`Micros`] count from.
     pub(super) opened: Instant,
+    pub(super) last_number: Mutex<u32>,
+    #[cfg(feature = "server")]
+    pub(super) settings: super::remote::StoredSettings,
 }
 
 impl Shared {
+    /// A number for somebody who takes records. 0 is nobody's.
+    pub(super) fn next_number(&self) -> u32 {
+        let mut last = self.last_number.lock();
+        *last = last.checked_add(1).unwrap_or(1);
+        *last
+    }
+
     pub(super) fn micros(&self, instant: Instant) -> Micros {
         micros(instant.saturating_duration_since(self.opened))
     }
@@ -53,6 +63,8 @@ pub(crate) struct ShareGroup {
     /// Those of the members; `None` until the first one has come.
     rules: ArcSwapOption<Rules>,
     pub(super) members: Mutex<Members>,
+    /// Written by who changes the rules, behind `members`; read by remote members while they take records.
+    adopting: RwLock<()>,
     /// By topic and number. Whoever adds some holds `adding`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
     adding: Mutex<()>,
@@ -67,7 +79,8 @@ pub(crate) struct ShareGroup {
 #[derive(Debug, Default)]
 pub(super) struct Members {
     pub(super) by_number: BTreeMap<u32, MemberInfo>,
-    last: u32,
+    /// Those that local members had last.
+    local_rules: Option<Arc<Rules>>,
     /// Whether nobody is let in, since somebody changes what members must not see change.
     is_kept_empty: bool,
 }
@@ -91,9 +104,14 @@ impl Drop for Empty {
 pub(super) struct MemberInfo {
     pub(super) client_id: String,
     pub(super) topics: Vec<Arc<str>>,
+    is_remote: bool,
 }
 
 impl Members {
+    fn has_local(&self) -> bool {
+        self.by_number.values().any(|member| !member.is_remote)
+    }
+
     fn check_not_kept_empty(&self, group: &str) -> Result<()> {
         if self.is_kept_empty {
             return Err(Error::illegal_state(format!("group {group} is being reset or deleted: try again")));
@@ -110,6 +128,7 @@ impl ShareGroup {
             hasher: RandomState::new(),
             rules: ArcSwapOption::empty(),
             members: Mutex::default(),
+            adopting: RwLock::default(),
             partitions: RwLock::default(),
             adding: Mutex::default(),
             has_suspect: AtomicBool::new(false),
@@ -118,35 +137,44 @@ impl ShareGroup {
         })
     }
 
-    /// Takes a member in. Returns its number.
+    /// Takes a member in. Returns its number. The rules of local members hold for remote ones, whoever came first.
     ///
     /// # Errors
     ///
-    /// `IllegalState` if it has other rules than those that are there, or the group is being reset or deleted, and with
+    /// `IllegalState` if a local member has other rules than those that are there, or the group is being reset or deleted, and with
     /// `share.order=key` why keys could not be read.
-    pub(super) fn join(&self, rules: Rules, client_id: &str) -> Result<u32> {
+    pub(super) fn join(&self, rules: Rules, client_id: &str, is_remote: bool) -> Result<u32> {
         let (number, begun) = {
             let mut members = self.members.lock();
             members.check_not_kept_empty(&self.name)?;
-            let mut begun = Vec::new();
-            match self.rules().filter(|_| !members.by_number.is_empty()) {
-                Some(former) => former.check_same(&self.name, &rules)?,
-                None => {
-                    // Under the lock, so that no other member takes what turns out to be behind another record, or a suspect.
-                    let shares = self.shares();
-                    shares.iter().try_for_each(|share| share.look_at_keys(&rules))?;
-                    self.rules.store(Some(Arc::new(rules.clone())));
-                    begun.extend(shares.into_iter().filter_map(|share| Some((share.begin(&rules)?, share))));
-                }
+            let begun = match self.rules().filter(|_| members.has_local()) {
+                Some(_) if is_remote => Vec::new(),
+                Some(former) => former.check_same(&self.name, &rules).map(|()| Vec::new())?,
+                None => self.adopt(&members, rules)?,
+            };
+            if !is_remote {
+                members.local_rules = self.rules();
             }
-            members.last += 1;
-            let number = members.last;
-            members.by_number.insert(number, MemberInfo { client_id: client_id.to_owned(), topics: Vec::new() });
+            let number = self.shared.next_number();
+            members
+                .by_number
+                .insert(number, MemberInfo { client_id: client_id.to_owned(), topics: Vec::new(), is_remote });
             (number, begun)
         };
-        // What cannot be written now, the timer tries again.
-        begun.iter().for_each(|(round, share)| drop(share.write(round)));
+        write_begun(&begun);
         Ok(number)
+    }
+
+    /// Works by these rules from now on. Under the lock of the members, none of whom is local, so that nobody takes what turns out to be
+    /// behind another record, or a suspect.
+    fn adopt(&self, members: &Members, rules: Rules) -> Result<Vec<Begun>> {
+        if !members.by_number.is_empty() && self.rules().is_some_and(|former| former.settings == rules.settings) {
+            return Ok(Vec::new());
+        }
+        let (_adopting, shares, rules) = (self.adopting.write(), self.shares(), Arc::new(rules));
+        shares.iter().try_for_each(|share| share.look_at_keys(&rules))?;
+        self.rules.store(Some(Arc::clone(&rules)));
+        Ok(shares.into_iter().filter_map(|share| Some((share.begin(&rules)?, share))).collect())
     }
 
     /// Keeps members out, if there are none.
@@ -294,6 +322,40 @@ impl ShareGroup {
         let freed = self.freed.fetch_add(1, Ordering::AcqRel) + 1;
         self.waiters.wake(freed);
     }
+}
+
+#[cfg(feature = "server")]
+impl ShareGroup {
+    /// Has the members work by these rules, if all are remote.
+    pub(super) fn follow(&self, rules: Rules) -> Result<()> {
+        let members = self.members.lock();
+        if members.by_number.is_empty() || members.has_local() {
+            return Ok(());
+        }
+        let begun = self.adopt(&members, rules)?;
+        drop(members);
+        write_begun(&begun);
+        Ok(())
+    }
+
+    /// The rules that local members had last, and whether one of them is there.
+    pub(super) fn local_rules(&self) -> (Option<Arc<Rules>>, bool) {
+        let members = self.members.lock();
+        (members.local_rules.clone(), members.has_local())
+    }
+
+    /// The rules stay what they are until this is dropped.
+    pub(super) fn keep_rules(&self) -> impl Sized + '_ {
+        self.adopting.read()
+    }
+}
+
+/// What new rules have changed in a partition.
+type Begun = (Arc<Round>, Arc<SharePartition>);
+
+/// What cannot be written now, the timer tries again.
+fn write_begun(begun: &[Begun]) {
+    begun.iter().for_each(|(round, share)| drop(share.write(round)));
 }
 
 /// Where a group begins.

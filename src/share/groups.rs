@@ -20,7 +20,7 @@ use crate::types::{Offset, TopicPartition};
 /// All share groups. What must survive is in the log first and in memory second.
 #[derive(Debug)]
 pub(crate) struct ShareGroups {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     /// Whether there is a topic that could not be read, and may have state that nobody knows here.
     has_unknown: bool,
     groups: Mutex<BTreeMap<String, Arc<ShareGroup>>>,
@@ -49,6 +49,9 @@ impl ShareGroups {
             timer: Arc::clone(timer),
             log,
             opened: clock.instant(),
+            last_number: Mutex::default(),
+            #[cfg(feature = "server")]
+            settings: super::remote::StoredSettings::default(),
         });
         let has_unknown = !topics.are_all_readable();
         let groups = ShareGroups { shared, has_unknown, groups: Mutex::default() };
@@ -121,16 +124,15 @@ impl ShareGroups {
     ///
     /// `InconsistentGroupProtocol` if the name is that of another kind of group, `IllegalState` if the members have other settings.
     pub(crate) fn join(&self, config: &ShareConsumerConfig) -> Result<Arc<ShareMember>> {
-        if let Some(topic) = config.get_dead_letter_topic()
-            && check_topic_name(&topic).is_err()
-        {
-            let (key, expected) = ("errors.deadletterqueue.topic.name".to_owned(), "the name of a topic, or nothing");
-            return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
-        }
+        self.join_as(config, false)
+    }
+
+    pub(super) fn join_as(&self, config: &ShareConsumerConfig, is_remote: bool) -> Result<Arc<ShareMember>> {
+        check_dead_letter_topic(config)?;
         loop {
             self.shared.coordinator.begin_share_group(config.get_group_id())?;
             let group = self.find_or_make(config.get_group_id());
-            let number = group.join(Rules::new(config), config.get_client_id())?;
+            let number = group.join(Rules::new(config), config.get_client_id(), is_remote)?;
             let member = ShareMember::new(group, number, config.get_share_topic_order());
             if self.shared.coordinator.is_share_group(config.get_group_id()) {
                 return Ok(Arc::new(member)); // else it was deleted in between
@@ -157,7 +159,7 @@ impl ShareGroups {
         share.map_or(Ok(Vec::new()), |share| describe_records(&share))
     }
 
-    fn known(&self, name: &str) -> Result<Arc<ShareGroup>> {
+    pub(super) fn known(&self, name: &str) -> Result<Arc<ShareGroup>> {
         if !self.shared.coordinator.is_share_group(name) {
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
@@ -329,6 +331,16 @@ impl Drop for ShareGroups {
     fn drop(&mut self) {
         self.all().iter().for_each(|group| _ = group.remove(|_| true));
     }
+}
+
+pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()> {
+    if let Some(topic) = config.get_dead_letter_topic()
+        && check_topic_name(&topic).is_err()
+    {
+        let (key, expected) = ("errors.deadletterqueue.topic.name".to_owned(), "the name of a topic, or nothing");
+        return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
+    }
+    Ok(())
 }
 
 /// Deletes what lies before `end`, if that is much more than counts. New snapshots take its place first.

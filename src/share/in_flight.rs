@@ -677,6 +677,14 @@ impl InFlight {
         held.map(|(first, held)| part_of(first, held)).collect()
     }
 
+    /// What a member has in its hands of the records from `first` to `last`.
+    #[cfg(feature = "server")]
+    pub(super) fn held_within(&self, member: u32, first: Offset, last: Offset) -> impl Iterator<Item = Part> + '_ {
+        let held = self.held.within(self.held.find(first).map_or(first, |(from, _)| from), last);
+        let own = held.filter(move |(_, held)| held.member == member && held.changing == Changing::Nothing);
+        own.map(move |(from, held)| part_of(from.max(first), held.up_to(held.last.min(last))))
+    }
+
     /// When something is to be done by the clock.
     pub(super) fn next_due(&self) -> Option<Micros> {
         let lock = self.locks.first().map(|(until, _)| *until);

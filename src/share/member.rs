@@ -107,6 +107,12 @@ impl ShareMember {
         Ok(found)
     }
 
+    /// The partitions of its topics, as they are now.
+    #[cfg(feature = "server")]
+    pub(super) fn shares(&self) -> Result<Vec<Arc<SharePartition>>> {
+        Ok(self.wanted()?.shares.concat())
+    }
+
     /// Takes records from the next partition that has some.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 //!   written.
 //! - [`state_log`] is the topic `__share_group_state`, whose records are Kafka's, see [`state_record`].
 //! - [`ShareGroups`] knows all groups, [`ShareMember`] what a member has subscribed to.
+//! - `remote` has the members that come through a server.
 //!
 //! What a crash leaves: what was acknowledged and waited for stays done. Records in somebody's hands come again at once, with
 //! the number of their deliveries. State that lies above the end of its partition, which a power cut took, is dropped when the
@@ -20,6 +21,8 @@ mod key_order;
 mod member;
 mod read_only;
 mod reading;
+#[cfg(feature = "server")]
+pub(crate) mod remote;
 mod rules;
 mod share_partition;
 mod spans;

@@ -48,6 +48,11 @@ impl Reader {
         Ok(records)
     }
 
+    /// Has the next read fetch anew.
+    pub(super) fn forget(&mut self) {
+        self.queue = None;
+    }
+
     /// Lets go of what was fetched. Nothing more is handed out.
     pub(super) fn close(&mut self) {
         (self.queue, self.is_closed) = (None, true);

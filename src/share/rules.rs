@@ -20,10 +20,13 @@ pub(crate) struct Rules {
     /// Where dead letters go; `None`: there are none.
     pub(super) dead_letters: Option<String>,
     pub(super) copies_dead: bool,
+    /// How long remote members have their records.
+    #[cfg(feature = "server")]
+    pub(super) lock: Duration,
     backoff: Duration,
     backoff_max: Duration,
     /// All of them as text, for a comparison.
-    settings: Vec<(&'static str, String)>,
+    pub(super) settings: Vec<(&'static str, String)>,
 }
 
 impl Rules {
@@ -38,6 +41,8 @@ impl Rules {
             allows_renewal: config.get_share_renew_acknowledge_enable(),
             dead_letters: config.get_dead_letter_topic(),
             copies_dead: config.get_errors_deadletterqueue_copy_record_enable(),
+            #[cfg(feature = "server")]
+            lock: config.get_share_record_lock_duration(),
             backoff: config.get_share_retry_backoff(),
             backoff_max: config.get_share_retry_backoff_max(),
             settings: config.of_group(),

@@ -123,6 +123,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Want {
     pub(crate) member: u32,
     pub(crate) count: usize,
+    /// Most bytes of the batches that they are in, but for the first.
+    pub(crate) bytes: usize,
     /// Whether the last batch is to come whole.
     pub(crate) is_whole: bool,
     /// Whether they may be such as come without others.
@@ -263,7 +265,11 @@ impl SharePartition {
             }
             let count = want.count.min(usize::try_from(plan.len_max).unwrap_or(usize::MAX));
             let is_whole = want.is_whole && count == want.count && 1 < plan.len_max;
-            let records = match reading.read(&self.partition, &plan, count, is_whole, &options(rules)) {
+            if want.bytes < FETCH_BYTES {
+                reading.forget(); // it may be more
+            }
+            let options = options(rules).max_bytes(want.bytes.clamp(1, FETCH_BYTES));
+            let records = match reading.read(&self.partition, &plan, count, is_whole, &options) {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => return self.give_up_unreadable(rules, &plan, error).map(|round| Some((None, round))),
                 Ok(records) => records,
@@ -418,6 +424,7 @@ impl SharePartition {
         if !state.in_flight.renew(part, until) && self.partition.log_start()? <= part.last {
             return Err(self.not_held(part.first)); // also if somebody else is done with it
         }
+        self.call_timer(&state); // the locks of the group may have been made shorter
         Ok(())
     }
 
@@ -610,7 +617,7 @@ impl SharePartition {
     }
 
     #[cold]
-    fn not_held(&self, offset: Offset) -> Error {
+    pub(super) fn not_held(&self, offset: Offset) -> Error {
         Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(self.partition.name())
     }
 

@@ -19,6 +19,9 @@ pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// `_schemas`, as that of a registry is.
 pub(crate) const SCHEMAS_TOPIC: &str = "__thalweg_schemas";
 
+/// The topic that holds the settings of groups, which Kafka has in the metadata of its cluster.
+pub(crate) const GROUP_CONFIGS_TOPIC: &str = "__thalweg_group_configs";
+
 /// The topic that holds how far share groups have come.
 pub(crate) const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
@@ -44,7 +47,7 @@ pub(crate) fn holds_state(topic: &str) -> bool {
 
 /// Whether the last record of each key is all that the engine needs of the topic.
 fn is_compacted(topic: &str) -> bool {
-    topic == OFFSETS_TOPIC || topic == SCHEMAS_TOPIC || topic == TRANSACTION_STATE_TOPIC
+    [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC].contains(&topic)
 }
 
 /// Whether a log of this name is what a Kafka broker keeps for itself: the metadata of the cluster and of tiered storage, and the

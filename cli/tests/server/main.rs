@@ -11,4 +11,5 @@ mod bad_input;
 mod groups;
 mod listeners;
 mod records;
+mod shares;
 mod transactions;

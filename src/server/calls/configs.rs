@@ -1,9 +1,10 @@
-//! Settings: those of topics can be changed, those of the broker only read.
+//! Settings: those of topics and groups can be changed, those of the broker only read.
 //!
 //! A topic has a value for every key. One that is the server's default counts as not set.
 
 use std::collections::BTreeMap;
 
+use super::group_configs;
 use super::metadata::{find_topic, visible_topics};
 use crate::config::{BrokerConfig, ServerConfig, TopicConfig};
 use crate::server::access::{Operation, Resource};
@@ -15,15 +16,16 @@ use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, ch
 // Kafka's `ConfigResource.Type`.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 // Kafka's `ConfigSource`.
 const SET_FOR_TOPIC: i8 = 1;
 const SET_AT_START: i8 = 4;
-const DEFAULT: i8 = 5;
+pub(super) const DEFAULT: i8 = 5;
 
 // Kafka's `AlterConfigOp.OpType`.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
@@ -63,6 +65,7 @@ fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, Refused
     match kind {
         TOPIC => Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config())),
         BROKER => describe_broker(client, name),
+        GROUP => group_configs::describe(client, name),
         _ => Err(Refused::new(ErrorCode::InvalidRequest, "this kind of resource has no settings here")),
     }
 }
@@ -132,7 +135,10 @@ pub(super) fn incremental_alter_configs(
     let responses = request.resources.into_iter().map(|asked| {
         let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
         let change = |present: &_| with_changes(client, present, &asked.configs);
-        let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
+        let altered = match resource_type {
+            GROUP => group_configs::alter(client, resource_name.as_str(), &asked.configs, request.validate_only),
+            _ => alter(client, resource_type, resource_name.as_str(), request.validate_only, change),
+        };
         let Refused { error_code, error_message } = Refused::of(altered);
         Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
     });
@@ -146,6 +152,12 @@ fn alter(
     validate_only: bool,
     change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, Refused>,
 ) -> Result<(), Refused> {
+    if kind == GROUP {
+        return Err(Refused::new(
+            ErrorCode::InvalidRequest,
+            "the settings of a group are changed by IncrementalAlterConfigs",
+        ));
+    }
     if kind != TOPIC {
         return Err(Refused::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
     }
@@ -222,6 +234,10 @@ pub(super) fn list_config_resources(
     let mut config_resources = Vec::from_iter(is_asked(BROKER).then(|| resource(BROKER, &client.node.id.to_string())));
     if is_asked(TOPIC) {
         config_resources.extend(visible_topics(client).map(|topic| resource(TOPIC, topic.name())));
+    }
+    if is_asked(GROUP) {
+        config_resources
+            .extend(client.engine().shares.with_settings().iter().flatten().map(|group| resource(GROUP, group)));
     }
     let error_code = Refused::of(allowed).error_code;
     Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })

@@ -8,6 +8,7 @@ mod commits;
 mod configs;
 mod consumer_groups;
 mod fetch;
+mod group_configs;
 mod groups;
 mod login;
 mod members;
@@ -15,6 +16,9 @@ mod metadata;
 mod offsets;
 mod produce;
 mod producer_ids;
+mod share_fetch;
+mod share_groups;
+mod share_offsets;
 mod topics;
 mod transaction_states;
 mod transactions;
@@ -87,12 +91,19 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::ListGroups => request.on(Questions, groups::list_groups),
         Api::DescribeGroups => request.on(Questions, groups::describe_groups),
         Api::DeleteGroups => request.on(Changes, groups::delete_groups),
+
+        Api::ShareGroupHeartbeat => request.on(Members, share_groups::share_group_heartbeat),
+        Api::ShareGroupDescribe => request.on(Questions, share_groups::share_group_describe),
+        Api::ShareFetch | Api::ShareAcknowledge => share_fetch::exchange(request).await,
+        Api::DescribeShareGroupOffsets => request.on(Questions, share_offsets::describe_share_group_offsets),
+        Api::AlterShareGroupOffsets => request.on(Changes, share_offsets::alter_share_group_offsets),
+        Api::DeleteShareGroupOffsets => request.on(Changes, share_offsets::delete_share_group_offsets),
     }
 }
 
 /// Whether a call can wait for as long as other clients like. It keeps nothing of its request meanwhile.
 pub(super) fn waits_for_others(api: Api) -> bool {
-    matches!(api, Api::Fetch | Api::JoinGroup | Api::SyncGroup)
+    matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup)
 }
 
 /// A request whose body is still in its connection's buffer.

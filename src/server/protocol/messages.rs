@@ -110,6 +110,13 @@ apis! {
     69 ConsumerGroupDescribe in 0..=1, ConsumerGroupDescribeRequestData => ConsumerGroupDescribeResponseData;
     74 ListConfigResources in 0..=1, ListConfigResourcesRequestData => ListConfigResourcesResponseData;
     75 DescribeTopicPartitions in 0..=0, DescribeTopicPartitionsRequestData => DescribeTopicPartitionsResponseData;
+    76 ShareGroupHeartbeat in 1..=1, ShareGroupHeartbeatRequestData => ShareGroupHeartbeatResponseData;
+    77 ShareGroupDescribe in 1..=1, ShareGroupDescribeRequestData => ShareGroupDescribeResponseData;
+    78 ShareFetch in 1..=2, ShareFetchRequestData => ShareFetchResponseData;
+    79 ShareAcknowledge in 1..=2, ShareAcknowledgeRequestData => ShareAcknowledgeResponseData;
+    90 DescribeShareGroupOffsets in 0..=1, DescribeShareGroupOffsetsRequestData => DescribeShareGroupOffsetsResponseData;
+    91 AlterShareGroupOffsets in 0..=0, AlterShareGroupOffsetsRequestData => AlterShareGroupOffsetsResponseData;
+    92 DeleteShareGroupOffsets in 0..=0, DeleteShareGroupOffsetsRequestData => DeleteShareGroupOffsetsResponseData;
 }
 
 impl Api {

@@ -1,0 +1,499 @@
+//! Remote members of the share group `g`, on the topic `t`.
+
+use std::time::Duration;
+
+use thalweg::queue::{Deliveries, ShareConsumerConfig, ShareOrder};
+use thalweg::server::{Server, ServerConfig};
+use thalweg::testing::TestServer;
+use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig};
+
+use crate::wire::*;
+
+requests! {
+    76 ShareGroupHeartbeatRequestData => ShareGroupHeartbeatResponseData;
+    77 ShareGroupDescribeRequestData => ShareGroupDescribeResponseData;
+    78 ShareFetchRequestData => ShareFetchResponseData;
+    79 ShareAcknowledgeRequestData => ShareAcknowledgeResponseData;
+    90 DescribeShareGroupOffsetsRequestData => DescribeShareGroupOffsetsResponseData;
+    91 AlterShareGroupOffsetsRequestData => AlterShareGroupOffsetsResponseData;
+    92 DeleteShareGroupOffsetsRequestData => DeleteShareGroupOffsetsResponseData;
+}
+
+const GAP: i8 = 0;
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+const RENEW: i8 = 4;
+
+/// First offset, last offset, deliveries.
+type Ranges = Vec<(i64, i64, i16)>;
+
+/// Works on partition 0.
+struct Member {
+    wire: Wire,
+    id: KafkaString,
+    topic_id: KafkaUuid,
+    /// Of its session's next request.
+    epoch: i32,
+}
+
+impl Member {
+    fn new(wire: Wire, broker: &Broker, id: &str) -> Self {
+        Member { wire, id: s(id), topic_id: topic_id(broker, "t"), epoch: 0 }
+    }
+
+    fn join(server: &TestServer, id: &str) -> Self {
+        let mut member = Member::new(Wire::to(server), server.broker(), id);
+        assert_eq!(member.beat(0).error_code, 0);
+        member
+    }
+
+    fn beat(&mut self, member_epoch: i32) -> k::ShareGroupHeartbeatResponseData {
+        let (group_id, member_id, subscribed_topic_names) =
+            (s("g"), self.id.clone(), (member_epoch == 0).then(|| vec![s("t")]));
+        self.wire
+            .ask(1, &m!(ShareGroupHeartbeatRequestData { group_id, member_id, member_epoch, subscribed_topic_names }))
+    }
+
+    fn next_fetch(&mut self, max_records: i32) -> k::ShareFetchRequestData {
+        let topic =
+            m!(share_fetch_request::FetchTopic { topic_id: self.topic_id, partitions: vec![Default::default()] });
+        self.epoch += 1;
+        m!(ShareFetchRequestData {
+            group_id: Some(s("g")),
+            member_id: Some(self.id.clone()),
+            share_session_epoch: self.epoch - 1,
+            max_records,
+            share_acquire_mode: 1,
+            topics: if self.epoch == 1 { vec![topic] } else { Vec::new() },
+        })
+    }
+
+    fn fetch(&mut self, count: i32, change: impl FnOnce(&mut k::ShareFetchRequestData)) -> k::ShareFetchResponseData {
+        let mut request = self.next_fetch(count);
+        change(&mut request);
+        self.wire.ask(2, &request)
+    }
+
+    fn take(&mut self, count: i32) -> Ranges {
+        ranges(&self.fetch(count, |_| {}))
+    }
+
+    fn wait_for(&mut self, count: i32) -> Ranges {
+        ranges(&self.fetch(count, |request| request.max_wait_ms = 600_000))
+    }
+
+    fn say(&mut self, said: &[(i64, i64, &[i8])]) -> Code {
+        let batches = said.iter().map(|&(first_offset, last_offset, types)| {
+            m!(share_acknowledge_request::AcknowledgementBatch {
+                first_offset,
+                last_offset,
+                acknowledge_types: types.to_vec()
+            })
+        });
+        let partitions = vec![m!(AcknowledgePartition { acknowledgement_batches: batches.collect() })];
+        let request = m!(ShareAcknowledgeRequestData {
+            group_id: Some(s("g")),
+            member_id: Some(self.id.clone()),
+            share_session_epoch: self.epoch,
+            is_renew_ack: said.iter().any(|(_, _, types)| types.contains(&RENEW)),
+            topics: vec![m!(AcknowledgeTopic { topic_id: self.topic_id, partitions })],
+        });
+        self.epoch += 1;
+        let answer = self.wire.ask(2, &request);
+        answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code).into()
+    }
+}
+
+fn ranges(answer: &k::ShareFetchResponseData) -> Ranges {
+    assert_eq!(answer.error_code, 0);
+    let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
+    let acquired = parts.inspect(|part| assert_eq!(part.error_code, 0)).flat_map(|part| &part.acquired_records);
+    acquired.map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
+}
+
+/// The base offsets of the batches that were sent.
+fn batches(answer: &k::ShareFetchResponseData) -> Vec<i64> {
+    let (mut rest, mut bases) = (answer.responses[0].partitions[0].records.as_deref().unwrap(), Vec::new());
+    while !rest.is_empty() {
+        bases.push(i64::from_be_bytes(rest[..8].try_into().unwrap()));
+        rest = &rest[12 + u32::from_be_bytes(rest[8..12].try_into().unwrap()) as usize..];
+    }
+    bases
+}
+
+/// One batch, whose records have the same key.
+fn send(broker: &Broker, count: usize) {
+    let producer = broker.producer(ProducerConfig::new().linger(PATIENCE)).unwrap();
+    let sent = producer.send_all((0..count).map(|_| ProducerRecord::new("t", "job").key("k").partition(0))).unwrap();
+    producer.flush().unwrap();
+    sent.wait().unwrap();
+}
+
+fn with_records(count: usize) -> TestServer {
+    let server = serve(ServerConfig::new());
+    send(server.broker(), count);
+    server
+}
+
+fn local(broker: &Broker, config: ShareConsumerConfig) -> Deliveries {
+    let mut consumer = broker.share_consumer(config.group_id("g")).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    consumer.into_deliveries()
+}
+
+/// `None` takes the key back.
+fn set<'a>(wire: &mut Wire, key: &str, value: impl Into<Option<&'a str>>) -> Code {
+    let value = value.into().map(s);
+    let config_operation = value.is_none().into();
+    let configs =
+        vec![m!(incremental_alter_configs_request::AlterableConfig { name: s(key), config_operation, value })];
+    let group = m!(incremental_alter_configs_request::AlterConfigsResource {
+        resource_type: 32,
+        resource_name: s("g"),
+        configs
+    });
+    wire.ask(1, &m!(IncrementalAlterConfigsRequestData { resources: vec![group] })).responses[0].error_code.into()
+}
+
+fn setting(wire: &mut Wire, key: &str) -> Result<String, Code> {
+    let group = m!(DescribeConfigsResource {
+        resource_type: 32,
+        resource_name: s("g"),
+        configuration_keys: Some(vec![s(key)])
+    });
+    let found = wire.ask(4, &m!(DescribeConfigsRequestData { resources: vec![group] })).results.remove(0);
+    found.configs.first().map(|entry| entry.value.as_ref().unwrap().to_string()).ok_or(found.error_code.into())
+}
+
+/// Start offset and lag.
+fn position(wire: &mut Wire) -> Result<(i64, i64), Code> {
+    let topics = Some(vec![m!(DescribeShareGroupOffsetsRequestTopic { topic_name: s("t"), partitions: vec![0] })]);
+    let groups = vec![m!(DescribeShareGroupOffsetsRequestGroup { group_id: s("g"), topics })];
+    let group = wire.ask(1, &m!(DescribeShareGroupOffsetsRequestData { groups })).groups.remove(0);
+    let found = &group.topics.first().ok_or(Code::from(group.error_code))?.partitions[0];
+    if found.error_code == 0 { Ok((found.start_offset, found.lag)) } else { Err(found.error_code.into()) }
+}
+
+fn reset(wire: &mut Wire, start_offset: i64) -> Code {
+    let partitions = vec![m!(AlterShareGroupOffsetsRequestPartition { start_offset })];
+    let topics = vec![m!(AlterShareGroupOffsetsRequestTopic { topic_name: s("t"), partitions })];
+    let answer = wire.ask(0, &m!(AlterShareGroupOffsetsRequestData { group_id: s("g"), topics }));
+    answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code).into()
+}
+
+fn forget(wire: &mut Wire) -> Code {
+    let topics = vec![m!(DeleteShareGroupOffsetsRequestTopic { topic_name: s("t") })];
+    let answer = wire.ask(0, &m!(DeleteShareGroupOffsetsRequestData { group_id: s("g"), topics }));
+    answer.responses.first().map_or(answer.error_code, |topic| topic.error_code).into()
+}
+
+fn describe(wire: &mut Wire) -> k::share_group_describe_response::DescribedGroup {
+    wire.ask(1, &m!(ShareGroupDescribeRequestData { group_ids: vec![s("g")] })).groups.remove(0)
+}
+
+#[test]
+fn local_and_remote_workers_do_each_record_once() {
+    let server = serve(ServerConfig::new());
+    (0..10).for_each(|_| send(server.broker(), 50));
+    let (jobs, all_have_some) = (local(server.broker(), ShareConsumerConfig::new()), &std::sync::Barrier::new(3));
+    let mut done = Vec::new();
+    std::thread::scope(|scope| {
+        let workers = ["a", "b"].map(|id| {
+            let mut member = Member::join(&server, id);
+            let (mut taken, mut done) = (member.take(7), Vec::new());
+            scope.spawn(move || {
+                all_have_some.wait();
+                while !taken.is_empty() {
+                    let said: Vec<_> = taken.iter().map(|range| (range.0, range.1, &[ACCEPT][..])).collect();
+                    assert_eq!(member.say(&said), Code::None);
+                    done.extend(taken.iter().flat_map(|range| range.0..=range.1));
+                    taken = member.take(7);
+                }
+                done
+            })
+        });
+        let mut next = jobs.take(PATIENCE).unwrap();
+        all_have_some.wait();
+        while let Some(job) = next {
+            done.push(job.offset());
+            job.accept().wait().unwrap();
+            next = jobs.take(Duration::ZERO).unwrap();
+        }
+        done.extend(workers.into_iter().flat_map(|worker| worker.join().unwrap()));
+    });
+    done.sort_unstable();
+    assert_eq!(done, Vec::from_iter(0..500));
+    let mut wire = Wire::to(&server);
+    assert_eq!((position(&mut wire), describe(&mut wire).members.len()), (Ok((500, 0)), 3));
+}
+
+#[test]
+fn a_fetch_has_each_batch_of_its_records_once_and_keeps_its_limits() {
+    let server = serve(ServerConfig::new());
+    (0..6).for_each(|_| send(server.broker(), 5));
+    let mut member = Member::join(&server, "a");
+    assert_eq!(member.take(12), [(0, 11, 1)]);
+    assert_eq!(member.say(&[(0, 3, &[RELEASE, GAP, RELEASE, REJECT])]), Code::None);
+    let again = member.fetch(3, |_| {});
+    assert_eq!((ranges(&again), batches(&again)), (vec![(0, 0, 2), (2, 2, 2), (12, 12, 1)], vec![0, 10]));
+    assert_eq!(ranges(&member.fetch(3, |request| request.share_acquire_mode = 0)), [(13, 19, 1)]);
+    assert_eq!(ranges(&member.fetch(100, |request| request.max_bytes = 1)), [(20, 24, 1)]);
+    let forgotten = m!(share_fetch_request::ForgottenTopic { topic_id: member.topic_id, partitions: vec![0] });
+    assert_eq!(ranges(&member.fetch(100, |request| request.forgotten_topics_data.push(forgotten))), []);
+    eventually(|| server.broker().share_group("g").unwrap().partitions[0].dead_letters == 1);
+}
+
+#[test]
+fn a_fetch_waits_for_a_commit_and_has_nothing_that_was_aborted() {
+    let server = serve(ServerConfig::new());
+    let mut member = Member::join(&server, "a");
+    assert_eq!(set(&mut member.wire, "share.isolation.level", "read_committed"), Code::None);
+    let request = k::ShareFetchRequestData { max_wait_ms: 600_000, ..member.next_fetch(9) };
+    member.wire.send(2, &request);
+    let producer = server.broker().producer(ProducerConfig::new().transactional_id("x")).unwrap();
+    producer.init_transactions().unwrap();
+    for end in [thalweg::Producer::abort_transaction, thalweg::Producer::commit_transaction] {
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", "job").partition(0)).unwrap().wait().unwrap();
+        end(&producer).unwrap();
+    }
+    let answer = member.wire.receive::<k::ShareFetchRequestData>(2);
+    assert_eq!((ranges(&answer), batches(&answer)), (vec![(2, 2, 1)], vec![2]));
+}
+
+#[test]
+fn one_wrong_acknowledgement_keeps_the_others_from_counting() {
+    let server = with_records(9);
+    let [mut a, mut b] = ["a", "b"].map(|id| Member::join(&server, id));
+    assert_eq!((a.take(3), b.take(3)), (vec![(0, 2, 1)], vec![(3, 5, 1)]));
+    assert_eq!(a.say(&[(0, 3, &[ACCEPT])]), Code::InvalidRecordState);
+    let one = &[ACCEPT][..];
+    for wrong in [
+        (0, 1, one),
+        (2, 1, one),
+        (6, 6, one),
+        (1, i64::MAX, one),
+        (i64::MIN, 1, one),
+        (1, 1, &[9]),
+        (1, 1, &[]),
+        (1, 1, &[1, 1]),
+    ] {
+        assert_eq!(a.say(&[(0, 0, one), wrong]), Code::InvalidRequest, "{wrong:?}");
+    }
+    assert_eq!(a.say(&[(3, 5, &[GAP])]), Code::None, "and without effect: they are another's");
+    assert_eq!(position(&mut a.wire), Ok((0, 9)));
+    assert_eq!([a.say(&[(0, 2, one)]), a.say(&[(0, 2, &[RELEASE])])], [Code::None; 2]);
+    assert_eq!(position(&mut a.wire), Ok((3, 6)));
+}
+
+#[test]
+fn records_come_again_when_a_session_a_connection_or_the_heartbeats_end() {
+    let server = with_records(2);
+    let [mut a, mut b, mut c, mut d] = ["a", "b", "c", "d"].map(|id| Member::join(&server, id));
+    assert_eq!(set(&mut a.wire, "share.record.lock.duration.ms", "600000"), Code::None);
+    assert_eq!(a.take(2), [(0, 1, 1)]);
+    a.epoch = -1;
+    assert_eq!((a.beat(-1).member_epoch, a.say(&[(0, 0, &[ACCEPT])])), (-1, Code::None));
+    assert_eq!(a.take(2), [], "it has left");
+    assert_eq!(b.take(2), [(1, 1, 2)]);
+    let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, ..b.next_fetch(9) };
+    b.wire.send(2, &waiting);
+    drop(b);
+    assert_eq!(c.wait_for(2), [(1, 1, 3)]);
+    assert_eq!(set(&mut c.wire, "share.heartbeat.interval.ms", "10"), Code::None);
+    assert_eq!(set(&mut c.wire, "share.session.timeout.ms", "20"), Code::None);
+    assert_eq!(c.beat(1).heartbeat_interval_ms, 10);
+    assert_eq!(d.wait_for(2), [(1, 1, 4)]);
+    assert_eq!((c.beat(1).error_code.into(), c.say(&[])), (Code::UnknownMemberId, Code::ShareSessionNotFound));
+}
+
+#[test]
+fn a_lock_lasts_from_its_renewal() {
+    let server = with_records(2);
+    let [mut a, mut b] = ["a", "b"].map(|id| Member::join(&server, id));
+    assert_eq!(set(&mut a.wire, "share.retry.backoff.ms", "0"), Code::None);
+    assert_eq!(set(&mut a.wire, "share.record.lock.duration.ms", "600000"), Code::None);
+    assert_eq!(a.fetch(2, |_| {}).acquisition_lock_timeout_ms, 600_000);
+    assert_eq!(set(&mut a.wire, "share.record.lock.duration.ms", "1000"), Code::None);
+    assert_eq!(a.say(&[(1, 1, &[RENEW])]), Code::None);
+    assert_eq!(b.wait_for(2), [(1, 1, 2)]);
+    assert_eq!(set(&mut a.wire, "share.renew.acknowledge.enable", "false"), Code::None);
+    assert_eq!([a.say(&[(1, 1, &[ACCEPT])]), a.say(&[(0, 0, &[RENEW])])], [Code::InvalidRecordState; 2]);
+}
+
+#[test]
+fn epochs_and_limits_are_checked() {
+    let server = serve(ServerConfig::new().group_share_max_size(1));
+    let _does_not_count = local(server.broker(), ShareConsumerConfig::new());
+    let mut a = Member::join(&server, "a");
+    assert!(a.beat(1).assignment.is_none());
+    assert_eq!(
+        [2, -2].map(|epoch| Code::from(a.beat(epoch).error_code)),
+        [Code::FencedMemberEpoch, Code::InvalidRequest]
+    );
+    assert_eq!([a.say(&[]), a.say(&[])], [Code::InvalidShareSessionEpoch, Code::ShareSessionNotFound]);
+    let codes = [0, 2, 1, 1, -7].map(|epoch| {
+        a.epoch = epoch;
+        Code::from(a.fetch(1, |_| {}).error_code)
+    });
+    let wrong = Code::InvalidShareSessionEpoch;
+    assert_eq!(codes, [Code::None, wrong, Code::None, wrong, wrong]);
+
+    server.broker().delete_topic("t").unwrap();
+    a.epoch = 2;
+    assert_eq!(a.fetch(1, |_| {}).responses[0].partitions[0].error_code, Code::UnknownTopicOrPartition.code());
+    server.broker().create_topic("t", 3, TopicConfig::new()).unwrap();
+    for _as_if_the_answer_was_lost in 0..2 {
+        let answer = a.beat(1);
+        assert_eq!(
+            (answer.member_epoch, &answer.assignment.unwrap().topic_partitions[0].partitions[..]),
+            (2, &[0, 1, 2][..])
+        );
+    }
+    for number in 2..=9 {
+        (a.id, a.epoch) = (s(&number.to_string()), 0);
+        assert_eq!(a.beat(0).error_code, Code::GroupMaxSizeReached.code());
+        let expected = if number == 9 { Code::ShareSessionLimitReached } else { Code::None };
+        assert_eq!(a.fetch(1, |_| {}).error_code, expected.code());
+    }
+}
+
+#[test]
+fn acknowledgements_and_settings_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let bind = |broker: &Broker| {
+        let server = Server::bind(broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+        (Member::new(Wire::connect(server.local_addr()), broker, "a"), server)
+    };
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let (mut a, server) = bind(&broker);
+    send(&broker, 2);
+    assert_eq!(set(&mut a.wire, "share.auto.offset.reset", "latest"), Code::None);
+    a.beat(0);
+    send(&broker, 3);
+    assert_eq!((a.take(9), a.say(&[(2, 3, &[RELEASE, ACCEPT])])), (vec![(2, 4, 1)], Code::None));
+    server.close();
+    assert_eq!(broker.share_group("g").unwrap().members, []);
+    broker.close().unwrap();
+
+    let broker = Broker::open(dir.path()).unwrap();
+    let (mut a, _server) = bind(&broker);
+    assert_eq!([1, 0].map(|epoch| Code::from(a.beat(epoch).error_code)), [Code::UnknownMemberId, Code::None]);
+    assert_eq!(a.take(9), [(2, 2, 2), (4, 4, 1)], "the end of the server was no try");
+    assert_eq!(setting(&mut a.wire, "share.auto.offset.reset").unwrap(), "latest");
+    assert_eq!(set(&mut a.wire, "share.auto.offset.reset", None), Code::None);
+    assert_eq!(setting(&mut a.wire, "share.auto.offset.reset").unwrap(), "earliest");
+}
+
+#[test]
+fn the_settings_of_local_members_hold_for_remote_ones_that_came_first() {
+    let server = with_records(3);
+    let mut a = Member::join(&server, "a");
+    for (key, value) in [
+        ("group.id", "h"),
+        ("share.delivery.count.limit", "0"),
+        ("share.session.timeout.ms", "5"),
+        ("errors.deadletterqueue.topic.name", "a/b"),
+    ] {
+        assert_eq!(set(&mut a.wire, key, value), Code::InvalidConfig, "{key}");
+    }
+    assert_eq!(a.take(1), [(0, 0, 1)]);
+    let jobs = local(server.broker(), ShareConsumerConfig::new().share_order(ShareOrder::Key));
+    assert_eq!((a.take(9), set(&mut a.wire, "share.order", "none")), (vec![], Code::InvalidConfig));
+    drop(jobs);
+    assert_eq!((a.beat(1).error_code, a.say(&[(0, 0, &[ACCEPT])])), (0, Code::None));
+    assert_eq!(ranges(&a.fetch(9, |request| request.share_acquire_mode = 0)), [(1, 1, 1)]);
+    assert_eq!(setting(&mut a.wire, "share.order").unwrap(), "key");
+}
+
+#[test]
+fn offsets_are_changed_while_the_group_is_empty() {
+    let server = with_records(5);
+    let wire = &mut Wire::to(&server);
+    assert_eq!([forget(wire), describe(wire).error_code.into()], [Code::GroupIdNotFound; 2]);
+    assert_eq!((reset(wire, 99), position(wire)), (Code::None, Ok((5, 0))));
+    assert_eq!(reset(wire, 3), Code::None);
+    let mut a = Member::join(&server, "a");
+    assert_eq!(a.take(9), [(3, 4, 1)]);
+    assert_eq!([reset(wire, 0), forget(wire)], [Code::NonEmptyGroup; 2]);
+    a.beat(-1);
+    assert_eq!((forget(wire), position(wire)), (Code::None, Ok((-1, -1))));
+}
+
+#[test]
+fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("rules");
+    let allow = |rules: &[&str]| {
+        let new = tempfile::NamedTempFile::new_in(&dir).unwrap();
+        std::fs::write(&new, rules.iter().map(|rule| format!("allow ANONYMOUS {rule}\n")).collect::<String>()).unwrap();
+        new.persist(&file).unwrap();
+    };
+    let calls = |a: &mut Member| {
+        let (beat, said, wire) = (a.beat(0).error_code.into(), a.say(&[(0, 0, &[ACCEPT])]), &mut a.wire);
+        [beat, said, position(wire).unwrap_err(), forget(wire), set(wire, "errors.deadletterqueue.topic.name", "t")]
+    };
+    allow(&["read topic t"]);
+    let server = serve(ServerConfig::new().acl_file(&file));
+    let mut a = Member::new(Wire::to(&server), server.broker(), "a");
+    assert_eq!(calls(&mut a), [Code::GroupAuthorizationFailed; 5]);
+    let (fetched, wire) = (a.fetch(1, |_| {}).error_code.into(), &mut a.wire);
+    let others = [fetched, reset(wire, 0), describe(wire).error_code.into(), setting(wire, "share.order").unwrap_err()];
+    assert_eq!(others, [Code::GroupAuthorizationFailed; 4]);
+
+    let of_group = "read,delete,alter-configs group g";
+    allow(&["read topic t", of_group]);
+    let server = serve(ServerConfig::new().acl_file(&file));
+    send(server.broker(), 2);
+    let mut a = Member::join(&server, "a");
+    assert_eq!(a.take(1), [(0, 0, 1)]);
+    allow(&[of_group]);
+    eventually(|| position(&mut a.wire).is_err());
+    let part = a.fetch(1, |_| {}).responses.remove(0).partitions.remove(0);
+    assert_eq!((part.error_code.into(), part.records.unwrap().len()), (Code::TopicAuthorizationFailed, 0));
+    assert_eq!(calls(&mut a), [Code::TopicAuthorizationFailed; 5]);
+    a.beat(-1);
+    assert_eq!(reset(&mut a.wire, 0), Code::TopicAuthorizationFailed);
+}
+
+#[test]
+#[cfg(unix)]
+fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
+    if std::env::var_os("THALWEG_LONG").is_none() {
+        return eprintln!("skip: Kafka's share consumers run with THALWEG_LONG=1");
+    }
+    let server = with_records(6);
+    let jobs = local(server.broker(), ShareConsumerConfig::new());
+    let held = jobs.take(PATIENCE).unwrap().unwrap();
+    let kafka = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kafka");
+    let mut java = std::process::Command::new(kafka.join("run.sh"));
+    let output = java.arg(kafka.join("RemoteShares.java")).arg(server.bootstrap_servers()).output().unwrap();
+    let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    if output.status.code() == Some(77) {
+        return eprint!("{errors}");
+    }
+    assert!(output.status.success() && errors.is_empty(), "{said}{errors}");
+    let mut lines = said.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    for expected in [
+        "first 1:1 2:1 3:1 4:1",
+        "renewed 4:1",
+        "then 2:2 5:1",
+        "/127.0.0.1 java 2 t:0,1",
+        "g t 0 0 1",
+        "latest DYNAMIC_GROUP_CONFIG",
+        "{DYNAMIC_GROUP_CONFIG:share.auto.offset.reset=latest}",
+        "3000 records, 3000 different",
+        "many Empty",
+        "many u 0 0",
+        "many u 0 0 1000",
+        "u Successful",
+        "('many') was successful.",
+    ] {
+        assert!(lines.any(|line| line.ends_with(expected)), "{expected:?} is not at its place in\n{said}");
+    }
+    held.accept().wait().unwrap();
+    let done = server.broker().share_group("g").unwrap().partitions.remove(0);
+    assert_eq!((done.start, done.accepted, done.dead_letters), (6, 5, 1));
+}

@@ -1,0 +1,308 @@
+//! Records for members of share groups, and what they say of them (KIP-932, KIP-1206, KIP-1222).
+//!
+//! A fetch is answered as soon as there is a record, whatever its `min_bytes`. Acknowledgements are answered when they are durable.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
+
+use super::metadata::find_topic_by_id;
+use super::share_groups::{in_millis, member_name};
+use super::waiting::woken;
+use super::{LARGE, Request, Underway, millis};
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::wire::share_acknowledge_response as acknowledged;
+use crate::server::protocol::{
+    Answer, Api, Call, Closing, ErrorCode, KafkaString, KafkaUuid, Refused, Writing, check_count, wire,
+};
+use crate::server::threads::Lane;
+use crate::share::ShareAck;
+use crate::share::remote::{Acknowledgement, Demand, PartitionKey as Key, Session, SessionRefusal, Taken};
+use crate::sync::Arc;
+use crate::topic::{Partition, Waiter};
+
+/// The epochs of a session's first and last request.
+const OPENS: i32 = 0;
+const CLOSES: i32 = -1;
+
+/// Kafka's `ShareAcquireMode`.
+const BATCH_OPTIMIZED: i8 = 0;
+
+/// Sessions of one connection. Kafka's clients have one.
+const SESSIONS_MAX: usize = 8;
+
+/// Most bytes and records of an answer, but for its last batch. Small batches are copied into it.
+const BYTES_MAX: usize = 4 << 20;
+const COUNT_MAX: usize = 10_000;
+
+/// What a request of either kind asks for.
+struct Asked {
+    group: Option<KafkaString>,
+    member: Option<KafkaString>,
+    epoch: i32,
+    may_renew: bool,
+    named: BTreeMap<Key, Vec<Acknowledgement>>,
+    forgotten: Vec<Key>,
+    /// What a fetch wants, and how long it waits for that.
+    fetch: Option<(Demand, Duration)>,
+}
+
+/// A request whose acknowledgements are in the log.
+struct Begun {
+    session: Arc<Session>,
+    parts: BTreeMap<Key, Part>,
+    acks: Vec<(Key, ShareAck)>,
+    fetch: Option<(Demand, Duration)>,
+}
+
+/// What a partition gets.
+#[derive(Default)]
+struct Part {
+    fetched: Refused,
+    acknowledged: Refused,
+    taken: Taken,
+}
+
+/// `ShareFetch` and `ShareAcknowledge`, which is the same without records.
+pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> {
+    let (body, Request { client, call, .. }) = (bytes::Bytes::copy_from_slice(request.body), request);
+    let (lane, same) = (if LARGE < body.len() { Lane::Large } else { Lane::Members }, call.clone());
+    let is_fetch = call.api == Api::ShareFetch;
+    let begun = client.wait_for(lane, move |client| {
+        let asked = if is_fetch { of_fetch(same.decode(body)?) } else { of_acknowledge(same.decode(body)?) };
+        asked.map(|asked| begin(client, asked))
+    });
+    let begun = begun.await??;
+    let write = if is_fetch { write_fetched } else { write_acknowledged };
+    Ok(Box::pin(async move {
+        let mut begun = match begun {
+            Ok(begun) => begun,
+            Err(refused) => return write(&call, refused, 0, &[]),
+        };
+        begun.settle().await;
+        begun.take(&client).await?;
+        write(&call, Refused::default(), in_millis(begun.session.lock_duration()), &Vec::from_iter(begun.parts))
+    }))
+}
+
+/// The two requests have the same fields in different types.
+macro_rules! asked {
+    ($request:ident) => {{
+        check_count($request.topics.iter().map(|topic| topic.partitions.len()))?;
+        let mut named = BTreeMap::<_, Vec<_>>::new();
+        for topic in $request.topics {
+            for partition in topic.partitions {
+                let said = partition.acknowledgement_batches.into_iter().map(|batch| Acknowledgement {
+                    first: batch.first_offset,
+                    last: batch.last_offset,
+                    types: batch.acknowledge_types,
+                });
+                named.entry((*topic.topic_id.inner(), partition.partition_index)).or_default().extend(said);
+            }
+        }
+        let (group, member, epoch) = ($request.group_id, $request.member_id, $request.share_session_epoch);
+        Asked { group, member, epoch, may_renew: $request.is_renew_ack, named, forgotten: Vec::new(), fetch: None }
+    }};
+}
+
+fn of_acknowledge(request: wire::ShareAcknowledgeRequestData) -> Result<Asked, Closing> {
+    Ok(asked!(request))
+}
+
+fn of_fetch(request: wire::ShareFetchRequestData) -> Result<Asked, Closing> {
+    let forgotten = request.forgotten_topics_data.iter();
+    check_count(forgotten.clone().map(|topic| topic.partitions.len()))?;
+    let forgotten =
+        forgotten.flat_map(|topic| topic.partitions.iter().map(|number| (*topic.topic_id.inner(), *number)));
+    let demand = Demand {
+        count: usize::try_from(request.max_records).unwrap_or(0).min(COUNT_MAX),
+        bytes: usize::try_from(request.max_bytes).unwrap_or(0).min(BYTES_MAX),
+        is_whole: request.share_acquire_mode == BATCH_OPTIMIZED,
+    };
+    Ok(Asked { forgotten: forgotten.collect(), fetch: Some((demand, millis(request.max_wait_ms))), ..asked!(request) })
+}
+
+fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
+    let session = find_session(client, &asked)?;
+    let (mut parts, mut acks) = (BTreeMap::<_, Part>::new(), Vec::new());
+    for (key, said) in asked.named {
+        let part = parts.entry(key).or_default();
+        match find_partition(client, key) {
+            Ok(partition) => {
+                acks.extend((!said.is_empty()).then(|| (key, session.acknowledge(&partition, &said, asked.may_renew))));
+                if asked.fetch.is_some() {
+                    session.add(&partition);
+                }
+            }
+            Err(refused) if said.is_empty() && asked.fetch.is_some() => part.fetched = refused,
+            Err(refused) => (part.fetched, part.acknowledged) = (refused.clone(), refused),
+        }
+    }
+    asked.forgotten.into_iter().for_each(|key| session.forget(key));
+    if asked.epoch == CLOSES {
+        session.close();
+    }
+    // Who renews locks is busy, and has to learn at once whether they hold.
+    let fetch = asked.fetch.filter(|(demand, _)| 0 < demand.count && !asked.may_renew);
+    Ok(Begun { session, parts, acks, fetch })
+}
+
+/// Rule: Kafka's `SharePartitionManager.newContext` and `acknowledgeSessionUpdate`.
+fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused> {
+    let [group, member] = [&asked.group, &asked.member].map(|id| id.as_ref().map_or("", KafkaString::as_str));
+    let (members, name) = (&client.node.share_members, member_name(client, group, member)?);
+    if asked.epoch != OPENS {
+        return members.session(&name, (asked.epoch != CLOSES).then_some(asked.epoch)).map_err(
+            |refusal| match refusal {
+                SessionRefusal::NotFound => ErrorCode::ShareSessionNotFound.into(),
+                SessionRefusal::InvalidEpoch => ErrorCode::InvalidShareSessionEpoch.into(),
+            },
+        );
+    }
+    if asked.fetch.is_none() {
+        return Err(Refused::new(ErrorCode::InvalidShareSessionEpoch, "a share session begins with a fetch"));
+    }
+    if asked.named.values().any(|said| !said.is_empty()) {
+        return Err(Refused::new(ErrorCode::InvalidRequest, "a new share session has no records to acknowledge"));
+    }
+    let (session, mut own) = (members.open_session(name), client.share_sessions.lock());
+    own.retain(|session| session.is_open());
+    if SESSIONS_MAX <= own.len() {
+        let message = format!("a connection has {SESSIONS_MAX} share sessions at most");
+        return Err(Refused::new(ErrorCode::ShareSessionLimitReached, message));
+    }
+    own.push(Arc::clone(&session));
+    Ok(session)
+}
+
+fn find_partition(client: &Client, (id, number): Key) -> Result<Arc<Partition>, Refused> {
+    Ok(Arc::clone(find_topic_by_id(client, Operation::Read, KafkaUuid::from_uuid(id))?.partition(number)?))
+}
+
+impl Begun {
+    /// Waits until the acknowledgements are durable, for all of them at the same time.
+    async fn settle(&mut self) {
+        let settled = poll_fn(|context| {
+            self.acks.retain_mut(|(key, ack)| {
+                let Poll::Ready(outcome) = Pin::new(ack).poll(context) else { return true };
+                self.parts.entry(*key).or_default().acknowledged = Refused::of(outcome);
+                false
+            });
+            if self.acks.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        settled.await;
+    }
+
+    /// Takes records. Waits for some, unless there is an error to be told.
+    async fn take(&mut self, client: &Arc<Client>) -> Result<(), Closing> {
+        let Some((demand, wait)) = self.fetch else { return Ok(()) };
+        let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
+        let may_wait =
+            self.parts.values().all(|part| part.fetched.error_code == 0 && part.acknowledged.error_code == 0);
+        loop {
+            let waiter = Arc::<Waiter>::default();
+            let (session, same) = (Arc::clone(&self.session), Arc::clone(&waiter));
+            let looked =
+                client.wait_for(Lane::Members, move |client| (session.watch(&same), look(client, &session, demand)));
+            let (_watch, found) = looked.await?;
+            let is_over = !found.is_empty() || !may_wait || !self.session.is_open() || deadline <= Instant::now();
+            for (key, outcome) in found {
+                let part = self.parts.entry(key).or_default();
+                match outcome {
+                    Ok(taken) => part.taken = taken,
+                    Err(refused) => part.fetched = refused,
+                }
+            }
+            if is_over || timeout_at(deadline, woken(&waiter)).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The rules are asked each time: they can change while a session lasts.
+fn look(client: &Client, session: &Session, demand: Demand) -> Vec<(Key, Result<Taken, Refused>)> {
+    session.take(demand, |topic| client.check(Operation::Read, Resource::Topic(topic)))
+}
+
+fn by_topic(parts: &[(Key, Part)]) -> impl Iterator<Item = (Uuid, &[(Key, Part)])> {
+    let topics = parts.chunk_by(|((one, _), _), ((next, _), _)| one == next);
+    topics.filter_map(|parts| parts.first().map(|((id, _), _)| (*id, parts)))
+}
+
+fn write_acknowledged(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Closing> {
+    let partition = |((_, number), part): &(Key, Part)| {
+        let Refused { error_code, error_message } = part.acknowledged.clone();
+        let current_leader = acknowledged::LeaderIdAndEpoch { leader_id: -1, leader_epoch: -1, ..Default::default() };
+        acknowledged::PartitionData {
+            partition_index: *number,
+            error_code,
+            error_message,
+            current_leader,
+            ..Default::default()
+        }
+    };
+    let topics = by_topic(parts).map(|(id, parts)| acknowledged::ShareAcknowledgeTopicResponse {
+        topic_id: KafkaUuid::from_uuid(id),
+        partitions: parts.iter().map(partition).collect(),
+        ..Default::default()
+    });
+    let response = wire::ShareAcknowledgeResponseData {
+        error_code: refused.error_code,
+        error_message: refused.error_message,
+        acquisition_lock_timeout_ms: if 2 <= call.version { lock_ms } else { 0 },
+        responses: topics.collect(),
+        ..Default::default()
+    };
+    Answer::to(call, &response)
+}
+
+/// Not by the library, which would copy the batches.
+fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Closing> {
+    let mut writing = Writing::new(call);
+    writing.fields().i32(0); // nobody is throttled
+    write_error(&mut writing, &refused)?;
+    writing.fields().i32(lock_ms);
+    writing.fields().array_count(by_topic(parts).count())?;
+    for (id, parts) in by_topic(parts) {
+        writing.fields().uuid(id);
+        writing.fields().array_count(parts.len())?;
+        parts.iter().try_for_each(|((_, number), part)| write_part(&mut writing, *number, part))?;
+        writing.fields().end_of_struct(&[])?;
+    }
+    writing.fields().array_count(0)?; // there are no other nodes
+    writing.fields().end_of_struct(&[])?;
+    writing.finish()
+}
+
+fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Closing> {
+    writing.fields().i32(number);
+    write_error(writing, &part.fetched)?;
+    write_error(writing, &part.acknowledged)?;
+    let mut fields = writing.fields();
+    fields.i32(-1); // no other leader,
+    fields.i32(-1); // and no epoch of one
+    fields.end_of_struct(&[])?;
+    fields.array_count(part.taken.len())?;
+    part.taken.batches().for_each(|batch| writing.add(batch));
+    let mut fields = writing.fields();
+    fields.array_count(part.taken.ranges().len())?;
+    for (first, last, count) in part.taken.ranges() {
+        fields.i64(first);
+        fields.i64(last);
+        fields.i16(count);
+        fields.end_of_struct(&[])?;
+    }
+    Ok(fields.end_of_struct(&[])?)
+}
+
+fn write_error(writing: &mut Writing, refused: &Refused) -> Result<(), Closing> {
+    writing.fields().i16(refused.error_code);
+    Ok(writing.fields().nullable_string(refused.error_message.as_ref().map(KafkaString::as_str))?)
+}

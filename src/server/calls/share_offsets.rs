@@ -1,0 +1,172 @@
+//! Where share groups are in their partitions, for administrators (KIP-932, KIP-1226).
+
+use std::collections::BTreeMap;
+
+use super::metadata::{find_topic, latest_epoch};
+use crate::error::ErrorKind;
+use crate::server::access::{Operation, Resource};
+use crate::server::client::Client;
+use crate::server::protocol::{Call, Closing, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
+use crate::share::SharePartitionDescription;
+use crate::sync::Arc;
+use crate::topic::Topic;
+use crate::types::TopicPartition;
+
+pub(super) fn describe_share_group_offsets(
+    client: &Client,
+    call: &Call,
+    request: wire::DescribeShareGroupOffsetsRequestData,
+) -> Result<wire::DescribeShareGroupOffsetsResponseData, Closing> {
+    check_count(
+        request.groups.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partitions.len()),
+    )?;
+    let groups = distinct(request.groups, |group| group.group_id.clone())?.into_iter().map(|asked| {
+        let (topics, Refused { error_code, error_message }) = split(describe(client, call, &asked));
+        let group_id = asked.group_id;
+        wire::DescribeShareGroupOffsetsResponseGroup {
+            group_id,
+            topics,
+            error_code,
+            error_message,
+            ..Default::default()
+        }
+    });
+    Ok(wire::DescribeShareGroupOffsetsResponseData { groups: groups.collect(), ..Default::default() })
+}
+
+/// What is not there has no offsets, which is no error.
+fn describe(
+    client: &Client,
+    call: &Call,
+    asked: &wire::DescribeShareGroupOffsetsRequestGroup,
+) -> Result<Vec<wire::DescribeShareGroupOffsetsResponseTopic>, Refused> {
+    client.check(Operation::Describe, Resource::Group(asked.group_id.as_str()))?;
+    let known = match client.engine().shares.describe(asked.group_id.as_str()) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        group => group?.partitions,
+    };
+    let known: BTreeMap<_, _> =
+        known.iter().map(|one| ((one.partition.topic(), one.partition.partition()), one)).collect();
+    let mut wanted = BTreeMap::<_, Vec<i32>>::new();
+    for topic in asked.topics.iter().flatten() {
+        wanted.entry(topic.topic_name.as_str()).or_default().extend(&topic.partitions);
+    }
+    if asked.topics.is_none() {
+        known.keys().for_each(|(name, number)| wanted.entry(name).or_default().push(*number));
+        wanted.retain(|name, _| client.may(Operation::Describe, Resource::Topic(name)));
+    }
+    let topics = wanted.into_iter().map(|(name, numbers)| {
+        let error_code = Refused::of(client.check(Operation::Describe, Resource::Topic(name))).error_code;
+        let partitions = numbers.into_iter().map(|partition_index| {
+            let found = known.get(&(name, partition_index)).copied().filter(|_| error_code == 0);
+            wire::DescribeShareGroupOffsetsResponsePartition {
+                partition_index,
+                error_code,
+                ..position(client, call, found)
+            }
+        });
+        wire::DescribeShareGroupOffsetsResponseTopic {
+            topic_name: text(name),
+            topic_id: id_of(&find_topic(client, Operation::Describe, name)),
+            partitions: partitions.collect(),
+            ..Default::default()
+        }
+    });
+    Ok(topics.collect())
+}
+
+fn position(
+    client: &Client,
+    call: &Call,
+    found: Option<&SharePartitionDescription>,
+) -> wire::DescribeShareGroupOffsetsResponsePartition {
+    let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
+    wire::DescribeShareGroupOffsetsResponsePartition {
+        start_offset: found.map_or(-1, |found| found.start),
+        leader_epoch: partition.map_or(-1, |partition| latest_epoch(&partition)),
+        lag: found.and_then(|found| found.backlog).filter(|_| 1 <= call.version).unwrap_or(-1),
+        ..Default::default()
+    }
+}
+
+pub(super) fn alter_share_group_offsets(
+    client: &Client,
+    _: &Call,
+    request: wire::AlterShareGroupOffsetsRequestData,
+) -> Result<wire::AlterShareGroupOffsetsResponseData, Closing> {
+    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    let (responses, Refused { error_code, error_message }) = split(alter(client, request));
+    Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
+}
+
+/// Makes the group if it is not there. An offset outside of the log becomes the nearest in it: above the end, records that are still
+/// to come would count as done.
+fn alter(
+    client: &Client,
+    request: wire::AlterShareGroupOffsetsRequestData,
+) -> Result<Vec<wire::AlterShareGroupOffsetsResponseTopic>, Refused> {
+    let (engine, group) = (client.engine(), request.group_id.as_str());
+    client.check(Operation::Read, Resource::Group(group))?;
+    let mut offsets: Vec<(TopicPartition, _)> = Vec::new();
+    let topics = request.topics.into_iter().map(|asked| {
+        let topic = find_topic(client, Operation::Read, asked.topic_name.as_str());
+        let partitions = asked.partitions.iter().map(|asked| {
+            let partition_index = asked.partition_index;
+            let Refused { error_code, error_message } = Refused::of(topic.clone().and_then(|topic| {
+                let partition = topic.partition(partition_index)?;
+                let offset = asked.start_offset.max(partition.log_start()?).min(partition.high_watermark()?);
+                offsets.push((partition.name().clone(), offset));
+                Ok(())
+            }));
+            wire::AlterShareGroupOffsetsResponsePartition {
+                partition_index,
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+        });
+        let (topic_name, topic_id, partitions) = (asked.topic_name, id_of(&topic), partitions.collect());
+        wire::AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() }
+    });
+    let topics = topics.collect();
+    match engine.coordinator.begin_share_group(group).and_then(|()| engine.shares.reset(group, &offsets)) {
+        Err(error) if matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }) => {
+            Err(Refused::new(ErrorCode::GroupIdNotFound, format!("{group} is no share group")))
+        }
+        outcome => outcome.map(|()| topics).map_err(Refused::by_coordinator),
+    }
+}
+
+pub(super) fn delete_share_group_offsets(
+    client: &Client,
+    _: &Call,
+    request: wire::DeleteShareGroupOffsetsRequestData,
+) -> Result<wire::DeleteShareGroupOffsetsResponseData, Closing> {
+    let (group, topics) = (request.group_id.as_str(), distinct(request.topics, |topic| topic.topic_name.clone())?);
+    let deleted = topics.into_iter().map(|wire::DeleteShareGroupOffsetsRequestTopic { topic_name, .. }| {
+        let topic = find_topic(client, Operation::Read, topic_name.as_str());
+        if topic.is_ok() {
+            client.engine().shares.delete_offsets(group, topic_name.as_str()).map_err(Refused::by_coordinator)?;
+        }
+        let (topic_id, Refused { error_code, error_message }) = (id_of(&topic), Refused::of(topic));
+        Ok(wire::DeleteShareGroupOffsetsResponseTopic {
+            topic_name,
+            topic_id,
+            error_code,
+            error_message,
+            ..Default::default()
+        })
+    });
+    let allowed = client.check(Operation::Delete, Resource::Group(group));
+    let (responses, Refused { error_code, error_message }) = split(allowed.and_then(|()| deleted.collect()));
+    Ok(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
+}
+
+fn id_of(topic: &Result<Arc<Topic>, Refused>) -> KafkaUuid {
+    KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
+}
+
+/// An answer has both the list and the error.
+fn split<T>(outcome: Result<Vec<T>, Refused>) -> (Vec<T>, Refused) {
+    outcome.map_or_else(|refused| (Vec::new(), refused), |list| (list, Refused::default()))
+}

@@ -1,0 +1,223 @@
+//! Share sessions (Kafka's `ShareSession`): which partitions a member fetches from, the number of its next request, and its records.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::super::ack::ShareAck;
+use super::super::group::ShareGroup;
+use super::super::member::Watch;
+use super::super::share_partition::{SharePartition, Verdict, Want};
+use super::acknowledgement::Acknowledgement;
+use super::members::RemoteMembers;
+use super::taken::Taken;
+use crate::error::{Error, ErrorKind, Result};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::topic::{Partition, Waiter};
+
+/// A topic's id and a partition's number.
+pub(crate) type PartitionKey = (Uuid, i32);
+
+/// A remote member, by the id that it has chosen.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MemberName {
+    pub(crate) group: String,
+    pub(crate) id: String,
+}
+
+/// Why a request is not one of a session. The member begins a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SessionRefusal {
+    NotFound,
+    InvalidEpoch,
+}
+
+/// How much a fetch asks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    pub(crate) count: usize,
+    /// The last batch may go beyond it.
+    pub(crate) bytes: usize,
+    /// Whether the last batch is to come whole, beyond `count`.
+    pub(crate) is_whole: bool,
+}
+
+/// The sessions of a server. Their connections own them.
+#[derive(Debug, Default)]
+pub(super) struct Sessions(Mutex<BTreeMap<MemberName, Weak<Session>>>);
+
+impl Sessions {
+    pub(super) fn find(&self, name: &MemberName) -> Option<Arc<Session>> {
+        let session = self.0.lock().get(name)?.upgrade()?;
+        session.is_open().then_some(session)
+    }
+}
+
+/// A session. Dropping it closes it.
+#[derive(Debug)]
+pub(crate) struct Session {
+    members: Arc<RemoteMembers>,
+    name: MemberName,
+    /// What partitions know its records by.
+    holder: u32,
+    next_epoch: Mutex<i32>,
+    /// Locked while records are taken, so that none are taken behind the close.
+    partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
+    /// Where the next look begins: partitions take turns.
+    turn: AtomicUsize,
+    is_open: AtomicBool,
+}
+
+impl RemoteMembers {
+    /// Begins a session, and closes the one that the member had.
+    pub(crate) fn open_session(self: &Arc<Self>, name: MemberName) -> Arc<Session> {
+        let session = Arc::new(Session {
+            members: Arc::clone(self),
+            name: name.clone(),
+            holder: self.groups.shared.next_number(),
+            next_epoch: Mutex::new(1),
+            partitions: Mutex::default(),
+            turn: AtomicUsize::new(0),
+            is_open: AtomicBool::new(true),
+        });
+        let former = self.sessions.0.lock().insert(name, Arc::downgrade(&session));
+        if let Some(former) = former.and_then(|former| former.upgrade()) {
+            former.close();
+        }
+        session
+    }
+
+    /// The session that a request goes on with. Its last one has no `epoch`.
+    pub(crate) fn session(
+        &self,
+        name: &MemberName,
+        epoch: Option<i32>,
+    ) -> std::result::Result<Arc<Session>, SessionRefusal> {
+        let session = self.sessions.find(name).ok_or(SessionRefusal::NotFound)?;
+        if let Some(epoch) = epoch {
+            let mut next = session.next_epoch.lock();
+            if *next != epoch {
+                return Err(SessionRefusal::InvalidEpoch);
+            }
+            *next = epoch.checked_add(1).unwrap_or(1);
+        }
+        Ok(session)
+    }
+}
+
+impl Session {
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Acquire)
+    }
+
+    /// Fetches from this partition, too.
+    pub(crate) fn add(&self, partition: &Arc<Partition>) {
+        self.partitions.lock().insert((partition.topic_id(), partition.name().partition()), Arc::clone(partition));
+    }
+
+    pub(crate) fn forget(&self, key: PartitionKey) {
+        self.partitions.lock().remove(&key);
+    }
+
+    /// How long it has the records that it takes.
+    pub(crate) fn lock_duration(&self) -> Duration {
+        self.group().and_then(|group| group.rules()).map(|rules| rules.lock).unwrap_or_default()
+    }
+
+    /// Looked up each time: it can be deleted, and another one get its name.
+    fn group(&self) -> Option<Arc<ShareGroup>> {
+        self.members.groups.find(&self.name.group)
+    }
+
+    /// Says what has become of records, all or none.
+    pub(crate) fn acknowledge(&self, partition: &Partition, said: &[Acknowledgement], may_renew: bool) -> ShareAck {
+        ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
+            Some(share) => share.acknowledge(self.holder, said, may_renew),
+            None => {
+                let offset = said.first().map_or(0, |one| one.first);
+                Err(Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(partition.name()))
+            }
+        })
+    }
+
+    /// Has `waiter` woken when another look may find more. Look once more after this call, then wait.
+    pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Option<Watch> {
+        self.members.find(&self.name)?.watch(waiter).ok()
+    }
+
+    /// Takes what is there now. Returns the partitions that have records or an error. Who is not in the group gets nothing.
+    /// Partitions that are gone, or whose topic `check` refuses, leave the session.
+    pub(crate) fn take<E: From<Error>>(
+        &self,
+        demand: Demand,
+        check: impl Fn(&str) -> std::result::Result<(), E>,
+    ) -> Vec<(PartitionKey, std::result::Result<Taken, E>)> {
+        let mut partitions = self.partitions.lock();
+        let mut found = Vec::new();
+        let Some(member) = self.members.find(&self.name).filter(|_| self.is_open()) else { return found };
+        partitions.retain(|key, partition| {
+            let readable = check(partition.name().topic()).and_then(|()| Ok(partition.check_exists()?));
+            readable.map_err(|error| found.push((*key, Err(error)))).is_ok()
+        });
+        let _rules = member.group.keep_rules();
+        let Demand { count, bytes, is_whole } = demand;
+        let mut want = Want { member: self.holder, count, bytes, is_whole, is_first: true, lock: self.lock_duration() };
+        let turn = self.turn.load(Ordering::Relaxed);
+        for (at, (key, partition)) in partitions.iter().enumerate().cycle().skip(turn).take(partitions.len()) {
+            let Some(share) = member.group.find(partition).filter(|share| share.is_begun()) else { continue };
+            let (mut taken, is_first) = (Taken::default(), want.is_first);
+            let outcome = take_from(&share, &mut want, &mut taken);
+            if taken.ranges().len() == 0 {
+                found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
+                continue;
+            }
+            found.push((*key, Ok(taken))); // an error comes again
+            if is_first {
+                self.turn.store(at + 1, Ordering::Relaxed);
+            }
+        }
+        found
+    }
+
+    /// Releases its records, and takes no more. If the server ends, that is no try of theirs.
+    pub(crate) fn close(&self) {
+        if !self.is_open.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        self.partitions.lock().clear();
+        for share in self.group().iter().flat_map(|group| group.shares()) {
+            // What cannot be written now comes again when its lock ends.
+            let _ = share.give_back(Some(self.holder), !self.members.is_ending());
+        }
+    }
+}
+
+/// Takes what is wanted, and leaves in `want` what is wanted then.
+fn take_from(share: &Arc<SharePartition>, want: &mut Want, taken: &mut Taken) -> Result<()> {
+    while 0 < want.count && (want.is_first || 0 < want.bytes) {
+        let Some(acquired) = share.acquire(*want)? else { break };
+        let before = taken.len();
+        if let Err(error) = taken.add(&acquired) {
+            let round = share.end(vec![(acquired.part, Verdict::Postpone(Duration::ZERO))])?;
+            round.map(|round| share.write(&round)).transpose()?;
+            // Share consumers have no position that could be out of range: these records were just deleted.
+            return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };
+        }
+        want.count = if acquired.is_alone { 0 } else { want.count.saturating_sub(acquired.records.len()) };
+        want.bytes = want.bytes.saturating_sub(taken.len() - before);
+        want.is_first = false;
+    }
+    Ok(())
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close();
+        let mut sessions = self.members.sessions.0.lock();
+        if sessions.get(&self.name).is_some_and(|session| session.strong_count() == 0) {
+            sessions.remove(&self.name);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The settings that administrators give to groups (Kafka's `GroupConfig`).
+//!
+//! Each record of [`GROUP_CONFIGS_TOPIC`] has the id of a group as its key, and all that is set for it as lines of `key=value`. Settings
+//! can be there before their group, and outlive it. Those of local members go first: they belong to the application's code.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::super::group::Shared;
+use super::super::groups::{ShareGroups, check_dead_letter_topic};
+use super::super::rules::Rules;
+use crate::config::{CleanupPolicy, ShareConsumerConfig, TopicConfig};
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::{BatchBuilder, Compression};
+use crate::sync::{Arc, Mutex, MutexGuard};
+use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, Partition};
+use crate::types::{Durability, Offset, TopicPartition};
+
+/// The key that names a topic which the group writes to.
+pub(crate) const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
+const SESSION_KEY: &str = "share.session.timeout.ms";
+const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
+
+/// What the settings of all groups may take, and the longest value: the name of a topic.
+const LEN_MAX: usize = 1 << 20;
+const VALUE_LEN_MAX: usize = 249;
+
+/// How often members say that they are there, and how long they may be silent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(crate) heartbeat_interval: Duration,
+    pub(crate) session_timeout: Duration,
+}
+
+/// A setting as it holds for a group.
+#[derive(Debug)]
+pub(crate) struct GroupSetting {
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+    pub(crate) is_default: bool,
+}
+
+type Settings = BTreeMap<String, String>;
+
+/// The topic, as far as it was read.
+#[derive(Debug, Default)]
+pub(in crate::share) struct StoredSettings {
+    /// Held from reading a group's settings until the new ones are durable, before `known`.
+    altering: Mutex<()>,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    next_offset: Offset,
+    by_group: BTreeMap<String, String>,
+}
+
+impl ShareGroups {
+    /// All settings of a group, which need not exist.
+    pub(crate) fn settings(&self, name: &str, defaults: Timing) -> Result<Vec<GroupSetting>> {
+        let stored = self.shared.settings.of(&self.shared, name)?;
+        let (config, timing) = self.interpret(name, &stored, defaults)?;
+        let usual = listed(&ShareConsumerConfig::new().group_id(name), defaults);
+        let describe = |(key, value): (&'static str, String)| {
+            let is_default = !stored.contains_key(key) && usual.get(key) == Some(&value);
+            GroupSetting { key, value, is_default }
+        };
+        Ok(listed(&config, timing).into_iter().map(describe).collect())
+    }
+
+    /// The groups for which something is set.
+    pub(crate) fn with_settings(&self) -> Result<Vec<String>> {
+        Ok(self.shared.settings.read(&self.shared)?.by_group.keys().cloned().collect())
+    }
+
+    /// Sets keys of a group, or with `None` takes them back; all or none. Durable when it returns, and in effect.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidConfig`, also for another value than the group's local members have; what the disk answers.
+    pub(crate) fn alter_settings(
+        &self,
+        name: &str,
+        changes: &BTreeMap<&str, Option<&str>>,
+        defaults: Timing,
+        only_checks: bool,
+    ) -> Result<()> {
+        let _altering = self.shared.settings.altering.lock();
+        let mut stored = self.shared.settings.of(&self.shared, name)?;
+        let usual = listed(&ShareConsumerConfig::new(), defaults);
+        for (key, value) in changes {
+            let text = value.unwrap_or_default();
+            if !usual.contains_key(key) {
+                return Err(invalid(key, text, "a key of share groups: other groups have no settings of their own"));
+            }
+            if VALUE_LEN_MAX < text.len() || text.contains(char::is_control) {
+                return Err(invalid(key, "", "one line of at most 249 bytes"));
+            }
+            match value {
+                Some(_) => stored.insert((*key).to_owned(), text.to_owned()),
+                None => stored.remove(*key),
+            };
+        }
+        let asked = config_of(name, [], &stored)?;
+        check_dead_letter_topic(&asked)?;
+        let (config, timing) = self.interpret(name, &stored, defaults)?;
+        if timing.session_timeout <= timing.heartbeat_interval {
+            let value = timing.heartbeat_interval.as_millis().to_string();
+            return Err(invalid(HEARTBEAT_KEY, &value, "less than share.session.timeout.ms"));
+        }
+        let [asked, holding] = [&asked, &config].map(|config| listed(config, timing));
+        let mut set = changes.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
+        if let Some((key, value)) = set.find(|(key, _)| asked.get(key) != holding.get(key)) {
+            return Err(invalid(key, value, "what the group's members in the broker's process have: change it there"));
+        }
+        if only_checks {
+            return Ok(());
+        }
+        self.shared.settings.store(&self.shared, name, &stored)?;
+        self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config)))
+    }
+
+    /// What a remote member of a group works by.
+    pub(super) fn remote_config(&self, name: &str, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
+        self.interpret(name, &self.shared.settings.of(&self.shared, name)?, defaults)
+    }
+
+    /// What local members had holds on behind them, where nothing else is set.
+    fn interpret(&self, name: &str, stored: &Settings, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
+        let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
+        let local = local.iter().flat_map(|rules| &rules.settings).map(|(key, value)| (*key, value.as_str()));
+        let nothing = Settings::new();
+        let config = config_of(name, local, if has_local { &nothing } else { stored })?;
+        let time = |key, default| match stored.get(key).map(|text| (text, text.parse())) {
+            None => Ok(default),
+            Some((_, Ok(millis @ 1..=3_600_000))) => Ok(Duration::from_millis(millis)),
+            Some((text, _)) => Err(invalid(key, text, "1 to 3600000 milliseconds")),
+        };
+        let heartbeat_interval = time(HEARTBEAT_KEY, defaults.heartbeat_interval)?;
+        Ok((config, Timing { heartbeat_interval, session_timeout: time(SESSION_KEY, defaults.session_timeout)? }))
+    }
+}
+
+fn config_of<'a>(
+    name: &str,
+    below: impl IntoIterator<Item = (&'a str, &'a str)>,
+    stored: &'a Settings,
+) -> Result<ShareConsumerConfig> {
+    let stored = stored.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key));
+    let all: BTreeMap<_, _> = below.into_iter().chain(stored).collect();
+    let config = ShareConsumerConfig::from_properties(all)?.group_id(name);
+    config.check().map(|()| config)
+}
+
+/// The keys that can be set, with their values.
+fn listed(config: &ShareConsumerConfig, timing: Timing) -> BTreeMap<&'static str, String> {
+    let mut all: BTreeMap<_, _> = config.of_group().into_iter().collect();
+    all.remove("share.topic.order"); // the topics of a remote member have no order
+    all.insert(DEAD_LETTER_KEY, config.get_dead_letter_topic().unwrap_or_default());
+    all.insert(SESSION_KEY, timing.session_timeout.as_millis().to_string());
+    all.insert(HEARTBEAT_KEY, timing.heartbeat_interval.as_millis().to_string());
+    all
+}
+
+fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
+    Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
+}
+
+impl StoredSettings {
+    fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
+        let mut known = self.known.lock();
+        find_partition(shared)?.map(|partition| known.read_on(&partition)).transpose()?;
+        Ok(known)
+    }
+
+    fn of(&self, shared: &Shared, name: &str) -> Result<Settings> {
+        let known = self.read(shared)?;
+        let lines = known.by_group.get(name).into_iter().flat_map(|text| text.lines());
+        Ok(lines.filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect())
+    }
+
+    fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
+        let text = settings.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n");
+        if !text.is_empty() && LEN_MAX < self.known.lock().len_without(name) + name.len() + text.len() {
+            return Err(invalid("group.id", name, "1 MiB of settings for all groups together: delete those of others"));
+        }
+        let partition = match find_partition(shared)? {
+            Some(partition) => partition,
+            None => {
+                let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
+                Arc::clone(shared.topics.create(GROUP_CONFIGS_TOPIC, 1, config)?.partition(0)?)
+            }
+        };
+        let mut batch = BatchBuilder::new();
+        let value = (!text.is_empty()).then_some(text.as_bytes());
+        batch.push(shared.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
+        let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
+        let end = partition.append(batch, Durability::Fsync, true)?.end;
+        partition.wake_waiters();
+        partition.sync_to(end)
+    }
+}
+
+fn find_partition(shared: &Shared) -> Result<Option<Arc<Partition>>> {
+    match shared.topics.partition(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+impl Known {
+    fn read_on(&mut self, partition: &Partition) -> Result<()> {
+        self.next_offset = self.next_offset.max(partition.log_start()?);
+        loop {
+            let records = partition.fetch(self.next_offset, &FetchOptions::new())?.decode(true)?;
+            for record in &records {
+                let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
+                match record.value() {
+                    Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
+                    None => self.by_group.remove(&name),
+                };
+            }
+            if records.next_offset() <= self.next_offset {
+                return Ok(());
+            }
+            self.next_offset = records.next_offset();
+        }
+    }
+
+    fn len_without(&self, name: &str) -> usize {
+        self.by_group.iter().filter(|(other, _)| *other != name).map(|(other, text)| other.len() + text.len()).sum()
+    }
+}
