@@ -184,6 +184,7 @@ fn restarts_abort_and_the_producer_goes_on() {
     drop(start()); // which the producer misses
     let second = start();
     writer.wire = Wire::connect(second.0.local_addr());
+    assert_eq!([writer.add_group("g"), writer.commit("g", 1)], [Code::None; 2]);
     assert_eq!(committed(&mut writer.wire, true), (Code::None, -1));
     assert_eq!([writer.send(1), writer.end(true)], [Code::TransactionAbortable, Code::UnknownProducerId]);
     assert_eq!([writer.end(false), writer.init(60_000)], [Code::None; 2]);

@@ -92,7 +92,7 @@ pub(super) fn add_offsets_to_txn(
         engine
             .transactions
             .add_durably(id, producer, std::slice::from_ref(partition.name()))
-            .map_err(|error| refused(call, error))
+            .or_else(|error| unless_aborted(call, error))
     });
     Ok(wire::AddOffsetsToTxnResponseData { error_code: Refused::of(added).error_code, ..Default::default() })
 }
@@ -148,7 +148,8 @@ fn commit(
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
     let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
-    match engine.transactions.within(id, producer, partition.name(), append).map_err(|error| refused(call, error))? {
+    let committed = engine.transactions.within(id, producer, partition.name(), append);
+    match committed.or_else(|error| unless_aborted(call, error).map(Ok))? {
         // Rule: Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
         Err(Refusal::GroupIdNotFound | Refusal::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
         outcome => Ok(outcome?),
@@ -192,21 +193,25 @@ fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused>
     client.check(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
 }
 
+/// Offsets for a transaction that the coordinator has aborted are dropped, and its commit fails. After an error of these calls
+/// librdkafka asks for no new epoch, and would meet the same error in each transaction.
+fn unless_aborted(call: &Call, error: Error) -> Result<(), Refused> {
+    if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) { Ok(()) } else { Err(refused(call, error)) }
+}
+
 fn refused(call: &Call, error: Error) -> Refused {
     in_other_words(call, &error).unwrap_or_else(|| Refused::by_coordinator(error))
 }
 
 /// An error of the coordinator by the code that clients know for this call, where that is not its own.
 pub(super) fn in_other_words(call: &Call, error: &Error) -> Option<Refused> {
-    use Api::{AddOffsetsToTxn, AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
+    use Api::{AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
     let code = match (error.kind(), (call.api, call.version)) {
         (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {
             ErrorCode::InvalidProducerEpoch
         }
         // Clients abort after it, and ask for a new epoch (KIP-360).
-        (ErrorKind::TransactionAbortable { .. }, (AddPartitionsToTxn | AddOffsetsToTxn | EndTxn, _)) => {
-            ErrorCode::UnknownProducerId
-        }
+        (ErrorKind::TransactionAbortable { .. }, (AddPartitionsToTxn | EndTxn, _)) => ErrorCode::UnknownProducerId,
         (ErrorKind::ConcurrentTransactions { .. }, (Produce, _)) => ErrorCode::NotEnoughReplicas,
         (ErrorKind::ConcurrentTransactions { .. }, (TxnOffsetCommit, _)) => ErrorCode::CoordinatorLoadInProgress,
         _ => return None,
