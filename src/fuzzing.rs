@@ -80,3 +80,9 @@ pub fn offsets(bytes: &[u8]) {
     decode_offsets_record(key, None);
     decode_offsets_record(key, Some(value));
 }
+
+/// Reads `bytes` as a request of one of Kafka's clients, without its size.
+#[cfg(feature = "server")]
+pub fn request(bytes: &[u8]) {
+    crate::server::decode_request(bytes);
+}

@@ -7,7 +7,8 @@
 //! RUSTFLAGS='--cfg fuzzing' cargo test --manifest-path fuzz/Cargo.toml --no-default-features
 //! ```
 //!
-//! An input that once failed stays in `corpus/<target>/`. `cargo run --example seeds` writes the seeds anew.
+//! An input that once failed stays in `corpus/<target>/`. `cargo run --example seeds` writes the seeds anew, but for those
+//! of `request`, which real clients have sent.
 
 #[cfg(not(fuzzing))]
 compile_error!("build this crate with RUSTFLAGS='--cfg fuzzing', or with cargo fuzz");
@@ -34,7 +35,7 @@ pub mod runner;
 #[cfg(fuzzing)]
 pub use {
     caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, ops::ops, recover::recover,
-    thalweg::fuzzing::batch, thalweg::fuzzing::offsets,
+    thalweg::fuzzing::batch, thalweg::fuzzing::offsets, thalweg::fuzzing::request,
 };
 
 /// What a target does with an input.
@@ -42,7 +43,7 @@ pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
 #[cfg(fuzzing)]
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 10] = [
     ("batch", batch),
     ("checkpoint", checkpoint),
     ("compact", compact),
@@ -52,4 +53,5 @@ pub const TARGETS: [(&str, Target); 9] = [
     ("offsets", offsets),
     ("ops", ops),
     ("recover", recover),
+    ("request", request),
 ];

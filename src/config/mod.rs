@@ -28,7 +28,11 @@ mod producer_keys;
 mod producer_settings;
 #[cfg(test)]
 pub(crate) mod producer_tests;
-#[cfg(feature = "server")]
+#[cfg(any(feature = "server", test))]
+#[cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, unreachable_pub, reason = "the manual has its table in any case")
+)]
 mod server_settings;
 #[cfg(test)]
 mod settings_page_tests;

@@ -7,6 +7,7 @@ use super::broker_settings::BROKER_KEYS;
 use super::consumer_settings::CONSUMER_KEYS;
 use super::keys::Key;
 use super::producer_settings::PRODUCER_KEYS;
+use super::server_settings::{SERVER_KEYS, ServerConfig};
 use super::share_settings::SHARE_CONSUMER_KEYS;
 use super::topic_settings::TOPIC_KEYS;
 use super::{BrokerConfig, ConsumerConfig, ProducerConfig, ShareConsumerConfig, TopicConfig};
@@ -34,12 +35,15 @@ as text, for example from a file. Durations are milliseconds and sizes are bytes
         SHARE_CONSUMER_KEYS,
         &ShareConsumerConfig::new(),
     );
+    add(&mut page, "Servers", "server::ServerConfig", SERVER_KEYS, &ServerConfig::new());
     page
 }
 
 fn add<C>(page: &mut String, title: &str, config: &str, keys: &[Key<C>], defaults: &C) {
-    write!(page, "\n## {title}\n\n[`{config}`](crate::{config})\n\n| key | default | values |\n|---|---|---|\n")
-        .unwrap();
+    // A link would lead nowhere without the feature.
+    let config =
+        if config.starts_with("server") { format!("`{config}`") } else { format!("[`{config}`](crate::{config})") };
+    write!(page, "\n## {title}\n\n{config}\n\n| key | default | values |\n|---|---|---|\n").unwrap();
     for Key { name, get, range, .. } in keys {
         let default = get(defaults).filter(|default| !default.is_empty());
         let default = default.map_or("not set".to_owned(), |default| format!("`{default}`"));

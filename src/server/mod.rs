@@ -9,6 +9,8 @@
 mod access;
 mod calls;
 mod client;
+#[cfg(test)]
+mod durability_tests;
 mod net;
 mod protocol;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
