@@ -82,7 +82,7 @@ impl Network {
             let login = login(&client, ANONYMOUS, security, deadline);
             Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
         };
-        if let Err(reason) = served {
+        if let Err(Closing::Because(reason)) = served {
             tracing::info!(%peer, "connection closed: {reason}");
         }
     }

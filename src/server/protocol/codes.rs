@@ -12,17 +12,15 @@ const MESSAGE_MAX: usize = 1000;
 
 /// Why a connection is closed. Kafka's protocol has no answer to what cannot be understood.
 #[derive(Debug)]
-pub(in crate::server) struct Closing(String);
+pub(in crate::server) enum Closing {
+    /// The client has gone, which is no news.
+    Gone,
+    Because(String),
+}
 
 impl Closing {
     pub(in crate::server) fn because(reason: impl fmt::Display) -> Self {
-        Closing(reason.to_string())
-    }
-}
-
-impl fmt::Display for Closing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        Closing::Because(reason.to_string())
     }
 }
 
@@ -40,7 +38,10 @@ impl From<TooLong> for Closing {
 
 impl From<io::Error> for Closing {
     fn from(error: io::Error) -> Self {
-        Closing::because(error)
+        match error.kind() {
+            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Closing::Gone,
+            _ => Closing::because(error),
+        }
     }
 }
 
