@@ -20,6 +20,13 @@ impl TopicPattern {
         })
     }
 
+    /// Whether compiling a pattern takes more than a moment.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_large(pattern: &str) -> bool {
+        let compile = || regex::RegexBuilder::new(pattern).size_limit(512 << 10).build();
+        4096 < pattern.len() || matches!(compile(), Err(regex::Error::CompiledTooBig(_)))
+    }
+
     /// What tells it from others.
     pub(crate) fn as_str(&self) -> &str {
         self.0.as_str()

@@ -86,8 +86,9 @@ settings! {
         socket_request_max_bytes: usize = 17 << 20;
         fn socket_request_max_bytes(bytes: usize) = bytes, get_socket_request_max_bytes;
 
-        /// `queued.max.request.bytes`: what requests and answers may take of the memory together, beyond 128 KiB for each connection.
-        /// When it is used up, one large request is read at a time. Default 268435456 (256 MiB), range 1048576 to 2147483647.
+        /// `queued.max.request.bytes`: what all requests may take of the memory, beyond 128 KiB for each connection. When it is used up,
+        /// one large request is read at a time. Answers that clients have yet to read have as much again, and so has a batch while it is
+        /// decompressed. Default 268435456 (256 MiB), range 1048576 to 2147483647.
         "queued.max.request.bytes" in "1048576 to 2147483647 bytes" if |bytes| (1_048_576..=I32_MAX as usize).contains(bytes);
         queued_max_request_bytes: usize = 256 << 20;
         fn queued_max_request_bytes(bytes: usize) = bytes, get_queued_max_request_bytes;

@@ -10,9 +10,10 @@ use super::group::{Kind, offset_record};
 use super::member::Call;
 pub(crate) use super::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use super::record::GroupMetadata;
-use crate::client::OffsetAndMetadata;
+use super::recorded::Recorded;
+use crate::client::{OffsetAndMetadata, TopicPattern};
 use crate::sync::Arc;
-use crate::topic::Waiter;
+use crate::topic::{Partition, Waiter};
 use crate::types::TopicPartition;
 
 /// A group of this size takes no new member from another process, whatever the broker's settings allow.
@@ -35,15 +36,21 @@ impl Coordinator {
         waiter: &Arc<Waiter>,
     ) -> Result<Arc<Call>, Refusal> {
         if request.member_id.is_none() {
-            self.check_size(group)?;
+            self.check_size(group, &request.fresh_id, request.instance_id.as_deref())?;
         }
         self.log.partition(group).map_err(Refusal::Unwritten)?;
         Ok(self.join(group, Call::new(waiter, None), request))
     }
 
     /// Lets a member ask for its assignment. `waiter` is woken when the call has its answer.
-    pub(crate) fn sync_remote(&self, group: &str, request: SyncGroup, waiter: &Arc<Waiter>) -> Arc<Call> {
-        self.sync(group, Call::new(waiter, None), request)
+    pub(crate) fn sync_remote(
+        &self,
+        group: &str,
+        request: SyncGroup,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Arc<Call>, Refusal> {
+        let call = self.sync(group, Call::new(waiter, None), request);
+        self.settle(group).map(|()| call) // who comes right behind the leader is answered at once
     }
 
     /// Lets a member of a modern group join or go on. What it is told is durable.
@@ -53,13 +60,34 @@ impl Coordinator {
         request: &ConsumerHeartbeat,
     ) -> Result<HeartbeatAnswer, Refusal> {
         if request.member_epoch == 0 {
-            self.check_size(group)?;
+            self.check_size(group, &request.member_id, request.instance_id.as_deref())?;
+        }
+        // The group compiles it while all groups wait.
+        if request.pattern.as_deref().is_some_and(TopicPattern::is_large) {
+            let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
+            return Err(Refusal::InvalidRegularExpression { reason });
         }
         self.consumer_heartbeat(group, request)
     }
 
-    fn check_size(&self, group: &str) -> Result<(), Refusal> {
+    /// Waits until all that is recorded of a group is durable. Members in this process need not: they end with it.
+    pub(crate) fn settle(&self, group: &str) -> Result<(), Refusal> {
+        let wait = |partition: Arc<Partition>| Recorded { end: partition.log_end()?, partition }.wait();
+        self.log
+            .existing_partition(group)
+            .and_then(|partition| partition.map_or(Ok(()), wait))
+            .map_err(Refusal::Unwritten)
+    }
+
+    /// A member that comes back takes no new place.
+    fn check_size(&self, group: &str, member_id: &str, instance_id: Option<&str>) -> Result<(), Refusal> {
+        let member = LeavingMember {
+            member_id: instance_id.is_none().then(|| member_id.to_owned()),
+            instance_id: instance_id.map(str::to_owned),
+        };
         let size = self.look_at(group, |kind| match kind {
+            Kind::Classic(group) if instance_id.is_some_and(|id| group.has_instance(id)) => 0,
+            Kind::Modern(group) if group.find_member(&member).is_ok() => 0,
             Kind::Classic(group) => group.size(),
             Kind::Modern(group) => group.size(),
             Kind::Simple | Kind::Share(_) => 0,

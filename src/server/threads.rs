@@ -63,8 +63,8 @@ pub(super) enum Lane {
     Large,
     /// Passwords, which anybody can send and which are slow on purpose.
     Passwords,
-    /// Batches that are decompressed to be checked.
-    Inflating,
+    /// Batches that are decompressed to be checked, or for which room has to be made.
+    Batches,
 }
 
 /// The free places of each lane.

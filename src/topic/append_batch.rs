@@ -70,7 +70,8 @@ impl Partition {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
         self.log_for_batch(batch.len())?; // before it is copied
-        let appended = self.take_batch(&mut batch.to_vec(), synced_by_caller)?;
+        let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
+        let appended = self.take_batch(&mut batch.to_vec(), false, usize::MAX, append)?;
         let end = appended.last_offset + 1;
         if waits && !self.keeps_promise(end, Durability::Os)? {
             self.sync_to(end)?;
@@ -79,21 +80,18 @@ impl Partition {
     }
 
     /// As [`append_batch`](Partition::append_batch), without the wait and without a copy: the header is changed in its place.
-    /// `synced_by_caller` says that a sync follows at once.
-    pub(crate) fn take_batch(self: &Arc<Self>, batch: &mut [u8], synced_by_caller: bool) -> Result<AppendedBatch> {
-        self.take_batch_by(batch, false, |checked| self.append(checked, Durability::Os, synced_by_caller))
-    }
-
-    /// As [`take_batch`](Partition::take_batch), where `append` appends what was checked. With `takes_transactional` it sees to it
-    /// that the batch's transaction is open.
-    pub(crate) fn take_batch_by(
+    /// `append` appends what was checked; with `takes_transactional` it sees to it that the batch's transaction is open. The records
+    /// may take `inflated_max` bytes, if the topic allows as many.
+    pub(crate) fn take_batch(
         &self,
         batch: &mut [u8],
         takes_transactional: bool,
+        inflated_max: usize,
         append: impl FnOnce(&mut [u8]) -> Result<Appended>,
     ) -> Result<AppendedBatch> {
         let log = self.log_for_batch(batch.len())?;
-        let rules = Rules { takes_transactional, ..Rules::of(&log.config(), self.clock().now()) };
+        let rules = Rules::of(&log.config(), self.clock().now());
+        let rules = Rules { takes_transactional, inflated_max: rules.inflated_max.min(inflated_max), ..rules };
         let rebuilt = validate(batch, &rules, &mut Inflating::begin());
         let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
         let checked = rebuilt.as_deref_mut().unwrap_or(batch);

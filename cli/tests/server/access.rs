@@ -168,6 +168,8 @@ fn changed_users_and_rules_hold_for_open_connections() {
     assert!(remove_user(files.path("users"), "bob").unwrap());
     fs::write(files.path("rules"), "# nothing").unwrap();
     eventually(|| topics(&mut alice).is_empty() && !is_in(&mut bob));
+    set_password(files.path("users"), "alice", "another").unwrap();
+    eventually(|| !is_in(&mut alice));
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn what_is_no_request_closes_its_connection_alone() {
         ("a huge count", frame(3, 1, &[0x7f, 0xff, 0xff, 0xff])),
         ("a long varint", frame(3, 9, &[0xff; 9])),
         ("no UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
-        ("bytes behind the batches", frame(0, 3, &[0; 13])),
+        ("an early end", frame(0, 3, &[0; 11])),
         ("many topics", frame(3, 9, &many_topics.body(9))),
         ("many batches", frame(0, 9, &many_batches.body(9))),
     ] {
@@ -89,6 +89,38 @@ fn producers_take_turns_with_little_memory_and_announced_sizes_take_none() {
             scope.spawn(|| assert_eq!(produced(Wire::to(&server).ask(9, &request)).error_code, 0));
         }
     });
+}
+
+#[test]
+fn requests_that_stall_or_stand_behind_a_fetch_do_not_keep_the_memory() {
+    let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
+    server.broker().create_topic("quiet", 1, Default::default()).unwrap();
+    let request = produce("t", &batch(&vec![1; 900_000]));
+    let (large, waits) = (frame(0, 9, &request.body(9)), frame(1, 12, &fetch("quiet", 0).body(12)));
+    for bytes in [large[..200_000].to_vec(), [waits, large].concat()] {
+        let _holders = [(); 2].map(|()| {
+            let mut wire = Wire::to(&server);
+            wire.0.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
+            let _ = wire.0.write_all(&bytes); // as far as the server reads
+            wire
+        });
+        (0..2).for_each(|_| assert_eq!(produced(Wire::to(&server).ask(9, &request)).error_code, 0));
+    }
+}
+
+#[test]
+fn neither_an_unread_answer_nor_a_compressed_batch_takes_more_memory_than_there_is() {
+    let little = ServerConfig::new().queued_max_request_bytes(1 << 20);
+    loses_its_place(little.clone(), |_, wire| {
+        let mut request = fetch(&"x".repeat(30_000), 0);
+        request.topics = vec![request.topics[0].clone(); 100];
+        (0..10).for_each(|_| wire.send(12, &request));
+    });
+    let config = thalweg::ProducerConfig::new().compression_type(thalweg::Compression::Zstd).max_request_size(9 << 20);
+    let request = produce("t", &batch_by(config, &vec![0; 2 << 20]));
+    let codes = [little, ServerConfig::new()]
+        .map(|config| Code::from(produced(Wire::to(&serve(config)).ask(9, &request)).error_code));
+    assert_eq!(codes, [Code::InvalidRecord, Code::None]);
 }
 
 #[test]

@@ -208,6 +208,11 @@ fn a_group_takes_neither_huge_members_nor_any_number() {
     for request in [huge, k::JoinGroupRequestData { group_instance_id: Some(s(&"i".repeat(40_000))), ..join("g") }] {
         assert_eq!(Code::from(wire.ask(9, &request).error_code), Code::InvalidRequest);
     }
+    for (pattern, code) in [(r"\w{100}", Code::InvalidRegularExpression), (r"\w+\.\w+-\d+", Code::None)] {
+        let request =
+            k::ConsumerGroupHeartbeatRequestData { subscribed_topic_regex: Some(s(pattern)), ..join_modern("h") };
+        assert_eq!(Code::from(wire.ask(1, &request).error_code), code);
+    }
     let mut codes = (0..1001).map(|_| Code::from(wire.ask(9, &join("g")).error_code));
     assert_eq!(codes.position(|code| code == Code::GroupMaxSizeReached), Some(1000));
 }

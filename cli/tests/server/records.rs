@@ -122,6 +122,19 @@ fn a_batch_that_cannot_be_taken_gets_kafkas_error() {
 }
 
 #[test]
+fn a_full_store_refuses_or_makes_room_as_its_policy_says() {
+    let request = produce("t", &batch(&[1; 200_000]));
+    for (policy, code) in [("refuse", Code::KafkaStorageError), ("drop-oldest", Code::None)] {
+        let config =
+            thalweg::BrokerConfig::from_properties([("store.max.bytes", "2000000"), ("store.full.policy", policy)]);
+        let server = thalweg::testing::server_with(config.unwrap(), ServerConfig::new()).unwrap();
+        server.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+        let mut wire = Wire::to(&server);
+        assert_eq!((0..15).map(|_| produced(wire.ask(9, &request)).error_code).max(), Some(code.code()));
+    }
+}
+
+#[test]
 fn fetches_wait_without_a_thread_each_until_a_local_record_comes() {
     let server = serve(ServerConfig::new().num_network_threads(1));
     let mut waiting: Vec<_> = (0..100).map(|_| Wire::to(&server)).collect();

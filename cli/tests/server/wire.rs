@@ -171,7 +171,7 @@ pub(crate) fn topic_id(broker: &Broker, topic: &str) -> KafkaUuid {
 pub(crate) fn batch_by(config: ProducerConfig, value: &[u8]) -> Bytes {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
-    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().max_message_bytes(9 << 20)).unwrap();
     broker.producer(config).unwrap().send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
     let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &FetchOptions::new()).unwrap();
     fetched.slices().collect::<Vec<_>>().concat().into()

@@ -175,6 +175,12 @@ impl ClassicGroup {
         self.members.len() + self.pending.len()
     }
 
+    /// Whether a static member has this instance id.
+    #[cfg(feature = "server")]
+    pub(in crate::group) fn has_instance(&self, instance_id: &str) -> bool {
+        self.members.static_id(instance_id).is_some()
+    }
+
     /// What each member told the assignor of this generation: for consumers, their subscriptions.
     pub(in crate::group) fn subscriptions(&self) -> impl Iterator<Item = &[u8]> {
         self.members.iter().map(|member| member.metadata(self.protocol.as_deref()))

@@ -96,8 +96,9 @@ impl Users {
         Ok(users)
     }
 
-    pub(in crate::server) fn has(&self, user: &str) -> bool {
-        self.0.contains_key(user)
+    /// What changes with a user's password; `None` for somebody who is not there.
+    pub(in crate::server) fn fingerprint(&self, user: &str) -> Option<&[u8]> {
+        Some(&self.0.get(user)?.values().next()?.stored_key)
     }
 
     /// A user's credential. One who is not there gets one that no password fits, so that nobody learns which names there are.

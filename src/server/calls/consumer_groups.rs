@@ -36,6 +36,7 @@ fn heartbeat(client: &Client, call: &Call, mut asked: Heartbeat) -> Result<Respo
     let (coordinator, group) = (&client.engine().coordinator, asked.group_id.as_str());
     if let member_epoch @ (LEAVES | WILL_RETURN) = asked.member_epoch {
         coordinator.leave_modern(group, &leaving(&asked.member_id, &asked.instance_id), member_epoch == WILL_RETURN)?;
+        coordinator.settle(group)?;
         return Ok(Response { member_id: Some(asked.member_id), member_epoch, ..Default::default() });
     }
     if call.version == 0 && asked.member_epoch == 0 && asked.member_id.is_empty() {

@@ -29,6 +29,9 @@ const BY_ID: i16 = 13;
 /// Of answers from this size on, a thread that may wait first reads what is not in memory.
 const MAY_BE_COLD: usize = 64 << 10;
 
+/// Most bytes of batches in an answer where the log is not mapped, and they are read into memory.
+const COPIED_MAX: usize = 1 << 20;
+
 /// A topic of a request, as its client calls it, and what each partition gets.
 struct Wanted {
     name: String,
@@ -102,9 +105,10 @@ fn fetcher(client: &Client, asked: &FetchRequestData, topics: &[Wanted]) -> Fetc
     let may_wait =
         parts.clone().all(|part| matches!(part, Part::Read(..))) && topics.iter().all(|topic| !topic.parts.is_empty());
     let wait_max = if may_wait { client.node.config.get_connections_max_idle() } else { Duration::ZERO };
+    let is_mapped = client.engine().config.get_read_mode() == ReadMode::Mmap;
     let options = FetchOptions::new()
         .min_bytes(size(asked.min_bytes))
-        .max_bytes(size(asked.max_bytes))
+        .max_bytes(size(asked.max_bytes).min(if is_mapped { usize::MAX } else { COPIED_MAX }))
         .max_wait(millis(asked.max_wait_ms).min(wait_max))
         .isolation_level(isolation_level(asked.isolation_level));
     let mut fetcher = Fetcher::new(options);

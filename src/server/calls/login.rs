@@ -19,8 +19,8 @@ enum Phase {
     NotNeeded,
     /// The client has until then. The exchange is there once it has named a mechanism.
     Outside(Instant, Option<Exchange>),
-    /// It is in, until then if sessions end (KIP-368).
-    Inside(Option<Instant>),
+    /// It is in: until then if sessions end (KIP-368), and while its user's password has this fingerprint.
+    Inside(Option<Instant>, Vec<u8>),
 }
 
 /// An answer, and whether the connection goes on after it.
@@ -45,9 +45,15 @@ impl Login {
         let reason = match (&self.phase, api) {
             (Phase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => return Ok(()),
             (Phase::Outside(..), _) => "the client has not authenticated with SASL",
-            (Phase::Inside(Some(end)), _) if *end < Instant::now() => "the client has not authenticated again",
-            _ if client.principal().is_some_and(|user| client.node.access.users().has(user)) => return Ok(()),
-            _ => "the user was removed",
+            (Phase::Inside(Some(end), _), _) if *end < Instant::now() => "the client has not authenticated again",
+            (Phase::Inside(_, proved), _)
+                if client
+                    .principal()
+                    .is_some_and(|user| client.node.access.users().fingerprint(user) == Some(proved)) =>
+            {
+                return Ok(());
+            }
+            _ => "the user was removed, or has a new password",
         };
         Err(Closing::because(reason))
     }
@@ -83,7 +89,7 @@ impl Login {
     fn handshake(&mut self, client: &Client, mechanism: &str) -> Result<(), Refused> {
         let deadline = match self.phase {
             Phase::Outside(deadline, None) => deadline,
-            Phase::Inside(_) => Instant::now() + client.node.config.get_authentication_timeout(),
+            Phase::Inside(..) => Instant::now() + client.node.config.get_authentication_timeout(),
             Phase::NotNeeded | Phase::Outside(_, Some(_)) => return Err(unexpected()),
         };
         let reason = "the client's SASL mechanism is not offered: SCRAM is, and PLAIN with TLS";
@@ -102,14 +108,17 @@ impl Login {
             || Refused::new(ErrorCode::SaslAuthenticationFailed, "authentication failed: wrong user or password");
         let Phase::Outside(_, next) = &mut self.phase else { return Err(unexpected()) };
         let exchange = next.take().ok_or_else(unexpected)?;
-        let step = client.wait_for(Lane::Passwords, move |client| exchange.step(&client.node.access.users(), &message));
+        let users = client.node.access.users();
+        let known = Arc::clone(&users);
+        let step = client.wait_for(Lane::Passwords, move |_| exchange.step(&known, &message));
         let (step, answer) = step.await.ok().flatten().ok_or_else(failed)?;
         let mut response = wire::SaslAuthenticateResponseData { auth_bytes: answer.into(), ..Default::default() };
         match step {
             Step::Next(exchange) => *next = Some(exchange),
             Step::Done(user) if client.identify(&user) => {
                 let lifetime = client.node.config.get_connections_max_reauth();
-                self.phase = Phase::Inside((!lifetime.is_zero()).then(|| Instant::now() + lifetime));
+                let end = (!lifetime.is_zero()).then(|| Instant::now() + lifetime);
+                self.phase = Phase::Inside(end, users.fingerprint(&user).ok_or_else(failed)?.to_vec());
                 response.session_lifetime_ms = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
             }
             Step::Done(_) => return Err(failed()),

@@ -121,12 +121,12 @@ pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
         let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
         match client.check(Operation::Read, Resource::Group(&group)) {
             Err(refused) => response.error_code = refused.error_code,
-            Ok(()) => match ask(&client, move |coordinator, waiter| Ok(coordinator.sync_remote(&group, sync, waiter)))
-                .await?
-            {
-                Ok(group::Answer::Synced(Ok(assignment))) => response.assignment = assignment.into(),
-                other => response.error_code = Refused::from(refusal_in(other)).error_code,
-            },
+            Ok(()) => {
+                match ask(&client, move |coordinator, waiter| coordinator.sync_remote(&group, sync, waiter)).await? {
+                    Ok(group::Answer::Synced(Ok(assignment))) => response.assignment = assignment.into(),
+                    other => response.error_code = Refused::from(refusal_in(other)).error_code,
+                }
+            }
         }
         Answer::to(&call, &response)
     }))
@@ -180,7 +180,7 @@ pub(super) fn leave_group(
     } else if call.version < 3 {
         let left: Result<(), _> =
             coordinator.remove(group, &[leaving(&request.member_id, &None)]).into_iter().collect();
-        response.error_code = Refused::of(left).error_code;
+        response.error_code = Refused::of(left.and_then(|()| coordinator.settle(group))).error_code;
     } else {
         let all: Vec<_> =
             request.members.iter().map(|member| leaving(&member.member_id, &member.group_instance_id)).collect();
@@ -191,6 +191,7 @@ pub(super) fn leave_group(
             error_code: Refused::of(outcome).error_code,
             ..Default::default()
         }));
+        response.error_code = Refused::of(coordinator.settle(group)).error_code;
     }
     Ok(response)
 }

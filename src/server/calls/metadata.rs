@@ -45,8 +45,11 @@ pub(super) fn latest_epoch(partition: &Partition) -> i32 {
 pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Closing> {
     let creates = request.body.len() <= LARGE && {
         let asked: wire::MetadataRequestData = request.decode()?;
-        let mut names = asked.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
-        asked.allow_auto_topic_creation && names.any(|name| is_to_be_created(&request.client, name.as_str()))
+        let mut names = asked.topics.iter().flatten().filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
+        let is_possible =
+            |name| check_topic_name(name).is_ok() && request.client.may(Operation::Create, Resource::Topic(name));
+        asked.allow_auto_topic_creation
+            && names.any(|name| is_to_be_created(&request.client, name) && is_possible(name))
     };
     request.on(if creates { Lane::Changes } else { Lane::Questions }, answer)
 }

@@ -4,7 +4,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::waiting::kept;
 use super::{Request, Underway, millis, transactions};
-use crate::broker::Engine;
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::group::Recorded;
@@ -16,7 +15,7 @@ use crate::server::protocol::{Answer, Call, Closing, ErrorCode, ProduceRequest, 
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition};
-use crate::types::NO_TIMESTAMP;
+use crate::types::{Durability, NO_TIMESTAMP};
 
 const ACKS_ALL: i16 = -1;
 
@@ -83,10 +82,18 @@ async fn take(
     check(client, call, request, topic, codec).map_err(Failure::Refused)?;
     let topic = client.engine().topics.get(topic).map_err(Failure::Engine)?;
     let partition = topic.partition(number).map_err(Failure::Engine)?;
-    let appended = match (codec, topic.config().get_compression_type()) {
-        (Compression::None, TopicCompression::Producer) => append(client.engine(), request, partition, batch),
-        _ => client.node.lanes.run_here(Lane::Inflating, || append(client.engine(), request, partition, batch)).await,
+    let (engine, len) = (client.engine(), batch.len() as u64);
+    let mut appended = match (codec, topic.config().get_compression_type()) {
+        (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
+        _ => client.node.lanes.run_here(Lane::Batches, || append(client, request, partition, batch)).await,
     };
+    // Otherwise a full store is an error after which clients try again, which is how they block.
+    if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
+        && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
+    {
+        let with_room = || engine.topics.drop_oldest(len).and_then(|()| append(client, request, partition, batch));
+        appended = client.node.lanes.run_here(Lane::Batches, with_room).await;
+    }
     let failure = |error| transactions::in_other_words(call, &error).map_or(Failure::Engine(error), Failure::Refused);
     Ok((appended.map_err(failure)?, Arc::clone(partition)))
 }
@@ -111,25 +118,19 @@ fn check(
     Ok(())
 }
 
-/// A full store is an error after which clients try again, which is how they block.
 fn append(
-    engine: &Engine,
+    client: &Client,
     request: &ProduceRequest,
     partition: &Arc<Partition>,
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
-    let take = |batch: &mut [u8]| match &request.transactional_id {
-        Some(id) => transactions::take_batch(engine, id, partition, batch),
-        None => partition.take_batch(batch, false),
-    };
-    let makes_room = engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest;
-    match take(batch) {
-        Err(error) if makes_room && matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
-            engine.topics.drop_oldest(batch.len() as u64)?;
-            take(batch)
-        }
-        taken => taken,
-    }
+    // The topic's own limit follows from a setting that clients can choose.
+    let inflated_max = client.node.config.get_queued_max_request_bytes();
+    let id = request.transactional_id.as_deref();
+    partition.take_batch(batch, id.is_some(), inflated_max, |checked| match id {
+        Some(id) => transactions::append(client.engine(), id, partition, checked),
+        None => partition.append(checked, Durability::Os, false),
+    })
 }
 
 fn recorded(batch: &AppendedBatch, partition: &Arc<Partition>) -> Recorded {

@@ -11,12 +11,13 @@ use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind};
 use crate::group::{Refusal, TransactionalCommit};
+use crate::log::Appended;
 use crate::record::{BatchHeader, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{Api, Call, Closing, ErrorCode, KafkaString, Refused, check_count, wire};
 use crate::sync::Arc;
-use crate::topic::{AppendedBatch, Partition, is_internal};
+use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
 
 /// InitProducerId with a `transactional.id`.
@@ -144,6 +145,8 @@ fn commit(
     check_commit_size(group, offsets.len())?;
     let member = Some(identity(&request.member_id, &request.group_instance_id, request.generation_id));
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
+    // Clients say -1 of a partition in which they have no position.
+    let offsets: &Vec<_> = &offsets.iter().filter(|(_, at)| 0 <= at.offset()).cloned().collect();
     let commit = TransactionalCommit { group, member, may_be_nameless: true, offsets };
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
@@ -174,19 +177,17 @@ pub(super) fn end_txn(
 }
 
 /// Appends a batch that comes with a `transactional.id`, if the transaction is open and has the partition.
-pub(super) fn take_batch(
+pub(super) fn append(
     engine: &Engine,
     id: &str,
     partition: &Arc<Partition>,
     batch: &mut [u8],
-) -> Result<AppendedBatch, Error> {
-    partition.take_batch_by(batch, true, |batch| {
-        let Some(header) = BatchHeader::of_whole(batch).filter(|header| header.is_transactional()) else {
-            return partition.append(batch, Durability::Os, false);
-        };
-        let producer = ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() };
-        engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Os, false))
-    })
+) -> Result<Appended, Error> {
+    let Some(header) = BatchHeader::of_whole(batch).filter(|header| header.is_transactional()) else {
+        return partition.append(batch, Durability::Os, false);
+    };
+    let producer = ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() };
+    engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Os, false))
 }
 
 fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused> {

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -23,9 +23,6 @@ use crate::sync::Arc;
 
 /// Requests of a producer that wait for the disk at the same time.
 const OVERLAPPING_MAX: usize = 16;
-
-/// How long a client has to read an answer for which there is no memory.
-const SENDING_UNCOVERED_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Connection<'m, S> {
     stream: S,
@@ -58,7 +55,7 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
             if is_over && (self.underway.is_empty() || calls::waits_for_others(self.api)) {
                 return Ok(());
             }
-            let was_within_request = self.frames.is_within_request();
+            let (reads, was_within_request) = (self.reads(), self.frames.is_within_request());
             let deadline = self.deadline(since);
             deadline.into_iter().for_each(|(at, _)| timer.as_mut().reset(at));
             tokio::select! {
@@ -72,8 +69,8 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
                     return deadline.and_then(|(_, reason)| reason).map_or(Ok(()), |reason| Err(Closing::because(reason)));
                 }
                 // Also while the client waits for an answer: one that is gone waits for nothing.
-                read = self.frames.read(&mut self.stream), if !is_over && self.frames.has_room() => {
-                    is_over = !read.unwrap_or(false);
+                read = self.frames.read(&mut self.stream), if !is_over && reads => {
+                    is_over = !read?;
                     if !was_within_request {
                         since = Instant::now();
                     }
@@ -82,17 +79,23 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
         }
     }
 
+    /// Whether more is read now. A request that has to wait anyway does not take of the memory that all share.
+    fn reads(&self) -> bool {
+        let may_grow = self.underway.is_empty() || self.api == Api::Produce;
+        self.frames.len() < FREE || may_grow && self.frames.is_within_request()
+    }
+
     /// When the connection is closed if nothing more comes after `since`, and what is wrong then, if anything.
     fn deadline(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
         let config = &self.client.node.config;
         if let Some(deadline) = self.login.deadline() {
             Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
-        } else if self.frames.is_within_request() {
+        } else if self.frames.is_within_request() && self.reads() {
             let reason = "the rest of a request did not come within socket.transfer.timeout.ms";
             Some((since + config.get_socket_transfer_timeout(), Some(reason)))
         } else {
             // Behind a full buffer nobody sees that a client has gone.
-            let is_idle = self.underway.is_empty() || !self.frames.has_room();
+            let is_idle = self.underway.is_empty() || !self.reads();
             is_idle.then(|| (since + config.get_connections_max_idle(), None))
         }
     }
@@ -133,10 +136,9 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
 
     async fn send(&mut self, mut answer: Answer) -> Result<(), Closing> {
         let node = &self.client.node;
-        let is_mapped = self.api == Api::Fetch && node.engine.config.get_read_mode() == ReadMode::Mmap;
-        let covered = self.memory.try_cover(if is_mapped { 0 } else { answer.remaining() });
+        let covered = self.memory.try_cover_answer(answer.memory(node.engine.config.get_read_mode() == ReadMode::Mmap));
         let limits = [
-            covered.is_none().then_some(SENDING_UNCOVERED_MAX),
+            covered.is_none().then_some(Duration::ZERO), // the socket takes it now, or never
             self.login.deadline().map(|deadline| deadline - Instant::now()),
         ];
         let patience = limits.into_iter().flatten().fold(node.config.get_socket_transfer_timeout(), Duration::min);

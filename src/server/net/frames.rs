@@ -4,10 +4,11 @@
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
-use std::io;
 use std::pin::pin;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{Instant, timeout_at};
 
 use super::memory::{FREE, Memory, Portion};
 use crate::server::protocol::{Api, Closing};
@@ -17,6 +18,9 @@ const SIZE_LEN: usize = 4;
 
 /// The largest request but a producer's. Decoded, it can take fifty times as much.
 const DECODED_MAX: usize = 4 << 20;
+
+/// While memory is short, a request that holds some has to grow by so many bytes in so much time.
+const PACE_MIN: (usize, Duration) = (16 << 10, Duration::from_secs(3));
 
 thread_local! {
     /// A buffer of [`FREE`] bytes for the next connection that has something to read on this thread.
@@ -31,11 +35,13 @@ pub(super) struct Frames<'m> {
     start: usize,
     memory: &'m Memory,
     portion: Portion<'m>,
+    /// The length that a large request has to reach next, and by when.
+    due: Option<(usize, Instant)>,
 }
 
 impl<'m> Frames<'m> {
     pub(super) fn new(memory: &'m Memory) -> Self {
-        Frames { bytes: Vec::new(), start: 0, memory, portion: Portion::default() }
+        Frames { bytes: Vec::new(), start: 0, memory, portion: Portion::default(), due: None }
     }
 
     /// The first request without its size, if all of it is there.
@@ -65,20 +71,37 @@ impl<'m> Frames<'m> {
         0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_LEN + size)
     }
 
-    /// Whether more may be read before the first request is done with.
-    pub(super) fn has_room(&self) -> bool {
-        self.len() < FREE || self.is_within_request()
-    }
-
     /// Reads what has come, after [`first`](Frames::first) has accepted the size. False if the client has closed. Nothing is lost if
     /// the future is dropped.
-    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<bool> {
+    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Closing> {
         self.bytes.drain(..std::mem::take(&mut self.start));
         if let Some(size) = self.size().filter(|_| self.bytes.len() == self.bytes.capacity()) {
             let capacity = (SIZE_LEN + size).min(8 * self.bytes.len());
             self.memory.cover(&mut self.portion, capacity).await;
             self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
+            self.due = None;
         }
+        if self.bytes.capacity() <= FREE {
+            return Ok(self.fill(stream).await);
+        }
+        loop {
+            let (len, time) = PACE_MIN;
+            let due = self
+                .due
+                .filter(|(due, _)| self.len() < *due)
+                .unwrap_or_else(|| (self.len() + len, Instant::now() + time));
+            self.due = Some(due);
+            match timeout_at(due.1, self.fill(stream)).await {
+                Ok(is_open) => return Ok(is_open),
+                Err(_) if self.memory.is_short() => {
+                    return Err(Closing::because("a large request has stalled, and others need its memory"));
+                }
+                Err(_) => self.due = None,
+            }
+        }
+    }
+
+    async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> bool {
         poll_fn(|context| {
             if self.bytes.capacity() == 0 {
                 self.bytes = SPARE.take();
@@ -86,7 +109,7 @@ impl<'m> Frames<'m> {
             }
             let read = pin!(stream.read_buf(&mut self.bytes)).poll(context);
             self.give_back();
-            read.map_ok(|len| 0 < len)
+            read.map(|read| read.is_ok_and(|len| 0 < len))
         })
         .await
     }
@@ -103,7 +126,8 @@ impl<'m> Frames<'m> {
         }
     }
 
-    fn len(&self) -> usize {
+    /// Bytes that are not done with.
+    pub(super) fn len(&self) -> usize {
         self.bytes.len() - self.start
     }
 

@@ -10,6 +10,8 @@ pub(super) struct Memory {
     bytes: Semaphore,
     /// Lets one connection go beyond. Else all could be held by half requests, which wait for each other.
     overdraft: Semaphore,
+    /// Answers have as much again: they cannot wait for it, and busy producers must not cost them their connection.
+    answers: Semaphore,
 }
 
 /// A connection's part, until it is dropped.
@@ -21,7 +23,13 @@ pub(super) struct Portion<'m> {
 
 impl Memory {
     pub(super) fn new(bytes: usize) -> Self {
-        Memory { bytes: Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)), overdraft: Semaphore::new(1) }
+        let all = || Semaphore::new(bytes.min(Semaphore::MAX_PERMITS));
+        Memory { bytes: all(), overdraft: Semaphore::new(1), answers: all() }
+    }
+
+    /// Whether the next large request has to wait.
+    pub(super) fn is_short(&self) -> bool {
+        self.overdraft.available_permits() == 0
     }
 
     /// Waits until `portion` is good for `len` bytes.
@@ -38,9 +46,9 @@ impl Memory {
         }
     }
 
-    /// Counts `len` bytes that are taken already, if there is room for them.
-    pub(super) fn try_cover(&self, len: usize) -> Option<SemaphorePermit<'_>> {
-        self.bytes.try_acquire_many(beyond_free(len)).ok()
+    /// Counts an answer of `len` bytes, if there is room for it.
+    pub(super) fn try_cover_answer(&self, len: usize) -> Option<SemaphorePermit<'_>> {
+        self.answers.try_acquire_many(beyond_free(len)).ok()
     }
 }
 

@@ -18,6 +18,8 @@ const COPIED_MAX: usize = 1024;
 pub(in crate::server) struct Answer {
     pieces: VecDeque<Bytes>,
     len: usize,
+    /// How much of it was slices of the log at first.
+    borrowed: usize,
 }
 
 impl Answer {
@@ -27,13 +29,19 @@ impl Answer {
         body.write_to(&mut bytes, call.version)?;
         let mut writing = Writing::new(call);
         writing.add(bytes.freeze());
-        writing.finish()
+        Ok(Answer { borrowed: 0, ..writing.finish()? })
+    }
+
+    /// Bytes of memory that it takes before it is sent. Slices of the log take none if they `are_mapped`.
+    pub(in crate::server) fn memory(&self, are_mapped: bool) -> usize {
+        if are_mapped { self.len - self.borrowed } else { self.len }
     }
 
     /// Puts the next answer behind this one, to be sent with it.
     pub(in crate::server) fn append(&mut self, mut next: Answer) {
         self.pieces.append(&mut next.pieces);
         self.len += next.len;
+        self.borrowed += next.borrowed;
     }
 }
 
@@ -101,7 +109,8 @@ impl Writing {
     }
 
     pub(in crate::server) fn finish(mut self) -> Result<Answer, Closing> {
-        let len = self.own.len() + self.slices.iter().map(|(_, slice)| slice.len()).sum::<usize>();
+        let borrowed: usize = self.slices.iter().map(|(_, slice)| slice.len()).sum();
+        let len = self.own.len() + borrowed;
         let size = i32::try_from(len - 4).map_err(|_| Closing::because(format_args!("an answer has {len} bytes")))?;
         self.own[..4].copy_from_slice(&size.to_be_bytes());
         let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
@@ -111,6 +120,6 @@ impl Writing {
         }
         pieces.push_back(own);
         pieces.retain(|piece| !piece.is_empty());
-        Ok(Answer { pieces, len })
+        Ok(Answer { pieces, len, borrowed })
     }
 }

@@ -44,7 +44,6 @@ impl ProduceRequest {
             reader.end_of_struct(|_, _| Ok(()))?;
         }
         reader.end_of_struct(|_, _| Ok(()))?;
-        reader.end()?;
         Ok(ProduceRequest { transactional_id, acks, timeout_ms, topics })
     }
 }
