@@ -1,5 +1,6 @@
 //! Who is connected, and what a call may use on its behalf.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use super::access::{Access, Operation, Resource};
@@ -32,6 +33,13 @@ pub(super) struct Node {
 pub(super) struct Address {
     pub(super) host: String,
     pub(super) port: u16,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Address { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
 }
 
 /// One connection, as calls see it.

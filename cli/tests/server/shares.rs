@@ -233,6 +233,8 @@ fn a_fetch_has_each_batch_of_its_records_once_and_keeps_its_limits() {
     let server = serve(ServerConfig::new());
     (0..6).for_each(|_| send(server.broker(), 5));
     let mut member = Member::join(&server, "a");
+    assert_eq!(setting(&mut member.wire, "errors.deadletterqueue.topic.name").unwrap(), "");
+    assert_eq!(set(&mut member.wire, "errors.deadletterqueue.topic.name", "dlq.g"), Code::None);
     assert_eq!(member.take(12), [(0, 11, 1)]);
     assert_eq!(member.say(&[(0, 3, &[RELEASE, GAP, RELEASE, REJECT])]), Code::None);
     let again = member.fetch(3, |_| {});
@@ -406,6 +408,24 @@ fn the_settings_of_local_members_hold_for_remote_ones_that_came_first() {
     assert_eq!((a.beat(1).error_code, a.say(&[(0, 0, &[ACCEPT])])), (0, Code::None));
     assert_eq!(ranges(&a.fetch(9, |request| request.share_acquire_mode = 0)), [(1, 1, 1)]);
     assert_eq!(setting(&mut a.wire, "share.order").unwrap(), "key");
+}
+
+#[test]
+fn the_settings_of_local_members_hold_for_a_remote_one_that_is_first_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    for is_first_life in [true, false] {
+        let broker = Broker::open(dir.path()).unwrap();
+        let _jobs = is_first_life.then(|| {
+            broker.create_topic("t", 1, Default::default()).unwrap();
+            send(&broker, 3);
+            local(&broker, ShareConsumerConfig::new().share_order(ShareOrder::Key))
+        });
+        let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+        let mut a = Member::new(Wire::connect(server.local_addr()), &broker, "a");
+        assert_eq!((a.beat(0).error_code, a.take(9)), (0, vec![(0, 0, 1)]));
+        assert_eq!(setting(&mut a.wire, "errors.deadletterqueue.topic.name").unwrap(), "dlq.g");
+        server.close();
+    }
 }
 
 #[test]

@@ -91,12 +91,15 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
         broker.to_properties().into_iter().chain(server.to_properties()).chain(fixed).collect()
     };
     let defaults = all(&BrokerConfig::new(), &ServerConfig::new());
-    Ok(entries(all(&client.engine().config, &client.node.config), &defaults, SET_AT_START))
+    let mut settings: Settings<'_> = all(&client.engine().config, &client.node.config);
+    settings.entry("advertised.listeners").or_insert_with(|| client.server_address.to_string());
+    Ok(entries(settings, &defaults, SET_AT_START))
 }
 
 /// What differs from its default comes from `source`.
 fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
-    let entry = |(name, value)| Entry {
+    let entry = |(name, value): (_, String)| Entry {
+        config_type: type_of(name, &value),
         config_source: if defaults.get(name) == Some(&value) { DEFAULT } else { source },
         name: KafkaString::from_static(name),
         value: Some(text(value)),
@@ -104,6 +107,22 @@ fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> 
         ..Default::default()
     };
     settings.into_iter().map(entry).collect()
+}
+
+/// Kafka's `ConfigType`, as far as a value shows it: every whole number counts as a `LONG`.
+fn type_of(name: &str, value: &str) -> i8 {
+    const BOOLEAN: i8 = 1;
+    const STRING: i8 = 2;
+    const LONG: i8 = 5;
+    const DOUBLE: i8 = 6;
+    const LIST: i8 = 7;
+    match name {
+        "cleanup.policy" | "listeners" | "advertised.listeners" => LIST,
+        _ if value.parse::<bool>().is_ok() => BOOLEAN,
+        _ if value.parse::<i64>().is_ok() => LONG,
+        _ if value.parse::<f64>().is_ok() => DOUBLE,
+        _ => STRING,
+    }
 }
 
 /// Replaces all settings.

@@ -52,7 +52,7 @@ impl Listener {
     }
 
     fn open(address: Address, advertised: Option<Address>, security: Security, config: &ServerConfig) -> Result<Self> {
-        let refused = |error| cannot_listen(&shown(&address), error);
+        let refused = |error| cannot_listen(&address.to_string(), error);
         let found = (address.host.as_str(), address.port).to_socket_addrs().map_err(refused)?;
         let wanted = found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| refused(io::ErrorKind::NotFound.into()))?;
         let is_guarded =
@@ -80,7 +80,7 @@ impl Listener {
     }
 
     pub(in crate::server) fn advertised_addr(&self) -> String {
-        shown(&self.advertised)
+        self.advertised.to_string()
     }
 
     /// Lets clients connect. Needs the server's runtime.
@@ -136,10 +136,6 @@ fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, Address)>> {
     };
     let all: Option<_> = text.split(',').map(str::trim).map(one).collect();
     all.ok_or_else(|| invalid(key, text, "HOST:PORT or NAME://HOST:PORT, with commas in between"))
-}
-
-fn shown(Address { host, port }: &Address) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn cannot_listen(address: &str, error: io::Error) -> Error {

@@ -21,6 +21,9 @@ pub(crate) const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
 const SESSION_KEY: &str = "share.session.timeout.ms";
 const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
 
+/// What stands before the stored keys that local members had.
+const LOCAL: &str = "local:";
+
 /// What the settings of all groups may take, and the longest value: the name of a topic.
 const LEN_MAX: usize = 1 << 20;
 const VALUE_LEN_MAX: usize = 249;
@@ -61,7 +64,7 @@ impl ShareGroups {
     pub(crate) fn settings(&self, name: &str, defaults: Timing) -> Result<Vec<GroupSetting>> {
         let stored = self.shared.settings.of(&self.shared, name)?;
         let (config, timing) = self.interpret(name, &stored, defaults)?;
-        let usual = listed(&ShareConsumerConfig::new().group_id(name), defaults);
+        let usual = listed(&config_of(name, [], &Settings::new())?, defaults);
         let describe = |(key, value): (&'static str, String)| {
             let is_default = !stored.contains_key(key) && usual.get(key) == Some(&value);
             GroupSetting { key, value, is_default }
@@ -121,15 +124,36 @@ impl ShareGroups {
         self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config)))
     }
 
-    /// What a remote member of a group works by.
+    /// What a remote member of a group works by. What it takes from local members is stored: after a restart it may come first.
     pub(super) fn remote_config(&self, name: &str, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
-        self.interpret(name, &self.shared.settings.of(&self.shared, name)?, defaults)
+        let altering = self.shared.settings.altering.try_lock();
+        let stored = self.shared.settings.of(&self.shared, name)?;
+        let present = self.with_local(name, &stored).0;
+        // The next heartbeat tries again: a full disk must not stop those who empty it.
+        if altering.is_some()
+            && present != stored
+            && let Err(error) = self.shared.settings.store(&self.shared, name, &present)
+        {
+            tracing::warn!(group = name, "the settings of local members cannot be stored for remote ones: {error}");
+        }
+        self.interpret(name, &present, defaults)
+    }
+
+    /// Stored settings with those that local members had last, and whether some are there now.
+    fn with_local(&self, name: &str, stored: &Settings) -> (Settings, bool) {
+        let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
+        let mut all = stored.clone();
+        if let Some(rules) = local {
+            all.retain(|key, _| !key.starts_with(LOCAL));
+            all.extend(rules.settings.iter().map(|(key, value)| (format!("{LOCAL}{key}"), value.clone())));
+        }
+        (all, has_local)
     }
 
     /// What local members had holds on behind them, where nothing else is set.
     fn interpret(&self, name: &str, stored: &Settings, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
-        let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
-        let local = local.iter().flat_map(|rules| &rules.settings).map(|(key, value)| (*key, value.as_str()));
+        let (all, has_local) = self.with_local(name, stored);
+        let local = all.iter().filter_map(|(key, value)| Some((key.strip_prefix(LOCAL)?, value.as_str())));
         let nothing = Settings::new();
         let config = config_of(name, local, if has_local { &nothing } else { stored })?;
         let time = |key, default| match stored.get(key).map(|text| (text, text.parse())) {
@@ -148,8 +172,12 @@ fn config_of<'a>(
     stored: &'a Settings,
 ) -> Result<ShareConsumerConfig> {
     let stored = stored.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key));
-    let all: BTreeMap<_, _> = below.into_iter().chain(stored).collect();
+    let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key) && !key.starts_with(LOCAL));
+    let mut all = BTreeMap::from_iter(below);
+    if all.is_empty() {
+        all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: the right to read must not be enough to create and fill a topic
+    }
+    all.extend(stored);
     let config = ShareConsumerConfig::from_properties(all)?.group_id(name);
     config.check().map(|()| config)
 }
