@@ -42,6 +42,8 @@ mod decode;
 mod deletions;
 mod follow;
 mod housekeeping;
+#[cfg(feature = "server")]
+mod in_file;
 mod inflated;
 mod inherited;
 #[cfg(test)]
@@ -101,6 +103,8 @@ pub(crate) use clean::{Cleanable, Cleaned, CleaningMemory, Pace};
 pub(crate) use counts::LogCounts;
 pub(crate) use decision::{Found, Judge};
 pub(crate) use follow::PARTITION_METADATA;
+#[cfg(feature = "server")]
+pub(crate) use in_file::InFile;
 pub(crate) use inflated::Inflating;
 pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
 pub(crate) use log::{Log, LogPlace};

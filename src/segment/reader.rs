@@ -87,6 +87,12 @@ impl SegmentReader {
         self.bytes.is_mapped()
     }
 
+    /// Whether it is mapped, and from this very file.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_map_of(&self, file: &dyn crate::sys::DiskFile) -> bool {
+        self.bytes.is_map_of(file)
+    }
+
     /// The mapped bytes of `range`; `None` if any of them was never written, or if nothing is mapped.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {

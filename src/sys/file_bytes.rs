@@ -101,6 +101,12 @@ impl FileBytes {
         matches!(self.0, Source::Mapped(_))
     }
 
+    /// Whether they are mapped, and from this very file.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_map_of(&self, file: &dyn DiskFile) -> bool {
+        matches!(&self.0, Source::Mapped(map) if map.is_of(file.as_file()))
+    }
+
     /// The mapped bytes of `range`; `None` if any of them is not published, or if nothing is mapped.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {

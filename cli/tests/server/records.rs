@@ -40,6 +40,24 @@ fn what_is_sent_in_any_version_comes_back_in_every_version_as_the_file_has_it() 
 }
 
 #[test]
+fn an_answer_stays_whole_when_other_files_get_the_names_of_its_segments() {
+    let server = serve(ServerConfig::new());
+    let fill = |byte| {
+        server.broker().delete_topic("t").unwrap();
+        server.broker().create_topic("t", 1, TopicConfig::new().segment_bytes(1 << 20)).unwrap();
+        let (mut wire, batch) = (Wire::to(&server), batch(&vec![byte; 900_000]));
+        (0..16).for_each(|_| drop(wire.ask(9, &produce("t", &batch)))); // more than a socket holds
+        (wire, batch)
+    };
+    let (mut slow, first) = fill(1);
+    slow.send(12, &fetch("t", 0));
+    slow.0.peek(&mut [0]).unwrap();
+    fill(2);
+    let records = fetched(slow.receive::<k::FetchRequestData>(12)).records.unwrap();
+    assert_eq!(records.chunks(first.len()).filter(|batch| batch[8..] == first[8..]).count(), 16);
+}
+
+#[test]
 fn answers_keep_the_order_of_requests_wherever_the_stream_is_cut() {
     let (server, batches) = (serve(ServerConfig::new()), [batch(b"a"), batch(&[1; 50_000]), batch(&[2; 140_000])]);
     let mut wire = Wire::to(&server);

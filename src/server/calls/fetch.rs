@@ -208,6 +208,6 @@ fn write_batches(
         fields.i32(-1); // there is no other replica
     }
     fields.array_count(fetched.map_or(0, Fetched::len))?;
-    fetched.into_iter().flat_map(Fetched::slices).for_each(|slice| writing.add(slice));
+    fetched.into_iter().for_each(|fetched| writing.add_fetched(fetched));
     Ok(())
 }

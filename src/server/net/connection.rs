@@ -9,12 +9,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::frames::Frames;
 use super::memory::{FREE, Memory, Portion};
+use super::socket::{self, Socket};
 use crate::config::ReadMode;
 use crate::server::calls::{self, Login, Underway};
 use crate::server::client::Client;
@@ -36,7 +36,7 @@ pub(super) struct Connection<'m, S> {
     api: Api,
 }
 
-impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
+impl<'m, S: Socket> Connection<'m, S> {
     pub(super) fn new(stream: S, client: Arc<Client>, login: Login, memory: &'m Memory) -> Self {
         let (frames, underway) = (Frames::new(memory), VecDeque::new());
         Connection { stream, client, login, memory, frames, underway, api: Api::ApiVersions }
@@ -134,7 +134,7 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
         self.send(answer).await.and(outcome)
     }
 
-    async fn send(&mut self, mut answer: Answer) -> Result<(), Closing> {
+    async fn send(&mut self, answer: Answer) -> Result<(), Closing> {
         let node = &self.client.node;
         let covered = self.memory.try_cover_answer(answer.memory(node.engine.config.get_read_mode() == ReadMode::Mmap));
         let limits = [
@@ -142,10 +142,7 @@ impl<'m, S: AsyncRead + AsyncWrite + Unpin> Connection<'m, S> {
             self.login.deadline().map(|deadline| deadline - Instant::now()),
         ];
         let patience = limits.into_iter().flatten().fold(node.config.get_socket_transfer_timeout(), Duration::min);
-        let sent = timeout(patience, async {
-            self.stream.write_all_buf(&mut answer).await?;
-            self.stream.flush().await
-        });
+        let sent = timeout(patience, socket::send(&mut self.stream, answer));
         Ok(sent.await.map_err(|_| Closing::because("the client does not read its answers in time"))??)
     }
 }

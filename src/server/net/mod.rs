@@ -6,6 +6,7 @@ mod listener;
 mod memory;
 mod network;
 mod places;
+mod socket;
 
 pub(super) use listener::Listener;
 pub(super) use network::Network;

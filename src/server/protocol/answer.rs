@@ -8,15 +8,22 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::call::Call;
 use super::codes::Closing;
 use super::messages::{Api, ResponseBody};
+use crate::log::{Fetched, InFile};
 use crate::primitive::{Encoding, Writer};
 
 /// Slices up to this size are copied: that costs less than a piece of its own.
 const COPIED_MAX: usize = 1024;
 
+/// From this size on it pays to open a slice's file.
+const FROM_FILE_MIN: usize = 64 << 10;
+
+/// Bytes, and where they lie if they are better sent from there.
+type Piece = (Bytes, Option<InFile>);
+
 /// What is still to be sent to a client, sizes and headers included. The default is no answer at all.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Answer {
-    pieces: VecDeque<Bytes>,
+    pieces: VecDeque<Piece>,
     len: usize,
     /// How much of it was slices of the log at first.
     borrowed: usize,
@@ -37,6 +44,11 @@ impl Answer {
         if are_mapped { self.len - self.borrowed } else { self.len }
     }
 
+    /// Where the next [chunk](Buf::chunk) lies, once, if it is better sent from there.
+    pub(in crate::server) fn take_in_file(&mut self) -> Option<InFile> {
+        self.pieces.front_mut()?.1.take()
+    }
+
     /// Puts the next answer behind this one, to be sent with it.
     pub(in crate::server) fn append(&mut self, mut next: Answer) {
         self.pieces.append(&mut next.pieces);
@@ -51,19 +63,23 @@ impl Buf for Answer {
     }
 
     fn chunk(&self) -> &[u8] {
-        self.pieces.front().map_or(&[], |piece| piece)
+        self.pieces.front().map_or(&[], |(bytes, _)| bytes)
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
-            *slice = IoSlice::new(piece);
+        let mut count = 0;
+        for (slice, (bytes, _)) in
+            slices.iter_mut().zip(self.pieces.iter().take_while(|(_, in_file)| in_file.is_none()))
+        {
+            *slice = IoSlice::new(bytes);
+            count += 1;
         }
-        slices.len().min(self.pieces.len())
+        count
     }
 
     fn advance(&mut self, mut count: usize) {
         self.len -= count;
-        while let Some(piece) = self.pieces.front_mut() {
+        while let Some((piece, _)) = self.pieces.front_mut() {
             if count < piece.len() {
                 return piece.advance(count);
             }
@@ -79,7 +95,7 @@ pub(in crate::server) struct Writing {
     /// All that was made for it, beginning with room for the size.
     own: Vec<u8>,
     /// What goes in between, and before which byte of `own`.
-    slices: Vec<(usize, Bytes)>,
+    slices: Vec<(usize, Piece)>,
 }
 
 impl Writing {
@@ -104,22 +120,32 @@ impl Writing {
     pub(in crate::server) fn add(&mut self, slice: Bytes) {
         match slice.len() {
             0..=COPIED_MAX => self.own.extend_from_slice(&slice),
-            _ => self.slices.push((self.own.len(), slice)),
+            _ => self.slices.push((self.own.len(), (slice, None))),
+        }
+    }
+
+    /// Adds the batches of a fetch.
+    pub(in crate::server) fn add_fetched(&mut self, fetched: &Fetched) {
+        for (slice, in_file) in fetched.slices_in_files() {
+            match slice.len() {
+                FROM_FILE_MIN.. => self.slices.push((self.own.len(), (slice, Some(in_file)))),
+                _ => self.add(slice),
+            }
         }
     }
 
     pub(in crate::server) fn finish(mut self) -> Result<Answer, Closing> {
-        let borrowed: usize = self.slices.iter().map(|(_, slice)| slice.len()).sum();
+        let borrowed: usize = self.slices.iter().map(|(_, (slice, _))| slice.len()).sum();
         let len = self.own.len() + borrowed;
         let size = i32::try_from(len - 4).map_err(|_| Closing::because(format_args!("an answer has {len} bytes")))?;
         self.own[..4].copy_from_slice(&size.to_be_bytes());
         let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
         for (at, slice) in self.slices {
-            pieces.extend([own.split_to(at - taken), slice]);
+            pieces.extend([(own.split_to(at - taken), None), slice]);
             taken = at;
         }
-        pieces.push_back(own);
-        pieces.retain(|piece| !piece.is_empty());
+        pieces.push_back((own, None));
+        pieces.retain(|(bytes, _)| !bytes.is_empty());
         Ok(Answer { pieces, len, borrowed })
     }
 }

@@ -16,6 +16,11 @@ impl Mapping {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    #[cfg(feature = "server")]
+    pub(crate) fn is_of(&self, _file: &File) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn capacity(&self) -> FilePos {
         match *self {}
     }

@@ -25,6 +25,8 @@ use crate::types::FilePos;
 #[derive(Debug)]
 pub(crate) struct Mapping {
     map: Mmap,
+    #[cfg(feature = "server")]
+    identity: Option<(u64, u64)>,
     /// Whether the system tells this user which pages are in memory.
     #[cfg(target_os = "linux")]
     tells_residency: bool,
@@ -95,6 +97,12 @@ pub(crate) fn begin_sync(file: &File, range: Range<u64>) {
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
+/// Device and inode.
+#[cfg(feature = "server")]
+fn identity(file: &File) -> Option<(u64, u64)> {
+    file.metadata().ok().map(|found| (found.dev(), found.ino()))
+}
+
 impl Mapping {
     /// Maps `capacity` bytes of `file`, of which `published` are there and final. A capacity beyond the end of the
     /// file reserves address space for growth; it costs no memory. An error if this process has as many maps as logs may
@@ -109,11 +117,19 @@ impl Mapping {
         let map = unsafe { MmapOptions::new().len(len).map(file) }?;
         Ok(Mapping {
             map,
+            #[cfg(feature = "server")]
+            identity: identity(file),
             #[cfg(target_os = "linux")]
             tells_residency: tells_residency(file),
             published: Arc::clone(published),
             _count: count,
         })
+    }
+
+    /// Whether this is the file that is mapped. No other can get its number while the map is there.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_of(&self, file: &File) -> bool {
+        self.identity.is_some() && self.identity == identity(file)
     }
 
     /// Bytes reserved.

@@ -1,0 +1,48 @@
+//! How an answer gets into a socket. On Linux, and without TLS, records go there from their file without a copy.
+
+use std::future::Future;
+use std::io;
+
+use bytes::Buf;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+use crate::log::InFile;
+use crate::server::protocol::Answer;
+
+pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {
+    /// Sends bytes from their file, as far as that works, and returns how many. The rest is to be written as usual.
+    fn send_file(&mut self, _bytes: InFile) -> impl Future<Output = usize> + Send {
+        async { 0 }
+    }
+}
+
+impl Socket for TlsStream<TcpStream> {}
+
+impl Socket for TcpStream {
+    #[cfg(target_os = "linux")]
+    async fn send_file(&mut self, bytes: InFile) -> usize {
+        let Some((file, range)) = bytes.open() else { return 0 };
+        let (mut sent, mut at) = (0, range.start.into());
+        while sent < range.len() {
+            let send = || Ok(rustix::fs::sendfile(&*self, file.as_file(), Some(&mut at), range.len() - sent)?);
+            match self.async_io(tokio::io::Interest::WRITABLE, send).await {
+                Ok(0) | Err(_) => break,
+                Ok(len) => sent += len,
+            }
+        }
+        sent
+    }
+}
+
+pub(super) async fn send(socket: &mut impl Socket, mut answer: Answer) -> io::Result<()> {
+    while answer.has_remaining() {
+        if let Some(bytes) = answer.take_in_file() {
+            answer.advance(socket.send_file(bytes).await);
+        } else if socket.write_buf(&mut answer).await? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+    }
+    socket.flush().await
+}
