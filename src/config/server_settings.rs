@@ -88,7 +88,7 @@ settings! {
 
         /// `queued.max.request.bytes`: what all requests may take of the memory, beyond 128 KiB for each connection. When it is used up,
         /// one large request is read at a time. Answers that clients have yet to read have as much again, and so has a batch while it is
-        /// decompressed. Default 268435456 (256 MiB), range 1048576 to 2147483647.
+        /// decompressed. Members of groups have half as much. Default 268435456 (256 MiB), range 1048576 to 2147483647.
         "queued.max.request.bytes" in "1048576 to 2147483647 bytes" if |bytes| (1_048_576..=I32_MAX as usize).contains(bytes);
         queued_max_request_bytes: usize = 256 << 20;
         fn queued_max_request_bytes(bytes: usize) = bytes, get_queued_max_request_bytes;
@@ -223,9 +223,23 @@ impl ServerConfig {
     }
 
     /// Whether a key is for [`from_properties`](Self::from_properties), in a file that has those of a
-    /// [`BrokerConfig`](crate::BrokerConfig), too. All keys about TLS, SASL and rights are, so that none is without effect unnoticed.
+    /// [`BrokerConfig`](crate::BrokerConfig), too. All keys about TLS, SASL, rights and connections are, so that none is without effect unnoticed.
     pub fn is_key(name: &str) -> bool {
-        [OF_TOPICS, "ssl.", "sasl.", "listener.", "super.users"].iter().any(|begin| name.starts_with(begin))
+        [
+            OF_TOPICS,
+            "acl.",
+            "advertised.",
+            "credentials.",
+            "max.connection",
+            "connections.",
+            "socket.request.",
+            "ssl.",
+            "sasl.",
+            "listener.",
+            "super.users",
+        ]
+        .iter()
+        .any(|begin| name.starts_with(begin))
             || SERVER_KEYS.iter().any(|key| key.name == name)
     }
 
@@ -247,15 +261,15 @@ impl ServerConfig {
             ));
         }
         match (&self.ssl_certificate_location, &self.ssl_key_location, &self.ssl_ca_location, self.ssl_client_auth) {
-            (Some(_), None, ..) => Err(invalid("ssl.key.location", "", "the key of the certificate")),
+            (Some(_), None, ..) => Err(invalid("ssl.key.location", "unset", "the key of the certificate")),
             (None, Some(_), ..) | (None, _, Some(_), _) => {
-                Err(invalid("ssl.certificate.location", "", "the server's certificate, which TLS needs"))
+                Err(invalid("ssl.certificate.location", "unset", "the server's certificate, which TLS needs"))
             }
             (.., Some(_), ClientAuth::None) => {
                 Err(invalid("ssl.client.auth", "none", "required or requested, because ssl.ca.location is set"))
             }
             (.., None, ClientAuth::Requested | ClientAuth::Required) => {
-                Err(invalid("ssl.ca.location", "", "the authorities that sign the certificates of clients"))
+                Err(invalid("ssl.ca.location", "unset", "the authorities that sign the certificates of clients"))
             }
             _ => Ok(()),
         }

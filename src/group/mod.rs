@@ -24,6 +24,8 @@ mod heartbeat;
 mod links;
 mod machine;
 mod member;
+#[cfg(feature = "server")]
+mod member_memory;
 mod modern;
 mod offsets_log;
 mod pending;

@@ -8,6 +8,7 @@ pub(crate) use super::event::{
 };
 use super::group::{Kind, offset_record};
 use super::member::Call;
+pub(crate) use super::member_memory::MemberMemory;
 pub(crate) use super::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use super::record::GroupMetadata;
 use super::recorded::Recorded;

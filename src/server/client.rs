@@ -8,6 +8,7 @@ use super::protocol::{Closing, ErrorCode, Refused};
 use super::threads::{Lane, Lanes};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
+use crate::group::remote::MemberMemory;
 use crate::share::remote::{RemoteMembers, Session};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
@@ -25,6 +26,7 @@ pub(super) struct Node {
     pub(super) id: i32,
     pub(super) access: Access,
     pub(super) lanes: Lanes,
+    pub(super) member_memory: MemberMemory,
     pub(super) share_members: Arc<RemoteMembers>,
 }
 

@@ -13,6 +13,7 @@ mod client;
 mod durability_tests;
 mod net;
 mod protocol;
+mod seldom;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod server;
 mod threads;

@@ -15,6 +15,7 @@ use super::threads::{Lane, Lanes, Threads};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
+use crate::group::remote::MemberMemory;
 use crate::share::remote::RemoteMembers;
 use crate::sync::Arc;
 
@@ -71,6 +72,7 @@ impl Server {
         let share_members = RemoteMembers::new(&broker.engine().shares, &config);
         let node = Arc::new(Node {
             engine: Arc::clone(broker.engine()),
+            member_memory: MemberMemory::new(config.get_queued_max_request_bytes() / 2),
             config,
             cluster_id,
             id,

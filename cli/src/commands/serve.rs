@@ -40,14 +40,14 @@ pub(crate) struct Serve {
     /// Where to listen; port 0 is any that is free [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// Where clients reach this server, if that is another address
+    /// Where clients reach this server, if that is another address; with several listeners NAME://HOST:PORT
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// The server's certificate for TLS, as PEM
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<String>,
     /// Its private key, as PEM
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<String>,
     /// Clients need a certificate that one of these authorities has signed
     #[arg(long, value_name = "FILE")]
@@ -70,7 +70,7 @@ pub(crate) struct Serve {
     /// One such setting; repeat it for more
     #[arg(short = 'X', long, value_name = "KEY=VALUE")]
     property: Vec<String>,
-    /// Start, connect to the addresses that clients are told, and end
+    /// Start, connect to the addresses that clients are told, and end; certificates are not judged
     #[arg(long)]
     check: bool,
     /// What is written to standard error: off, error, warn, info or debug
@@ -125,7 +125,14 @@ impl Serve {
         ];
         all.extend(flags.into_iter().filter_map(|(key, value)| Some((key, value?))));
         let (server, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| ServerConfig::is_key(key.trim()));
-        Ok((ServerConfig::from_properties(server)?, BrokerConfig::from_properties(broker)?))
+        if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
+            return failed(format!("{key} has no effect here: remove it, and name the directory with -d"));
+        }
+        let with_hint = |error: thalweg::Error| match error.to_string().contains("TopicConfig") {
+            true => Failure::from(error).and("; defaults of topics are written like topic.retention.ms"),
+            false => error.into(),
+        };
+        Ok((ServerConfig::from_properties(server)?, BrokerConfig::from_properties(broker).map_err(with_hint)?))
     }
 }
 

@@ -55,7 +55,8 @@ impl Users {
 
 fn password() -> Result<String> {
     if !io::stdin().is_terminal() {
-        let line = io::stdin().lock().take(LINE_MAX).lines().next().transpose()?.unwrap_or_default();
+        let line = io::stdin().lock().take(LINE_MAX).lines().next().transpose();
+        let line = line.or_else(|error| failed(format!("the password cannot be read: {error}")))?.unwrap_or_default();
         return Ok(line.trim_start_matches('\u{feff}').to_owned());
     }
     let password = rpassword::prompt_password("Password: ")?;

@@ -180,11 +180,16 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
         assert_eq!(error.file(), Some(file));
         error.to_string()
     };
+    let unused =
+        Server::bind(server.broker(), files.with_passwords().listeners("PLAINTEXT://127.0.0.1:0")).unwrap_err();
+    assert!(unused.to_string().contains("would have no effect"), "{unused}");
     for line in [
         "deny bob read topic",
         "deny bob raed topic t",
         "deny bob,eve all cluster",
         "deny bob read topic *x",
+        "deny bob read topic a/b",
+        "deny bob\u{200b} all cluster",
         "deny \"bob",
     ] {
         fs::write(files.path("rules"), format!("# first\n{line}")).unwrap();

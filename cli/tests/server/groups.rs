@@ -216,3 +216,17 @@ fn a_group_takes_neither_huge_members_nor_any_number() {
     let mut codes = (0..1001).map(|_| Code::from(wire.ask(9, &join("g")).error_code));
     assert_eq!(codes.position(|code| code == Code::GroupMaxSizeReached), Some(1000));
 }
+
+#[test]
+fn members_of_all_groups_together_have_a_limit_that_leaves_room_for_small_ones() {
+    let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
+    let join_with = |group, len| {
+        let mut request = join(group);
+        request.protocols[0].metadata = vec![0; len].into();
+        Code::from(Wire::to(&server).ask(3, &request).error_code)
+    };
+    let codes = [join_with("a", 300_000), join_with("b", 300_000), join_with("c", 100)];
+    assert_eq!(codes, [Code::None, Code::CoordinatorNotAvailable, Code::None]);
+    server.broker().remove_group_members("a", None).unwrap();
+    eventually(|| join_with("b", 300_000) == Code::None);
+}

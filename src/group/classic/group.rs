@@ -175,6 +175,12 @@ impl ClassicGroup {
         self.members.len() + self.pending.len()
     }
 
+    /// Bytes of what its members have said.
+    #[cfg(feature = "server")]
+    pub(in crate::group) fn said_len(&self) -> usize {
+        self.members.iter().map(Member::said_len).sum()
+    }
+
     /// Whether a static member has this instance id.
     #[cfg(feature = "server")]
     pub(in crate::group) fn has_instance(&self, instance_id: &str) -> bool {

@@ -117,6 +117,15 @@ impl Member {
         chosen.map_or(&[], |protocol| &protocol.metadata)
     }
 
+    /// Bytes of its names, its offers and its assignment.
+    #[cfg(feature = "server")]
+    pub(super) fn said_len(&self) -> usize {
+        let offers = self.protocols.iter().map(|offer| size_of::<Protocol>() + offer.name.len() + offer.metadata.len());
+        offers.chain(self.instance_id.as_ref().map(String::len)).sum::<usize>()
+            + self.client_id.len()
+            + self.assignment.len()
+    }
+
     /// The member as it is recorded.
     pub(super) fn recorded(&self, protocol: Option<&str>) -> MemberMetadata {
         MemberMetadata {

@@ -203,6 +203,17 @@ impl ModernGroup {
         self.records.is_unknown()
     }
 
+    /// Bytes of what its members have said.
+    #[cfg(feature = "server")]
+    pub(crate) fn said_len(&self) -> usize {
+        let of_member = |said: &ConsumerMember| -> usize {
+            let names =
+                [&said.instance_id, &said.rack_id, &said.pattern].into_iter().flatten().chain([&said.client_id]);
+            names.chain(&said.topics).map(|name| size_of::<String>() + name.len()).sum()
+        };
+        self.records.members.iter().map(|(id, member)| id.len() + of_member(&member.description)).sum()
+    }
+
     /// Number of members.
     #[cfg(feature = "server")]
     pub(crate) fn size(&self) -> usize {

@@ -92,7 +92,12 @@ pub(super) fn read(path: &Path, readers: Readers) -> Result<String> {
     let mut bytes = Vec::new();
     File::open(path).and_then(|file| file.take(LEN_MAX).read_to_end(&mut bytes)).map_err(failed)?;
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| unusable(path, "this is not text in UTF-8: save it with that encoding"))?;
+    let text = text.ok_or_else(|| {
+        unusable(
+            path,
+            "this is not text in UTF-8: save text with that encoding, and convert certificates and keys to PEM",
+        )
+    })?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 

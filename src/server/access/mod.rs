@@ -9,7 +9,7 @@ mod users;
 use rules::Rules;
 pub(super) use rules::{Operation, Resource};
 pub(super) use sasl::{Exchange, Step};
-pub(super) use tls::principal_of;
+pub(super) use tls::{explain, principal_of};
 use tokio_rustls::TlsAcceptor;
 pub(super) use users::Users;
 pub use users::{remove_user, set_password};

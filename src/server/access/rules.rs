@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use super::files::{self, Readers};
+use crate::topic::check_topic_name;
 
 /// Kafka's operations, with its numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +133,11 @@ impl Rule {
             ("cluster", []) => Resource::Cluster,
             _ => return Err(FORM.into()),
         };
+        if let Resource::Topic(name) = resource
+            && check_topic_name(&name.replace('*', "_")).is_err()
+        {
+            return Err(format!("no topic can be called {name:?}"));
+        }
         let ((kind, name), possible) = (resource.parts(), resource.operations());
         let operation = |word: &str| {
             possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
@@ -151,7 +157,8 @@ impl Rule {
 impl Pattern {
     /// Refuses what looks like more than it is: a denial that never applies would go unnoticed.
     fn new(text: &str) -> Result<Self, String> {
-        match text.is_empty() || text.strip_suffix('*').unwrap_or(text).contains(['*', ',', '\'', '“', '”']) {
+        let is_odd = |letter: char| "*?,;'".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
+        match text.is_empty() || text.strip_suffix('*').unwrap_or(text).contains(is_odd) {
             true => Err(format!("{text:?} is not one name, with * at its end at most")),
             false => Ok(Pattern(text.to_owned())),
         }

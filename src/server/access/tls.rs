@@ -45,8 +45,24 @@ pub(super) fn acceptor(
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, secret))
-        .map_err(|error| unusable(certificate, format!("the certificate and its key cannot be used: {error}")))?;
+        .map_err(|error| unusable(certificate, explain(&error)))?;
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// Common mistakes in plain words.
+pub(in crate::server) fn explain(error: &rustls::Error) -> String {
+    let text = error.to_string();
+    let plain = match error {
+        rustls::Error::InconsistentKeys(_) => {
+            "the key is not that of the first certificate, which has to be the server's own"
+        }
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => "the client does not speak TLS",
+        _ if text.contains("UnsupportedCertVersion") => {
+            "the certificate is not X.509 version 3: make it with an extension, such as subjectAltName"
+        }
+        _ => return text,
+    };
+    plain.to_owned()
 }
 
 /// The cryptography that the application has chosen for the process, if it has.

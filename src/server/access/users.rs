@@ -166,6 +166,9 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
     if !(1..=255).contains(&user.len()) || !user.bytes().all(is_allowed) {
         return Err(Error::illegal_argument("a user's name is 1 to 255 ASCII letters, digits and ._-@+/"));
     }
+    if user == super::ANONYMOUS {
+        return Err(Error::illegal_argument("ANONYMOUS is the principal of clients without a name: choose another"));
+    }
     if !(1..=1024).contains(&password.len()) || password.contains(char::is_control) {
         return Err(Error::illegal_argument("a password is 1 to 1024 bytes, without control characters"));
     }

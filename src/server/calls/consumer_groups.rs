@@ -24,6 +24,9 @@ use crate::topic::id_text;
 const LEAVES: i32 = -1;
 const WILL_RETURN: i32 = -2;
 
+/// A member that says no more than so many bytes is heard however short memory is.
+const SILENT_MAX: usize = 1024;
+
 pub(super) fn consumer_group_heartbeat(client: &Client, call: &Call, request: Heartbeat) -> Result<Response, Closing> {
     check_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
     check_count(request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()))?;
@@ -32,7 +35,7 @@ pub(super) fn consumer_group_heartbeat(client: &Client, call: &Call, request: He
 }
 
 fn heartbeat(client: &Client, call: &Call, mut asked: Heartbeat) -> Result<Response, Refused> {
-    check(client, &asked)?;
+    check(client, call, &asked)?;
     let (coordinator, group) = (&client.engine().coordinator, asked.group_id.as_str());
     if let member_epoch @ (LEAVES | WILL_RETURN) = asked.member_epoch {
         coordinator.leave_modern(group, &leaving(&asked.member_id, &asked.instance_id), member_epoch == WILL_RETURN)?;
@@ -60,13 +63,18 @@ fn heartbeat(client: &Client, call: &Call, mut asked: Heartbeat) -> Result<Respo
     })
 }
 
-fn check(client: &Client, asked: &Heartbeat) -> Result<(), Refused> {
+fn check(client: &Client, call: &Call, asked: &Heartbeat) -> Result<(), Refused> {
     client.check(Operation::Read, Resource::Group(asked.group_id.as_str()))?;
     let topics = asked.subscribed_topic_names.iter().flatten();
     topics.clone().try_for_each(|topic| client.check(Operation::Describe, Resource::Topic(topic.as_str())))?;
     let others = [&asked.instance_id, &asked.rack_id, &asked.subscribed_topic_regex, &asked.server_assignor];
     let names = topics.chain(others.into_iter().flatten()).chain([&asked.member_id]);
-    check_member(names.clone().map(KafkaString::len).sum(), names)
+    let len = names.clone().map(KafkaString::len).sum::<usize>() + asked.group_id.len() + call.client_id.len();
+    check_member(len, names)?;
+    if asked.member_epoch == 0 || SILENT_MAX < len {
+        client.node.member_memory.take(&client.engine().coordinator, len)?;
+    }
+    Ok(())
 }
 
 fn event(client: &Client, call: &Call, asked: &Heartbeat) -> ConsumerHeartbeat {

@@ -27,10 +27,12 @@ pub(super) fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
         let response = wire::JoinGroupResponseData { error_code, member_id: asked.member_id, ..Default::default() };
         return Ok(Box::pin(async move { Answer::to(&call, &response) }));
     }
+    let len = body.len() + call.client_id.len();
     let (group, join) = (asked.group_id.to_string(), joining(&client, &call, &asked));
     let (member_id, protocol_type) = (asked.member_id.to_string(), join.protocol_type.clone());
     Ok(Box::pin(async move {
-        let answer = ask(&client, move |coordinator, waiter| coordinator.join_remote(&group, join, waiter)).await?;
+        let answer =
+            ask(&client, len, move |coordinator, waiter| coordinator.join_remote(&group, join, waiter)).await?;
         let response = match answer {
             Ok(group::Answer::Joined(Ok(joined))) => joined_response(joined, protocol_type),
             other => {
@@ -106,9 +108,9 @@ fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResp
 }
 
 pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
-    let (asked, Request { client, call, .. }): (wire::SyncGroupRequestData, _) = (request.decode()?, request);
+    let (asked, Request { client, call, body }): (wire::SyncGroupRequestData, _) = (request.decode()?, request);
     check_count([asked.assignments.len()])?;
-    let group = asked.group_id.to_string();
+    let (group, len) = (asked.group_id.to_string(), body.len());
     let sync = SyncGroup {
         member: identity(&asked.member_id, &asked.group_instance_id, asked.generation_id),
         protocol_type: owned(&asked.protocol_type),
@@ -122,7 +124,9 @@ pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
         match client.check(Operation::Read, Resource::Group(&group)) {
             Err(refused) => response.error_code = refused.error_code,
             Ok(()) => {
-                match ask(&client, move |coordinator, waiter| coordinator.sync_remote(&group, sync, waiter)).await? {
+                match ask(&client, len, move |coordinator, waiter| coordinator.sync_remote(&group, sync, waiter))
+                    .await?
+                {
                     Ok(group::Answer::Synced(Ok(assignment))) => response.assignment = assignment.into(),
                     other => response.error_code = Refused::from(refusal_in(other)).error_code,
                 }
@@ -132,14 +136,19 @@ pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
     }))
 }
 
-/// Asks on a thread that may wait for the disk, and waits for the other members without one.
+/// Asks on a thread that may wait for the disk, and waits for the other members without one. The group may keep `len` bytes.
 async fn ask(
     client: &Arc<Client>,
+    len: usize,
     ask: impl FnOnce(&Coordinator, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
 ) -> Result<Result<group::Answer, Refusal>, Closing> {
     let waiter = Arc::<Waiter>::default();
     let told = Arc::clone(&waiter);
-    let call = match client.wait_for(Lane::Members, move |client| ask(&client.engine().coordinator, &told)).await? {
+    let asked = client.wait_for(Lane::Members, move |client| {
+        let coordinator = &client.engine().coordinator;
+        client.node.member_memory.take(coordinator, len).and_then(|()| ask(coordinator, &told))
+    });
+    let call = match asked.await? {
         Ok(call) => call,
         Err(refusal) => return Ok(Err(refusal)),
     };

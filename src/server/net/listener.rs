@@ -1,7 +1,7 @@
 //! Where a server listens, how its clients are let in there, and what they are told about it.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::{fmt, io};
 
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -17,6 +17,12 @@ const BACKLOG: u32 = 4096;
 pub(super) struct Security {
     pub(super) has_tls: bool,
     pub(super) has_sasl: bool,
+}
+
+impl fmt::Display for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.has_sasl { "SASL_" } else { "" }, if self.has_tls { "SSL" } else { "PLAINTEXT" })
+    }
 }
 
 /// A socket that has its address, and where clients reach it.
@@ -48,7 +54,15 @@ impl Listener {
         let open = |((name, address), advertised): ((Option<String>, _), _)| {
             Listener::open(address, advertised, security(name.as_deref(), config)?, config)
         };
-        listeners.into_iter().zip(advertised).map(open).collect()
+        let all: Vec<Listener> = listeners.into_iter().zip(advertised).map(open).collect::<Result<_>>()?;
+        let has_tls = all.iter().any(|listener| listener.security.has_tls);
+        let has_sasl = all.iter().any(|listener| listener.security.has_sasl);
+        if (Security { has_tls, has_sasl }) != security(None, config)? {
+            let expected =
+                "a protocol with TLS for the certificate and with SASL for the credentials, which would have no effect";
+            return Err(invalid("listeners", config.get_listeners(), expected));
+        }
+        Ok(all)
     }
 
     fn open(address: Address, advertised: Option<Address>, security: Security, config: &ServerConfig) -> Result<Self> {
@@ -63,8 +77,9 @@ impl Listener {
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
         if advertised.is_none() && wanted.ip().is_unspecified() {
-            let expected = "the name under which clients reach this machine, because it listens at all its addresses";
-            return Err(invalid("advertised.listeners", "", expected));
+            let expected = "the name under which clients reach this machine, because it listens at all its addresses; \
+                            with several listeners as NAME://HOST:PORT";
+            return Err(invalid("advertised.listeners", "unset", expected));
         }
         let socket = bind(wanted).map_err(refused)?;
         let local = socket.local_addr().map_err(refused)?;
@@ -117,10 +132,14 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
         }
     };
     if has_tls && !set_up.has_tls {
-        return Err(invalid("ssl.certificate.location", "", "the server's certificate, because a listener has TLS"));
+        return Err(invalid(
+            "ssl.certificate.location",
+            "unset",
+            "the server's certificate, because a listener has TLS",
+        ));
     }
     if has_sasl && !set_up.has_sasl {
-        return Err(invalid("credentials.file", "", "the file of users, because a listener has SASL"));
+        return Err(invalid("credentials.file", "unset", "the file of users, because a listener has SASL"));
     }
     Ok(Security { has_tls, has_sasl })
 }
@@ -134,8 +153,11 @@ fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, Address)>> {
         let host = if host.is_empty() { "0.0.0.0" } else { host };
         Some((name.map(str::to_ascii_uppercase), Address { host: host.to_owned(), port: port.parse().ok()? }))
     };
-    let all: Option<_> = text.split(',').map(str::trim).map(one).collect();
-    all.ok_or_else(|| invalid(key, text, "HOST:PORT or NAME://HOST:PORT, with commas in between"))
+    // Kafka's files name one for its nodes among themselves.
+    let all: Option<Vec<_>> =
+        text.split(',').map(str::trim).filter(|part| !part.starts_with("CONTROLLER://")).map(one).collect();
+    all.filter(|all| !all.is_empty())
+        .ok_or_else(|| invalid(key, text, "HOST:PORT or NAME://HOST:PORT, with commas in between"))
 }
 
 fn cannot_listen(address: &str, error: io::Error) -> Error {

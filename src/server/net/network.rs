@@ -13,10 +13,11 @@ use super::listener::{Listener, Security};
 use super::memory::Memory;
 use super::places::{Place, Places};
 use crate::error::Error;
-use crate::server::access::{ANONYMOUS, principal_of};
+use crate::server::access::{ANONYMOUS, explain, principal_of};
 use crate::server::calls::Login;
 use crate::server::client::{Address, Client, Node};
 use crate::server::protocol::Closing;
+use crate::server::seldom::Seldom;
 use crate::sync::Arc;
 
 /// Time after an error of the system at which a connection is accepted again.
@@ -38,8 +39,9 @@ impl Network {
 
     /// The task that accepts a listener's connections, and ends when the server and they have ended.
     pub(in crate::server) fn accept(self: Arc<Self>, listener: Listener) -> Result<impl Future<Output = ()>, Error> {
-        tracing::info!("listening at {}; clients are told {}", listener.local_addr(), listener.advertised_addr());
+        let local = listener.local_addr();
         let (socket, advertised, security) = listener.listen()?;
+        tracing::info!("listening at {local} with {security}; clients are told {advertised}");
         Ok(self.accept_all(socket, Arc::new(advertised), security))
     }
 
@@ -60,7 +62,10 @@ impl Network {
             };
             let from = peer.ip().to_canonical();
             let Some(place) = self.places.take(from, config) else {
-                tracing::warn!(%peer, "connection refused: max.connections or max.connections.per.ip is reached");
+                static REFUSALS: Seldom = Seldom::new();
+                if REFUSALS.is_due() {
+                    tracing::warn!(%peer, "connection refused: max.connections, max.connections.per.ip or a third of `ulimit -n` is reached");
+                }
                 continue;
             };
             let client = Arc::new(Client::new(Arc::clone(&self.node), Arc::clone(&advertised), peer));
@@ -98,7 +103,10 @@ impl Network {
             |reason: &dyn std::fmt::Display| Closing::because(format_args!("the TLS handshake failed: {reason}"));
         let acceptor = self.node.access.tls().ok_or_else(|| failed(&"there is no certificate"))?;
         let accepted = timeout_at(deadline, acceptor.accept(stream)).await.map_err(|error| failed(&error))?;
-        let stream = accepted.map_err(|error| failed(&error))?;
+        let stream = accepted.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(cause) => failed(&explain(cause)),
+            None => Closing::Gone,
+        })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
         let login = login(&client, &principal, security, deadline);

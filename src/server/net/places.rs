@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use crate::config::ServerConfig;
 use crate::sync::{Arc, Mutex};
+use crate::sys::handles_allowed;
 
 /// Connections by the address that they come from.
 #[derive(Debug, Default)]
@@ -23,7 +24,8 @@ impl Places {
         let mut places = self.0.lock();
         let taken: usize = places.values().sum();
         let by_same = places.get(&from).copied().unwrap_or(0);
-        if config.get_max_connections() <= taken
+        // Each takes a handle, and one more while it sends from a file. The others are for the log.
+        if config.get_max_connections().min(handles_allowed() / 3) <= taken
             || (!from.is_loopback() && config.get_max_connections_per_ip() <= by_same)
         {
             return None;

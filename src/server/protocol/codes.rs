@@ -6,6 +6,7 @@ use super::messages::{ErrorCode, KafkaString, text};
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
 use crate::primitive::{Malformed, TooLong};
+use crate::server::seldom::Seldom;
 
 /// Most characters of a message: it can repeat what the client has sent.
 const MESSAGE_MAX: usize = 1000;
@@ -92,7 +93,10 @@ impl From<Error> for Refused {
             ErrorKind::Closed => Refused::new(ErrorCode::NotLeaderOrFollower, error),
             // Paths are for the operator.
             kind if error.file().is_some() => {
-                tracing::warn!("a client's request failed: {error}");
+                static FAILURES: Seldom = Seldom::new();
+                if FAILURES.is_due() {
+                    tracing::warn!("a client's request failed: {error}");
+                }
                 Refused::with_number(error.kafka_code(), kind)
             }
             _ => Refused::with_number(error.kafka_code(), error),

@@ -55,7 +55,7 @@ macro_rules! apis {
         $(
             impl RequestBody for wire::$request {
                 fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing> {
-                    Self::read(bytes, version).map_err(Closing::because)
+                    Self::read(bytes, version).map_err(|error| malformed(Api::$api, version, &error))
                 }
             }
 
@@ -132,6 +132,13 @@ impl Api {
     pub(super) fn is_flexible(self, version: i16) -> bool {
         kacrab_protocol::version::request_header_version(self as i16, version) == 2
     }
+}
+
+fn malformed(api: Api, version: i16, error: &dyn std::error::Error) -> Closing {
+    Closing::because(format_args!(
+        "a request {api:?} of version {version} is malformed: {}",
+        error.source().unwrap_or(error)
+    ))
 }
 
 /// Text for a message.

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 #[cfg(target_os = "linux")]
-use std::os::{fd::AsRawFd, unix::fs::MetadataExt};
+use std::os::fd::AsRawFd;
+#[cfg(any(target_os = "linux", feature = "server"))]
+use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
