@@ -1,0 +1,130 @@
+"""Kills of the server while one client produces, one commits and one writes transactions."""
+
+import itertools
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from signal import SIGKILL
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+
+from processes import PATIENCE, Server, until
+
+KILLS = 100 if os.environ.get("THALWEG_LONG") else 6
+
+
+def kills_amid_everything(server: Server, name: str) -> None:
+    plain, left, right = (f"{name}-{part}" for part in ("plain", "left", "right"))
+    producer = Producer(server.settings() | {"enable.idempotence": True, "batch.num.messages": 2})
+    # After a new bootstrap, librdkafka 2.16 waits for a group coordinator that it has dropped, and sends no offsets.
+    transactor = Producer(server.settings() | {"transactional.id": name, "metadata.recovery.strategy": "none"})
+    consumers = {topic: Consumer(server.settings() | {"group.id": name}) for topic in (plain, left)}  # one a thread
+    for client, topic in itertools.product((producer, transactor), (plain, left, right)):
+        client.list_topics(topic, PATIENCE)  # creates it
+    transactor.init_transactions(PATIENCE)
+    committed: list[int] = []
+    interrupted: list[int] = []
+
+    def produce(step: int) -> None:
+        sent: list[Message] = []
+        numbers = range(10 * step, 10 * step + 10)
+        for number in numbers:
+            producer.produce(plain, str(number), on_delivery=lambda _, record: sent.append(record))
+        producer.flush(PATIENCE)
+        assert [(record.error(), record.offset()) for record in sent] == [(None, number) for number in numbers]
+
+    def commit(step: int) -> None:
+        again(lambda: consumers[plain].commit(offsets=[TopicPartition(plain, 0, step)], asynchronous=False))
+        again(lambda: is_committed(plain, step))  # The next commit would hide the loss of this one.
+
+    def transact(step: int) -> None:
+        offsets, group = [TopicPartition(left, 0, step)], consumers[left].consumer_group_metadata()
+        transactor.begin_transaction()
+        try:
+            transactor.produce(left, str(step))
+            transactor.produce(right, str(step))
+            again(lambda: transactor.send_offsets_to_transaction(offsets, group, PATIENCE))
+            transactor.flush(PATIENCE)
+            if step % 3 != 1:
+                again(lambda: transactor.commit_transaction(PATIENCE))
+                committed.append(step)
+        except KafkaException as exception:  # A restart aborts what is open, and the producer has to be told.
+            if not exception.args[0].txn_requires_abort():
+                raise
+            interrupted.append(step)
+        if committed[-1] != step:
+            again(lambda: transactor.abort_transaction(PATIENCE))
+        again(lambda: is_committed(left, committed[-1]))
+
+    def is_committed(topic: str, offset: int) -> None:
+        (found,) = consumers[topic].committed([TopicPartition(topic, 0)], PATIENCE)
+        assert found.offset == offset, f"{found} after a commit of {offset}"
+
+    with consumers[plain], consumers[left]:
+        produced, commits, _ = repeat_amid_kills(server, produce, commit, transact)
+        server.restart(SIGKILL)
+        again(lambda: is_committed(plain, commits - 1))
+        again(lambda: is_committed(left, committed[-1]))
+    assert read(server, plain) == list(range(10 * produced))
+    assert read(server, left) == read(server, right) == committed
+    assert len(interrupted) <= KILLS, f"{KILLS} kills failed the transactions {interrupted}"
+
+
+def repeat_amid_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]:
+    """Kills the server whenever all jobs have come further. Returns the number of steps of each."""
+    steps = [0] * len(jobs)
+    stop = threading.Event()
+
+    def repeat(job: int) -> None:
+        try:
+            while not stop.is_set():
+                jobs[job](steps[job])
+                steps[job] += 1
+        finally:
+            stop.set()
+
+    def advanced(before: list[int]) -> bool:
+        return stop.is_set() or all(then + 2 < now for then, now in zip(before, steps, strict=True))
+
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        results = pool.map(repeat, range(len(jobs)))
+        try:
+            for _ in range(KILLS):
+                until(partial(advanced, steps.copy()))
+                server.restart(SIGKILL)
+        finally:
+            stop.set()
+        list(results)
+    return steps
+
+
+def again(call: Callable[[], object]) -> None:
+    """Repeats a call for as long as it fails for want of a server."""
+
+    def succeeds() -> bool:
+        try:
+            call()
+        except KafkaException as exception:
+            error = exception.args[0]
+            if error.retriable() or error.code() in (KafkaError._TRANSPORT, KafkaError._WAIT_COORD):
+                return False
+            raise
+        return True
+
+    until(succeeds)
+
+
+def read(server: Server, topic: str) -> list[int]:
+    settings = {"group.id": topic, "enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 10}
+    numbers: list[int] = []
+    with Consumer(server.settings() | settings) as consumer:
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        while True:
+            record = consumer.poll(PATIENCE)
+            assert record is not None, f"{topic} has no end"
+            if error := record.error():
+                assert error.code() == KafkaError._PARTITION_EOF, error
+                return numbers
+            numbers.append(int(record.value() or b""))

@@ -1,0 +1,138 @@
+"""The server and the clients' programs, as the scenarios see them."""
+
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+HERE = Path(__file__).parent
+CACHE = Path(os.environ["THALWEG_CLIENTS_CACHE"])
+THALWEG = os.environ["THALWEG"]
+PATIENCE = 60  # seconds until something counts as hanging
+PASSWORD = "correct-horse-battery"
+CODECS = ("none", "gzip", "snappy", "lz4", "zstd")  # by their numbers in a batch
+
+
+class Server:
+    """`thalweg serve` with an open listener and one for TLS with passwords. Both keep their ports through restarts."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.log = folder / "log"
+        self.address = self.tls_address = "127.0.0.1:0"
+        self.certificate, key, users = (str(folder / name) for name in ("certificate", "key", "users"))
+        self._flags = [f"--dir={folder}/data", f"--certificate={self.certificate}", f"--key={key}"]
+        self._flags += [f"--credentials={users}", f"-Xtopic.max.message.bytes={8 << 20}"]
+        self._flags += ["-Xgroup.consumer.heartbeat.interval.ms=200", "-Xgroup.consumer.min.heartbeat.interval.ms=200"]
+        request = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=127.0.0.1"
+        run(*request.split(), "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", self.certificate)
+        run(THALWEG, "users", "add", "alice", "--credentials", users, text=PASSWORD)
+        self._start()
+
+    def settings(self) -> dict[str, Any]:
+        """Returns the settings for the scenarios' own clients, which are librdkafka's."""
+        return {"bootstrap.servers": self.address, "reconnect.backoff.max.ms": 100, "log_level": 0}
+
+    def restart(self, how: signal.Signals) -> None:
+        self._process.send_signal(how)
+        status = self._process.wait(PATIENCE)
+        self._start()
+        assert status == (-how if how == signal.SIGKILL else 0), f"the server ended with status {status}"
+
+    def stored(self, topic: str) -> bytes:
+        """Returns the first bytes of partition 0."""
+        with (self.folder / "data" / f"{topic}-0" / f"{0:020}.log").open("rb") as segment:
+            return segment.read(1 << 17)
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def _start(self) -> None:
+        listen = f"--listen=PLAINTEXT://{self.address},SASL_SSL://{self.tls_address}"
+        with self.log.open("a") as log:
+            self._process = subprocess.Popen([THALWEG, "serve", listen, *self._flags], stdout=PIPE, stderr=log)
+        assert self._process.stdout
+        lines = [self._process.stdout.readline().decode() for _ in range(2)]
+        assert all(lines), f"the server did not start: {self.log.read_text()}"
+        self.address, self.tls_address = (line.split()[-1] for line in lines)
+
+
+@dataclass
+class Client:
+    """A family: what it can do, and its program, which starts when it is first needed."""
+
+    name: str
+    command: list[str]
+    codecs: tuple[str, ...] = CODECS
+    protocols: tuple[str, ...] = ("classic",)
+    administers: bool = True
+    aborts: bool = True
+    _process: subprocess.Popen[str] | None = None
+
+    def connect(self, server: Server, mechanism: str = "") -> None:
+        if not self._process:
+            with server.log.open("a") as log:
+                self._process = subprocess.Popen(
+                    self.command, stdin=PIPE, stdout=PIPE, stderr=log, text=True, start_new_session=True
+                )
+        address = server.tls_address if mechanism else server.address
+        self.call("connect", address=address, mechanism=mechanism, password=PASSWORD, ca=server.certificate)
+
+    def call(self, verb: str, **arguments: object) -> Any:
+        self.ask(verb, **arguments)
+        return self.answer()
+
+    def ask(self, verb: str, **arguments: object) -> None:
+        assert self._process
+        print(json.dumps({"verb": verb, **arguments}), file=self._process.stdin, flush=True)
+
+    def answer(self) -> Any:
+        assert self._process and self._process.stdout
+        assert select.select([self._process.stdout], [], [], PATIENCE)[0], f"{self.name} hangs"
+        line = self._process.stdout.readline()
+        assert line, f"{self.name} has ended"
+        return json.loads(line)
+
+    def close(self) -> None:
+        if self._process:
+            with suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+            self._process = None
+
+
+def run(*command: str, text: str = "") -> None:
+    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def until(holds: Callable[[], bool], pause: float = 0.05) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline, "waited in vain"
+        time.sleep(pause)
+
+
+JVM = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+BOTH = ("classic", "consumer")
+JAVA = Client("java", [*JVM, "-cp", f"{CACHE}/java:{CACHE}/jars/*", "Client"], protocols=BOTH)
+LIBRDKAFKA = Client("librdkafka", [sys.executable, f"{HERE}/programs/librdkafka.py"], protocols=BOTH)
+# Neighbours share a group, so they differ in language.
+CLIENTS = [
+    LIBRDKAFKA,
+    Client("kafka-python", [sys.executable, f"{HERE}/programs/kafka_python.py"]),
+    JAVA,
+    Client("kcat", [sys.executable, f"{HERE}/programs/kcat.py"], administers=False, aborts=False),
+    Client("franz-go", [f"{CACHE}/franz-go"], protocols=BOTH),
+    Client("kafkajs", ["node", f"{HERE}/programs/kafkajs.js"], codecs=("none", "gzip")),
+]
