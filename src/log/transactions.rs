@@ -16,7 +16,7 @@
 //!
 //! Retention may have taken the beginning of a transaction, or all of it but its marker: what is left has the same outcome.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
@@ -113,12 +113,45 @@ impl Fetched {
     /// a fetch at `read_committed`. Their batches, from the first offset to the producer's next abort marker, are to be
     /// passed over, as [`decode`](Fetched::decode) does. There is none for a fetch at `read_uncommitted`.
     ///
+    /// A transaction whose marker may lie in a damaged part of the log is not listed: only decoding refuses its batches.
+    ///
     /// Rule: Kafka's `LocalLog.addAbortedTransactions`.
     pub fn aborted_transactions(&self) -> impl Iterator<Item = AbortedTransaction> + '_ {
-        let spans = self.transactions.iter().flat_map(|transactions| &transactions.spans);
-        let is_seen = |span: &&Span| self.offset() <= span.last && span.first < self.next_offset();
-        let aborted = spans.filter(is_seen).filter(|span| span.outcome == Outcome::NotCommitted);
-        aborted.map(|span| AbortedTransaction { producer_id: span.producer_id, first_offset: span.first })
+        let mut aborted = BTreeSet::new();
+        if let Some(transactions) = &self.transactions {
+            // Told of one whose marker compaction has taken, a reader would pass over the producer's later transactions.
+            let is_left =
+                |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
+            let spans = self.raw_batches().filter(is_left).filter_map(|batch| transactions.span_of(&batch));
+            let spans = spans.filter(|span| span.outcome == Outcome::NotCommitted);
+            aborted.extend(spans.map(|span| (span.producer_id, span.first)));
+        }
+        aborted.into_iter().map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
+    }
+
+    /// Bytes in front of the first batch of unknown outcome, which a reader of raw batches would take for committed.
+    ///
+    /// # Errors
+    ///
+    /// `CorruptRecord` if that is the first batch.
+    #[cfg(feature = "server")]
+    pub(crate) fn decided_len(&self) -> Result<usize> {
+        if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unseen.is_empty()) {
+            let mut len = 0;
+            for batch in self.raw_batches() {
+                match super::batch_check::outcome(Some(transactions), &batch) {
+                    Outcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // which says why and where
+                    Outcome::Unknown => return Ok(len),
+                    Outcome::Committed | Outcome::NotCommitted => len += batch.size(),
+                }
+            }
+        }
+        Ok(self.len())
+    }
+
+    /// The batches of each slice, as far as their framing holds.
+    fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
+        self.parts().iter().flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))
     }
 }
 
@@ -298,6 +331,15 @@ impl TransactionList {
     pub(super) fn is_made(&self) -> bool {
         self.is_made.load(Ordering::Relaxed)
     }
+
+    /// Compaction has taken the aborted records below `end`. If there were any, the walk begins anew and finds what is left: a log
+    /// whose start never moves would keep their transactions for ever.
+    pub(super) fn forget_cleaned(&self, end: Offset) {
+        let mut walk = self.walk.lock();
+        if walk.ended.front().is_some_and(|span| span.last < end) {
+            *walk = Walk::default();
+        }
+    }
 }
 
 impl Log {
@@ -388,6 +430,5 @@ impl Log {
 
 /// Whether anything that was fetched belongs to a transaction.
 fn has_transaction(fetched: &Fetched) -> bool {
-    let is_transactional = |(_, batch): (usize, Batch<'_>)| batch.is_transactional() && !batch.is_control();
-    fetched.parts().iter().any(|slice| Batches::new(slice.bytes()).any(|batch| batch.is_ok_and(is_transactional)))
+    fetched.raw_batches().any(|batch| batch.is_transactional() && !batch.is_control())
 }

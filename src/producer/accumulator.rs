@@ -123,6 +123,8 @@ pub(super) enum Unplaced {
     NeedsMemory(usize),
     /// The queue takes nothing any more.
     Retired,
+    /// Its transaction takes nothing any more.
+    TooLate,
 }
 
 /// Times `batch.size` that the records of a compressed batch may have: readers inflate it as a whole.
@@ -192,6 +194,9 @@ impl PartitionQueue {
         let Attempt { record, timestamp, .. } = *attempt;
         let mut open = self.open.lock();
         loop {
+            if shared.is_over(attempt.sent_in) {
+                return Err(Unplaced::TooLate);
+            }
             let is_hasty = open.limits.linger.is_zero();
             let Some(filling) = &mut open.filling else { break };
             let builder = &mut filling.share.builder;

@@ -73,20 +73,27 @@ impl LocalProducer {
     }
 
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
-        self.shared.check_send()?;
+        let sent_in = self.shared.check_send()?;
         let mut sent = SentAll::new();
         let refused = |error| {
-            self.shared.note_failure(&error);
+            let _ = self.shared.note_refusal(sent_in, &error); // the records before it were sent
             Ack::refused(error)
         };
         if !self.shared.interceptors.is_empty() {
-            records.into_iter().for_each(|record| sent.push(self.send(record).unwrap_or_else(refused), &[]));
+            let send = |record: ProducerRecord<'_>| {
+                self.shared.check_open()?;
+                let owned = self.shared.interceptors.on_send(&record);
+                let (ack, _) = self.shared.send_run((&owned.as_record(), &[]), sent_in, &mut HashSet::new());
+                self.shared.intercept(owned, ack)
+            };
+            records.into_iter().for_each(|record| sent.push(send(record).unwrap_or_else(refused), &[]));
             return Ok(sent);
         }
         // All at once: what makes them is the application's code, which may send, too.
         let records: Vec<_> = records.into_iter().collect();
         let (mut rest, mut missing) = (&*records, HashSet::new());
-        while let Some((ack, followers)) = self.shared.send_run(rest, &mut missing) {
+        while let Some(next) = rest.split_first() {
+            let (ack, followers) = self.shared.send_run(next, sent_in, &mut missing);
             let (run, behind) = rest.split_at(1 + followers);
             sent.push(ack.unwrap_or_else(refused), run.get(1..).unwrap_or_default());
             rest = behind;

@@ -9,6 +9,7 @@ use super::ack::Ack;
 use super::memory::{MemoryWait, Share};
 use super::sending::{Attempt, Need, Unsent};
 use super::shared::Shared;
+use super::transactional::SentIn;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
@@ -78,6 +79,7 @@ struct LocalSending<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Begun {
     timestamp: Timestamp,
+    sent_in: SentIn,
     /// What the application's partitioner said.
     chosen: Option<i32>,
     /// When `max.block.ms` is over; `None` for never.
@@ -123,8 +125,8 @@ impl LocalSending<'_> {
             let placed = {
                 let borrowed = self.owned.as_ref().map(OwnedRecord::as_record);
                 let record = borrowed.as_ref().unwrap_or(&self.record);
-                let Begun { timestamp, chosen, .. } = begun;
-                let mut attempt = Attempt::new(record, timestamp);
+                let Begun { timestamp, sent_in, chosen, .. } = begun;
+                let mut attempt = Attempt::new(record, timestamp, sent_in);
                 (attempt.chosen, attempt.granted) = (chosen, granted.take());
                 let placed = self.shared.place(&mut attempt).map(|batch| attempt.ack(batch));
                 self.shared.take_back(&mut attempt);
@@ -160,8 +162,8 @@ impl LocalSending<'_> {
             self.owned = Some(self.shared.interceptors.on_send(&self.record));
         }
         let borrowed = self.owned.as_ref().map(OwnedRecord::as_record);
-        let timestamp = self.shared.begin(borrowed.as_ref().unwrap_or(&self.record))?;
-        let begun = Begun { timestamp, chosen: None, deadline: self.shared.deadline() };
+        let (timestamp, sent_in) = self.shared.begin(borrowed.as_ref().unwrap_or(&self.record))?;
+        let begun = Begun { timestamp, sent_in, chosen: None, deadline: self.shared.deadline() };
         self.begun = Some(begun);
         Ok(begun)
     }
@@ -234,7 +236,10 @@ impl LocalSending<'_> {
             Some(outcome) => {
                 self.forget(); // also if nobody drops this soon: others wait behind it
                 self.is_over = true;
-                let sent = self.shared.acknowledge(outcome);
+                let sent = match self.begun {
+                    Some(begun) => self.shared.acknowledge(begun.sent_in, outcome),
+                    None => outcome, // what `send` refuses by itself
+                };
                 Poll::Ready(match self.owned.take() {
                     Some(owned) => self.shared.intercept(owned, sent),
                     None => sent,

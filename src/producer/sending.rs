@@ -13,6 +13,7 @@ use super::recent_time;
 use super::room::make_room;
 use super::shared::Shared;
 use super::topic_queues::TopicQueue;
+use super::transactional::{SentIn, too_late};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
@@ -40,6 +41,7 @@ pub(super) enum Need {
 pub(super) struct Attempt<'r, 'a> {
     pub(super) record: &'r ProducerRecord<'a>,
     pub(super) timestamp: Timestamp,
+    pub(super) sent_in: SentIn,
     /// What the application's partitioner said, which is asked once.
     pub(super) chosen: Option<i32>,
     /// Memory that it has waited for.
@@ -59,10 +61,11 @@ pub(super) type Placement = std::result::Result<Option<Arc<SentBatch>>, Box<Unse
 
 impl<'r, 'a> Attempt<'r, 'a> {
     #[inline]
-    pub(super) fn new(record: &'r ProducerRecord<'a>, timestamp: Timestamp) -> Self {
+    pub(super) fn new(record: &'r ProducerRecord<'a>, timestamp: Timestamp, sent_in: SentIn) -> Self {
         Attempt {
             record,
             timestamp,
+            sent_in,
             chosen: None,
             granted: None,
             placed: Placed::default(),
@@ -89,10 +92,11 @@ impl Shared {
     /// Sends a record, and waits for what it needs.
     #[inline]
     pub(super) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let mut attempt = Attempt::new(record, self.begin(record)?);
+        let (timestamp, sent_in) = self.begin(record)?;
+        let mut attempt = Attempt::new(record, timestamp, sent_in);
         match self.place(&mut attempt) {
             Ok(batch) => Ok(attempt.ack(batch)),
-            Err(unsent) => self.acknowledge(self.send_later(attempt, *unsent, self.deadline())),
+            Err(unsent) => self.acknowledge(sent_in, self.send_later(attempt, *unsent, self.deadline())),
         }
     }
 
@@ -129,20 +133,20 @@ impl Shared {
         }
     }
 
-    /// Sends the first of `records`, with as many of those behind it as can share its batch. Returns its acknowledgement, and how
+    /// Sends a record, with as many of those behind it as can share its batch. Returns its acknowledgement, and how
     /// many followed. Topics that did not come in time are `missing`, and not waited for again.
     pub(super) fn send_run<'a>(
         &self,
-        records: &[ProducerRecord<'a>],
+        (record, behind): (&ProducerRecord<'a>, &[ProducerRecord<'a>]),
+        sent_in: SentIn,
         missing: &mut HashSet<&'a str>,
-    ) -> Option<(Result<Ack>, usize)> {
-        let (record, behind) = records.split_first()?;
+    ) -> (Result<Ack>, usize) {
         let timestamp = match self.begin(record) {
-            Ok(timestamp) => timestamp,
-            Err(error) => return Some((Err(error), 0)),
+            Ok((timestamp, _)) => timestamp,
+            Err(error) => return (Err(error), 0),
         };
-        let mut attempt = Attempt { behind, ..Attempt::new(record, timestamp) };
-        Some(match self.place(&mut attempt) {
+        let mut attempt = Attempt { behind, ..Attempt::new(record, timestamp, sent_in) };
+        match self.place(&mut attempt) {
             Ok(batch) => (Ok(attempt.ack(batch)), attempt.taken),
             Err(unsent) => {
                 attempt.behind = &[];
@@ -153,36 +157,39 @@ impl Shared {
                 if is_for_topic && outcome.is_err() {
                     missing.insert(record.topic);
                 }
-                (self.acknowledge(outcome), 0)
+                (self.acknowledge(sent_in, outcome), 0)
             }
-        })
+        }
     }
 
     /// Sends a record if that needs no waiting.
     pub(super) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        let timestamp = self.begin(record)?;
-        let mut attempt = Attempt::new(record, timestamp);
+        let (timestamp, sent_in) = self.begin(record)?;
+        let mut attempt = Attempt::new(record, timestamp, sent_in);
         let mut placed = self.place(&mut attempt);
         if let Err(unsent) = &placed
             && let Unsent::Waits(Need::Room(size)) = **unsent
         {
             match self.make_room(size, Some(self.engine.clock.instant())) {
                 Ok(()) => placed = self.place(&mut attempt),
-                Err(error) => return self.acknowledge(Err(error)),
+                Err(error) => return self.acknowledge(sent_in, Err(error)),
             }
         }
         let unsent = match placed {
             Ok(batch) => return Ok(attempt.ack(batch)),
             Err(unsent) => unsent,
         };
-        self.acknowledge(Err(match *unsent {
-            Unsent::Refused(error) | Unsent::Waits(Need::Topic(error)) => error,
-            Unsent::Waits(Need::Room(_)) => self.engine.topics.usage().full(),
-            Unsent::Waits(Need::Memory(bytes)) => {
-                self.press();
-                return Err(self.memory.exhausted(bytes));
-            }
-        }))
+        self.acknowledge(
+            sent_in,
+            Err(match *unsent {
+                Unsent::Refused(error) | Unsent::Waits(Need::Topic(error)) => error,
+                Unsent::Waits(Need::Room(_)) => self.engine.topics.usage().full(),
+                Unsent::Waits(Need::Memory(bytes)) => {
+                    self.press();
+                    return Err(self.memory.exhausted(bytes));
+                }
+            }),
+        )
     }
 
     /// Has the interceptors told what becomes of a record, before its application is.
@@ -198,32 +205,32 @@ impl Shared {
         sent
     }
 
-    /// What `send` refuses by itself. Returns the record's time.
+    /// What `send` refuses by itself. Returns the record's time and transaction.
     #[inline]
-    pub(super) fn begin(&self, record: &ProducerRecord<'_>) -> Result<Timestamp> {
-        self.check_send()?;
+    pub(super) fn begin(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, SentIn)> {
+        let sent_in = self.check_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
             return Err(Error::illegal_argument(format!("a partition cannot be negative, as {partition} is")));
         }
         let now = recent_time::now(&*self.engine.clock);
         match record.timestamp {
-            None => Ok(now),
+            None => Ok((now, sent_in)),
             Some(timestamp) if timestamp < 0 => {
                 Err(Error::illegal_argument(format!("a timestamp cannot be negative, as {timestamp} is")))
             }
-            Some(timestamp) => Ok(timestamp),
+            Some(timestamp) => Ok((timestamp, sent_in)),
         }
     }
 
     /// The acknowledgement of what came of a record.
     #[inline]
-    pub(super) fn acknowledge(&self, outcome: Result<Ack>) -> Result<Ack> {
+    pub(super) fn acknowledge(&self, sent_in: SentIn, outcome: Result<Ack>) -> Result<Ack> {
         match outcome {
             Ok(ack) => Ok(ack),
             Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::IllegalArgument { .. }) => Err(error),
             Err(error) => {
                 self.stats.note_refused();
-                self.note_failure(&error);
+                self.note_refusal(sent_in, &error)?;
                 Ok(Ack::refused(error))
             }
         }
@@ -319,6 +326,7 @@ impl Shared {
     pub(super) fn unplaced(&self, queue: &PartitionQueue, unplaced: Unplaced) -> Box<Unsent> {
         Box::new(match unplaced {
             Unplaced::NeedsMemory(bytes) => Unsent::Waits(Need::Memory(bytes)),
+            Unplaced::TooLate => Unsent::Refused(too_late()),
             // The topic was deleted, or the producer closed.
             Unplaced::Retired => match self.check_open() {
                 Err(error) => Unsent::Refused(error),

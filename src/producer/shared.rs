@@ -9,7 +9,7 @@ use super::memory::Memory;
 use super::missing_topics::MissingTopics;
 use super::stats::Counters;
 use super::topic_queues::TopicQueues;
-use super::transactional::Transactional;
+use super::transactional::{SentIn, Transactional};
 use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -82,15 +82,27 @@ impl Shared {
 
     /// As [`check_open`](Shared::check_open), and refuses a record for which there is no transaction.
     #[inline]
-    pub(super) fn check_send(&self) -> Result<()> {
+    pub(super) fn check_send(&self) -> Result<SentIn> {
         self.engine.check_open()?;
-        if self.may_refuse.load(Ordering::Acquire) { self.check_send_closely() } else { Ok(()) }
+        if self.may_refuse.load(Ordering::Acquire) { self.check_send_closely() } else { Ok(None) }
     }
 
     #[cold]
-    fn check_send_closely(&self) -> Result<()> {
+    fn check_send_closely(&self) -> Result<SentIn> {
         self.check_open()?;
-        self.transactional.as_ref().map_or(Ok(()), Transactional::check_send)
+        self.transactional.as_ref().map_or(Ok(None), Transactional::check_send)
+    }
+
+    /// Whether a send began in a transaction that takes no more records.
+    #[inline]
+    pub(super) fn is_over(&self, sent_in: SentIn) -> bool {
+        sent_in.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.is_over(sent_in))
+    }
+
+    /// See [`Transactional::note_refusal`].
+    #[cold]
+    pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
+        self.transactional.as_ref().map_or(Ok(()), |transactional| transactional.note_refusal(sent_in, error))
     }
 
     /// A record fails, and with it its transaction, if it is in one.

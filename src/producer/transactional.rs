@@ -1,5 +1,7 @@
 //! The transactions of a producer whose broker is in this process.
 
+use std::num::NonZeroU64;
+
 use super::callbacks::is_in_callback;
 use super::local::LocalProducer;
 use super::shared::Shared;
@@ -8,8 +10,11 @@ use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{MemberIdentity, Refusal, TransactionalCommit};
 use crate::record::ProducerEpoch;
-use crate::sync::{AtomicBool, Mutex, Ordering, RwLock};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
+
+/// The transaction in which a send began; `None` for a producer that has no transactions.
+pub(super) type SentIn = Option<NonZeroU64>;
 
 /// What a producer with a `transactional.id` knows of its transactions.
 #[derive(Debug)]
@@ -19,6 +24,9 @@ pub(super) struct Transactional {
     stepping: Mutex<()>,
     /// Read while a batch is appended, so that none comes between two transactions.
     phase: RwLock<(Phase, ProducerEpoch)>,
+    /// Counts the phases entered, and so names an open transaction. Raised while `phase` is written, before the queues are
+    /// emptied; compared under a queue's lock, so that no record gets in behind that.
+    number: AtomicU64,
     /// The first thing that failed in the transaction. One that is fatal stays.
     failure: Mutex<Option<Error>>,
     /// Whether the coordinator knows of the transaction. Set while `phase` is read, looked at after it was written.
@@ -58,6 +66,7 @@ impl Transactional {
             id: id.to_owned(),
             stepping: Mutex::default(),
             phase: RwLock::new((Phase::Uninitialized, ProducerEpoch { id: -1, epoch: -1 })),
+            number: AtomicU64::new(0),
             failure: Mutex::default(),
             has_partitions: AtomicBool::new(false),
         }
@@ -69,12 +78,28 @@ impl Transactional {
     }
 
     /// Refuses a record outside a transaction, and in one that has failed.
-    pub(super) fn check_send(&self) -> Result<()> {
+    pub(super) fn check_send(&self) -> Result<SentIn> {
         self.check_fatal()?;
         match self.phase.read().0 {
-            Phase::Open => self.check_failure(),
+            Phase::Open => self.check_failure().map(|()| NonZeroU64::new(self.number.load(Ordering::SeqCst))),
             phase => Err(out_of_order(phase)),
         }
+    }
+
+    /// Whether that transaction takes no more records.
+    #[cold]
+    pub(super) fn is_over(&self, sent_in: SentIn) -> bool {
+        sent_in != NonZeroU64::new(self.number.load(Ordering::SeqCst))
+    }
+
+    /// A record got into no batch. That fails its own transaction and no later one; an error if it is too late for that.
+    pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
+        let _phase = self.phase.read();
+        if self.is_over(sent_in) {
+            return Err(too_late());
+        }
+        self.note_failure(error);
+        Ok(())
     }
 
     /// Has `append` write to `partition` as a part of the transaction.
@@ -203,7 +228,9 @@ impl Transactional {
     }
 
     fn enter(&self, phase: Phase) {
-        self.phase.write().0 = phase;
+        let mut present = self.phase.write();
+        present.0 = phase;
+        self.number.fetch_add(1, Ordering::SeqCst);
     }
 
     fn check_fatal(&self) -> Result<()> {
@@ -244,6 +271,11 @@ fn member_of(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>>
 
 fn is_fatal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::ProducerFenced { .. } | ErrorKind::InvalidProducerIdMapping { .. })
+}
+
+/// The error of a send that the end of its transaction has overtaken.
+pub(super) fn too_late() -> Error {
+    Error::illegal_state("the transaction was ended without the record: let every send return before a commit or abort")
 }
 
 fn out_of_order(phase: Phase) -> Error {

@@ -13,6 +13,8 @@ impl ReadOnlyBroker {
     /// the order of their offsets. Nothing is taken. Those that workers have in their hands are among them.
     ///
     /// It reads all of the topic `__share_group_state`. A group that has not begun with the partition has all of it to do.
+    /// Records of open and aborted [transactions](crate::manual::transactions) are listed too, until the group has passed them,
+    /// whatever the isolation level of its workers is.
     ///
     /// ```
     /// use thalweg::{Broker, ReadOnlyBroker, TopicPartition};

@@ -83,14 +83,23 @@ impl Committer {
     /// Makes durable what is written in each partition now, below the offset beside it at least. One result each, in their
     /// order. The caller holds no lock.
     pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> Vec<Result<()>> {
+        self.sync_to_then(targets, Partition::after_sync)
+    }
+
+    /// As [`sync_to`](Committer::sync_to), where `after` is what follows each sync.
+    pub(crate) fn sync_to_then(
+        &self,
+        targets: &[(Arc<Partition>, Offset)],
+        after: impl Fn(&Arc<Partition>, Result<()>) -> Result<()>,
+    ) -> Vec<Result<()>> {
         for targets in targets.chunks(self.together).filter(|targets| targets.len() > 1) {
             let is_behind = |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable() < target);
             let behind = targets.iter().filter(|(partition, target)| is_behind(partition, *target));
             let behind: Vec<_> = behind.map(|(partition, _)| Arc::clone(partition)).collect();
-            self.sync(&behind, Log::try_turn, |partition, synced| _ = partition.after_sync(synced)); // they look at the log
+            self.sync(&behind, Log::try_turn, |partition, synced| _ = after(partition, synced)); // they look at the log
         }
         // Those whose turn somebody else had, and the errors of the others.
-        targets.iter().map(|(partition, target)| partition.sync_to(*target)).collect()
+        targets.iter().map(|(partition, target)| partition.sync_to_then(*target, &after)).collect()
     }
 
     /// Syncs for those whose turn can be had, and calls `end` for each when none of the turns is held any more: who is woken

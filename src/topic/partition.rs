@@ -552,13 +552,28 @@ impl Partition {
     /// Returns once every record below `target` is durable and visible. The caller holds no lock. What could not be synced
     /// and can be tried again, the background thread tries.
     pub(crate) fn sync_to(self: &Arc<Self>, target: Offset) -> Result<()> {
+        self.sync_to_then(target, Self::after_sync)
+    }
+
+    /// As [`sync_to`](Partition::sync_to), where `after` is what follows each sync.
+    pub(crate) fn sync_to_then(
+        self: &Arc<Self>,
+        target: Offset,
+        after: impl Fn(&Arc<Self>, Result<()>) -> Result<()>,
+    ) -> Result<()> {
         let log = self.log()?;
         let target = target.min(log.log_end()); // nobody can make more durable than there is
         while log.durable() < target {
             let synced = log.sync_after(Some(target), || self.write_queued(), || self.flusher.committer.request(self));
-            self.after_sync(synced)?;
+            after(self, synced)?;
         }
         Ok(())
+    }
+
+    /// As [`after_sync`](Partition::after_sync), for a caller that holds what the application's code may wait for.
+    pub(crate) fn after_sync_under_lock(self: &Arc<Self>, outcome: Result<()>) -> Result<()> {
+        self.wake_in_background(outcome.clone());
+        self.unless_deleted(outcome)
     }
 
     /// What follows a sync, whatever came of it.

@@ -61,7 +61,7 @@ impl TransactionCoordinator {
                 return Err(Error::new(ErrorKind::ProducerFenced { transactional_id: id.to_owned() }));
             }
         }
-        self.take_away(&turn, known_as, deadline)?;
+        self.take_away(&turn, known_as, deadline).inspect_err(|_| self.try_later(&turn))?;
         let present = turn.lock().metadata.producer;
         let producer = match present.epoch.saturating_add(1) {
             i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is kept for fencing
@@ -80,6 +80,10 @@ impl TransactionCoordinator {
         let mut known = entry.lock_for(producer)?;
         if partitions.iter().all(|partition| known.metadata.partitions.contains(partition)) {
             return Ok(());
+        }
+        // A partition that takes no marker would keep the transaction from ending, and the id from beginning another.
+        for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
+            partition.log()?.check_failure()?;
         }
         let begins = known.metadata.state != TransactionState::Ongoing;
         entry.record(&mut known, |metadata| {

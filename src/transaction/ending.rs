@@ -37,7 +37,7 @@ impl TransactionCoordinator {
         let _committing = commits.then(|| self.begin_commit(&turn, deadline)).transpose()?;
         match (state, commits) {
             (Ongoing, true) => {
-                self.sync_each(partitions, |partition| partition.log_end()).1?;
+                self.sync_each(&turn, partitions, |partition| partition.log_end()).1?;
                 turn.record(&mut turn.lock(), |metadata| metadata.state = PrepareCommit)?;
             }
             (Ongoing, false) => turn.record(&mut turn.lock(), |metadata| metadata.state = PrepareAbort)?,
@@ -81,7 +81,8 @@ impl TransactionCoordinator {
         self.take_away(&turn, Some(producer), Some(now)).inspect_err(|_| self.try_later(&turn))
     }
 
-    fn try_later(&self, turn: &Turn<'_>) {
+    /// Has the background end what could not be ended now.
+    pub(super) fn try_later(&self, turn: &Turn<'_>) {
         let due = self.clock.instant() + RETRY_AFTER;
         turn.lock().due = Some(due);
         self.timer.wake_at(self, due);
@@ -104,7 +105,7 @@ impl TransactionCoordinator {
         let (producer, commits) = (metadata.producer, metadata.state == PrepareCommit);
         let has_offsets = |names: &BTreeSet<TopicPartition>| names.iter().any(|name| name.topic() == OFFSETS_TOPIC);
         let groups = self.groups.get().filter(|_| has_offsets(&metadata.partitions));
-        let (left, marked) = self.sync_each(metadata.partitions, |partition| mark(partition, producer, commits));
+        let (left, marked) = self.sync_each(turn, metadata.partitions, |partition| mark(partition, producer, commits));
         if let Some(groups) = groups.filter(|_| !has_offsets(&left)) {
             groups.end_transaction(producer.id, commits);
         }
@@ -122,6 +123,7 @@ impl TransactionCoordinator {
     /// Those that were deleted need nothing.
     fn sync_each(
         &self,
+        turn: &Turn<'_>,
         names: BTreeSet<TopicPartition>,
         prepare: impl Fn(&Arc<Partition>) -> Result<Offset>,
     ) -> (BTreeSet<TopicPartition>, Result<()>) {
@@ -136,9 +138,9 @@ impl TransactionCoordinator {
                 Err(error) => failed.push((name, error)),
             }
         }
-        let synced = self.topics.flusher().committer.sync_to(&targets);
+        let synced = self.topics.flusher().committer.sync_to_then(&targets, Partition::after_sync_under_lock);
         for ((partition, _), synced) in targets.iter().zip(synced) {
-            partition.wake_waiters();
+            turn.wake_afterwards(partition);
             failed.extend(synced.err().map(|error| (partition.name().clone(), error)));
         }
         failed.retain(|(_, error)| !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));

@@ -1,5 +1,6 @@
 //! One `transactional.id` in memory.
 
+use std::cell::RefCell;
 use std::time::Instant;
 
 use super::record::{TransactionMetadata, TransactionState};
@@ -32,7 +33,11 @@ pub(super) struct Known {
 }
 
 /// The right to change an id over several syncs. Nothing is added to its transaction meanwhile.
-pub(super) struct Turn<'a>(&'a Entry);
+pub(super) struct Turn<'a> {
+    entry: &'a Entry,
+    /// The partitions that were synced in it.
+    synced: RefCell<Vec<Arc<Partition>>>,
+}
 
 impl Entry {
     pub(super) fn new(id: String, log: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
@@ -85,7 +90,7 @@ impl Entry {
             }
         }
         known.is_taken = true;
-        Ok(Turn(self))
+        Ok(Turn { entry: self, synced: RefCell::default() })
     }
 
     /// Makes a change, first in the log and then in memory.
@@ -110,7 +115,7 @@ impl Entry {
     /// Makes its records durable. The caller holds no lock.
     pub(super) fn sync(&self) -> Result<()> {
         let recorded = self.lock().recorded;
-        self.log.sync_to(recorded)
+        self.log.sync_to_then(recorded, Partition::after_sync_under_lock)
     }
 
     pub(super) fn concurrent(&self) -> Error {
@@ -118,11 +123,18 @@ impl Entry {
     }
 }
 
+impl Turn<'_> {
+    /// Wakes those who wait at `partition` when the turn is over: their callbacks may make a backup, which waits for commits.
+    pub(super) fn wake_afterwards(&self, partition: &Arc<Partition>) {
+        self.synced.borrow_mut().push(Arc::clone(partition));
+    }
+}
+
 impl std::ops::Deref for Turn<'_> {
     type Target = Entry;
 
     fn deref(&self) -> &Entry {
-        self.0
+        self.entry
     }
 }
 
@@ -130,5 +142,6 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.lock().is_taken = false;
         self.turn_ended.notify_all();
+        self.synced.get_mut().iter().for_each(|partition| partition.wake_waiters());
     }
 }

@@ -22,7 +22,8 @@ use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Timer, Topics};
 
 impl TransactionCoordinator {
     /// Replays `__transaction_state`, if it is there, and ends all transactions. One that cannot be ended, or whose state is
-    /// damaged, holds back the readers of its partitions and harms nothing else.
+    /// damaged, holds back the readers of its partitions and harms nothing else. A partition whose producers cannot be read
+    /// takes no appends.
     ///
     /// # Errors
     ///
@@ -101,7 +102,14 @@ impl TransactionCoordinator {
 /// Gives each transaction that is open in a partition to its id, and aborts those that have none.
 fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, knows_all: bool) -> Result<()> {
     let Ok(log) = partition.log() else { return Ok(()) }; // nobody reads or writes it
-    for (id, state) in log.producers(partition.clock().now())? {
+    let producers = match log.producers(partition.clock().now()) {
+        Err(error) if !error.is_retriable() => {
+            not_ended(&log.fail(error)); // a later commit would take along what was not found
+            return Ok(());
+        }
+        producers => producers?,
+    };
+    for (id, state) in producers {
         let entry = by_producer.get(&id);
         let Some(first) = state.transaction_start.filter(|first| entry.is_some() || log.is_written_here(*first)) else {
             continue;

@@ -3,7 +3,7 @@
 use super::coordinator::TransactionCoordinator;
 use super::entry::Entry;
 use super::record::TransactionMetadata;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerEpoch;
 use crate::types::TopicPartition;
 
@@ -11,7 +11,13 @@ impl TransactionCoordinator {
     /// As [`add`](Self::add), durable when it returns. Such a producer outlives a power cut, and if that left no trace of its
     /// transaction, its commit would pass for a repeat of the one before.
     pub(crate) fn add_durably(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
-        self.add(id, producer, partitions)?;
+        // Kafka's clients would ask again for ever after an error of the storage, and never come to abort.
+        self.add(id, producer, partitions).map_err(|error| match error.is_storage() && !error.is_retriable() {
+            true => {
+                Error::new(ErrorKind::TransactionAbortable { reason: "a partition takes no records" }).caused_by(error)
+            }
+            false => error,
+        })?;
         self.entry(id)?.sync()
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -167,6 +168,10 @@ fn calls_out_of_order_and_failed_records_are_told() {
     write(&producer, 0, "whole");
     producer.commit_transaction().unwrap();
     assert_fails!(producer.send(ProducerRecord::new("t", "outside")), IllegalState);
+    assert_fails!(
+        ready(Wakes::new().poll(&mut producer.send_async(ProducerRecord::new("t", "outside")))),
+        IllegalState
+    );
     assert_fails!(producer.commit_transaction(), IllegalState);
     assert_eq!(committed(&broker, 0), ["whole"]);
 }
@@ -266,6 +271,116 @@ fn compaction_stops_in_front_of_an_open_transaction_and_deletion_does_not() {
     end(&producer, true);
 }
 
+#[test]
+fn no_abort_is_listed_whose_marker_compaction_has_taken() {
+    let config =
+        fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
+    let world = Simulated::with_topic(1, config.delete_retention(LONG));
+    let (producer, elsewhere) = (begun(&world.broker, "id"), open_read_only(world.store.dir.path()).unwrap());
+    let partitions = [world.broker.partition(&tp(0)).unwrap(), elsewhere.partition(&tp(0)).unwrap()];
+    let options = FetchOptions::new().isolation_level(ReadCommitted);
+    let listed = || partitions.each_ref().map(|it| it.fetch(0, &options).unwrap().aborted_transactions().count());
+    write(&producer, 0, "aborted");
+    end(&producer, false);
+    assert_eq!(listed(), [1, 1]);
+    for _ in 0..8 {
+        write(&producer, 0, "committed");
+        end(&producer, true);
+        world.pass(2 * LONG);
+        Background::of(&world.broker).run().unwrap();
+    }
+    assert_eq!(listed()[0], 0);
+    eventually("the other reader's list", || listed() == [0, 0]);
+}
+
+#[test]
+fn a_send_that_outlasts_its_transaction_has_no_part_in_the_next() {
+    for (commits, topic_comes) in [(false, true), (true, true), (false, false)] {
+        let world = Simulated::new(BrokerConfig::new());
+        let (producer, task) = (begun(&world.broker, "id"), Wakes::new());
+        let mut late = producer.send_async(ProducerRecord::new("t", "late"));
+        assert!(task.poll(&mut late).is_pending());
+        end(&producer, commits);
+        let create = || world.broker.create_topic("t", 1, fast()).map(drop).unwrap();
+        if topic_comes {
+            create()
+        } else {
+            world.pass(3 * LONG)
+        }
+        assert_fails!(ready(task.poll(&mut late)), IllegalState);
+        if !topic_comes {
+            create();
+        }
+        let records = [ProducerRecord::new("t", "late")].into_iter().inspect(|_| end(&producer, true));
+        assert_fails!(producer.send_all(records).unwrap().wait(), IllegalState);
+        write(&producer, 0, "next");
+        end(&producer, true);
+        assert_eq!(committed(&world.broker, 0), ["next"]);
+    }
+}
+
+#[test]
+fn a_partition_that_cannot_be_read_keeps_neither_the_broker_nor_an_id_from_the_others() {
+    let config = || BrokerConfig::new().store_reserve_bytes(0);
+    let Simulated { broker, disk, store } = Simulated::new(config());
+    broker.create_topic("t", 2, fast()).unwrap();
+    let killed = begun(&broker, "killed");
+    write(&killed, 1, "left open");
+    let (cut, copies) = (Cut { at: disk.operations(), survival: Survival::Everything, seed: 0 }, Store::new());
+    // One read of the open fails after the other, up to the one that looks for the partition's producers.
+    let with_fault = |count: usize| {
+        let (data, failing) = (copies.dir.path().join(count.to_string()), SimulatedDisk::new());
+        disk.cut(&cut).write(store.dir.path(), &data).unwrap();
+        failing.fail(Fault::of(OperationKind::Read).after(count));
+        let broker = failing.open_broker(&data, config().read_mode(thalweg::ReadMode::Pread)).ok()?;
+        failing.heal();
+        broker.partition(&tp(1)).ok()?.log_end().ok()?;
+        let plain = broker.producer(ProducerConfig::new()).ok()?;
+        let error = plain.send(ProducerRecord::new("t", "plain").partition(1)).unwrap().wait().err()?;
+        error.to_string().contains("read the segment").then_some((broker, data))
+    };
+    let (broker, data) = (0..100).find_map(with_fault).unwrap();
+    let producer = begun(&broker, "id");
+    assert_fails!(producer.send(ProducerRecord::new("t", "refused").partition(1)).unwrap().wait(), Io);
+    end(&producer, false);
+    write(&producer, 0, "healthy");
+    end(&producer, true);
+    assert_eq!([committed(&broker, 0), committed(&broker, 1)].concat(), ["healthy"]);
+    let _ = broker.close();
+    let broker = open(data).unwrap();
+    let producer = begun(&broker, "killed");
+    write(&producer, 1, "next");
+    end(&producer, true);
+    assert_eq!(committed(&broker, 1), ["next"]);
+}
+
+#[test]
+fn a_callback_that_a_commit_sets_off_can_make_a_backup() {
+    let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, TopicConfig::new());
+    let (producer, copies) = (begun(&broker, "id"), tempfile::tempdir().unwrap());
+    let broker = Arc::new(broker);
+    let (same, copy, (tell, told)) = (Arc::clone(&broker), copies.path().join("copy"), mpsc::channel());
+    let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+    ack.on_complete(move |_| tell.send(same.checkpoint(copy).map(drop)).unwrap());
+    let committer = thread::spawn(move || producer.commit_transaction());
+    told.recv_timeout(LONG).unwrap().unwrap();
+    committer.join().unwrap().unwrap();
+    assert_eq!(committed(&open(copies.path().join("copy")).unwrap(), 0), ["v"]);
+}
+
+#[test]
+fn an_abort_that_meets_a_full_disk_is_finished_before_the_timeout() {
+    let world = with_input();
+    let producer = begun(&world.broker, "id");
+    fill(&world.broker, &producer, 1);
+    world.disk.fail(Fault::of(OperationKind::Write).after(2).errno(28).for_ever());
+    assert!(producer.abort_transaction().unwrap_err().is_retriable());
+    world.disk.heal();
+    assert_eq!(world.broker.partition(&tp(2)).unwrap().last_stable_offset().unwrap(), 0);
+    world.pass(LONG);
+    assert!(whole(&world.broker).unwrap().is_empty());
+}
+
 /// Writes transaction `number`: to partitions 1 and 2, and as the offset of partition 0.
 fn fill(broker: &Broker, producer: &Producer, number: Offset) {
     let value = number.to_string();
@@ -301,7 +416,7 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
     if let Some(point) = left_out {
         disk.switch_off(point);
     }
-    let is_long = std::env::var_os("THALWEG_LONG").is_some();
+    let is_long = std::env::var_os("THALWEG_LONG").is_some_and(|long| !long.is_empty());
     if !is_long {
         send_offset(&broker, &producer, 0); // cuts while the engine's topics are made take most of the time
         from = disk.operations();

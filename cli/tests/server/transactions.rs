@@ -193,6 +193,28 @@ fn restarts_abort_and_the_producer_goes_on() {
 }
 
 #[test]
+fn records_whose_marker_may_be_damaged_are_not_sent_as_committed() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let mut writer = Writer::new(Wire::connect(server.local_addr()));
+    let mut ends = Vec::new();
+    for (number, commits) in (0..).zip([true, false, false]) {
+        writer.fill(number);
+        assert_eq!(writer.end(commits), Code::None);
+        ends.push(fetched(writer.wire.ask(12, &fetch("t", 0))).records.unwrap().len());
+    }
+    let segment = std::fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&segment, &[0xff], ends[1] as u64 - 2).unwrap();
+    let answers = [0, 2, 4].map(|offset| {
+        let answer = fetched(writer.wire.ask(12, &k::FetchRequestData { isolation_level: 1, ..fetch("t", offset) }));
+        (Code::from(answer.error_code), answer.records.unwrap().len())
+    });
+    assert_eq!(answers, [(Code::None, ends[0]), (Code::CorruptMessage, 0), (Code::CorruptMessage, 0)]);
+}
+
+#[test]
 fn tools_see_and_producers_do_what_the_rules_allow() {
     let rules = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&rules, "allow * all topic t\nallow * all group g\nallow * write transactional-id id\n").unwrap();

@@ -107,6 +107,7 @@ impl Log {
             let count = self.clean_group(&segments, &mut copying, cleaned, pace)?;
             segments.drain(..count); // what is replaced can go
         }
+        self.transactions.forget_cleaned(copying.end());
         self.note_cleaned(copying.end())?;
         Ok(())
     }

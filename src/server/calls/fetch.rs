@@ -143,7 +143,8 @@ fn write(
     found: Vec<Result<Fetched, Error>>,
     level: IsolationLevel,
 ) -> Result<Answer, Closing> {
-    let (mut writing, mut found) = (Writing::new(call), found.into_iter());
+    let with_len = |fetched: Fetched| fetched.decided_len().map(|len| (fetched, len));
+    let (mut writing, mut found) = (Writing::new(call), found.into_iter().map(|found| found.and_then(with_len)));
     let mut fields = writing.fields();
     fields.i32(0); // nobody is throttled
     if 7 <= call.version {
@@ -180,12 +181,14 @@ fn write(
     writing.finish()
 }
 
+/// Writes what was fetched, with as many of its bytes as are `found` beside it.
 fn write_batches(
     writing: &mut Writing,
     call: &Call,
-    fetched: Option<&Fetched>,
+    found: Option<&(Fetched, usize)>,
     level: IsolationLevel,
 ) -> Result<(), Closing> {
+    let (fetched, len) = found.map_or((None, 0), |(fetched, len)| (Some(fetched), *len));
     let mut fields = writing.fields();
     fields.optional_i64(fetched.map(Fetched::high_watermark));
     fields.optional_i64(fetched.map(Fetched::last_stable_offset));
@@ -196,8 +199,9 @@ fn write_batches(
         (None, Encoding::Flexible) => fields.i8(0),
         (None, Encoding::Classic) => fields.i32(-1),
         (Some(fetched), _) => {
-            fields.array_count(fetched.aborted_transactions().count())?;
-            for aborted in fetched.aborted_transactions() {
+            let aborted: Vec<_> = fetched.aborted_transactions().collect();
+            fields.array_count(aborted.len())?;
+            for aborted in aborted {
                 fields.i64(aborted.producer_id);
                 fields.i64(aborted.first_offset);
                 fields.end_of_struct(&[])?;
@@ -207,7 +211,7 @@ fn write_batches(
     if 11 <= call.version {
         fields.i32(-1); // there is no other replica
     }
-    fields.array_count(fetched.map_or(0, Fetched::len))?;
-    fetched.into_iter().for_each(|fetched| writing.add_fetched(fetched));
+    fields.array_count(len)?;
+    fetched.into_iter().for_each(|fetched| writing.add_fetched(fetched, len));
     Ok(())
 }

@@ -124,9 +124,13 @@ impl Writing {
         }
     }
 
-    /// Adds the batches of a fetch.
-    pub(in crate::server) fn add_fetched(&mut self, fetched: &Fetched) {
+    /// Adds the first `len` bytes of the batches of a fetch.
+    pub(in crate::server) fn add_fetched(&mut self, fetched: &Fetched, mut len: usize) {
         for (slice, in_file) in fetched.slices_in_files() {
+            if len < slice.len() {
+                return self.add(slice.slice(..len));
+            }
+            len -= slice.len();
             match slice.len() {
                 FROM_FILE_MIN.. => self.slices.push((self.own.len(), (slice, Some(in_file)))),
                 _ => self.add(slice),
