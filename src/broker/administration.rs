@@ -96,6 +96,7 @@ mod tests {
     use crate::client::ProducerRecord;
     use crate::clock::SystemClock;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig};
+    use crate::error::{Error, ErrorKind};
     use crate::sync::{Arc, Ordering};
     use crate::sys::{Faults, FaultyDisk};
     use crate::types::{Durability, Offset, TopicPartition};
