@@ -361,7 +361,13 @@ impl Link {
         let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());
         let timeout = timeout.map_or(TRANSACTION_TIMEOUT, Duration::from_millis);
         let mut link = Link { producer, cluster, places_topic: name, sent: 0, timeout, began: None };
-        link.producer.init_transactions(ANSWER_MAX).map_err(|error| link.failed("begin", &error))?;
+        link.producer.init_transactions(ANSWER_MAX).map_err(|error| {
+            let what = "begin transactions, which need as many brokers as transaction.state.log.replication.factor";
+            link.failed(
+                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) { what } else { "begin" },
+                &error,
+            )
+        })?;
         let places = link.read_places(goes_on)?;
         Ok((link, places))
     }
