@@ -556,10 +556,10 @@ impl Error {
 
 /// Whether an operation failed for want of something that comes back: handles, memory, a moment without a signal.
 fn is_passing(error: &io::Error) -> bool {
-    const ENFILE: i32 = 23;
-    const EMFILE: i32 = 24;
+    // `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`, or `ENFILE` and `EMFILE`. On Windows 23 is a damaged sector.
+    const NO_HANDLES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
     let passing = [io::ErrorKind::Interrupted, io::ErrorKind::WouldBlock, io::ErrorKind::OutOfMemory];
-    passing.contains(&error.kind()) || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+    passing.contains(&error.kind()) || error.raw_os_error().is_some_and(|code| NO_HANDLES.contains(&code))
 }
 
 impl fmt::Display for Error {

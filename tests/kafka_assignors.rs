@@ -1,5 +1,6 @@
 //! Kafka's own assignors share out partitions as ours do. Skips where Kafka is not installed; see `tests/kafka/README.md`.
 
+#![cfg(unix)] // shell scripts start Kafka
 #![expect(clippy::print_stdout, reason = "a skip is said")]
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 

@@ -1,6 +1,7 @@
 //! Apache Kafka itself over directories that thalweg wrote, and the other way round: its dump tool, its broker, its
 //! consumer. Skips where Kafka is not installed; see `tests/kafka/README.md`.
 
+#![cfg(unix)] // shell scripts start Kafka
 #![expect(clippy::print_stdout, reason = "a skip is said")]
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 

@@ -412,6 +412,7 @@ fn quickstart<S: AsRef<OsStr>>(arguments: &[S]) -> Output {
 fn example() -> PathBuf {
     let test = std::env::current_exe().unwrap(); // target/<profile>/deps/quickstart-<hash>
     let example = test.parent().and_then(Path::parent).unwrap().join("examples/quickstart");
+    let example = example.with_extension(std::env::consts::EXE_EXTENSION);
     assert!(example.exists(), "{} is missing: cargo build --example quickstart", example.display());
     example
 }

@@ -1,5 +1,5 @@
-//! What every system has to show: records outlive a process that is killed, a second broker is kept out, and topics go while
-//! somebody reads them. Small enough to run where little else does.
+//! What every system has to show: records outlive a process that is killed, a second broker is kept out, and logs are rolled,
+//! compacted, copied and deleted while somebody reads them. Small enough to run where little else does.
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 #![expect(clippy::print_stdout, reason = "the parent reads it")]
@@ -11,9 +11,10 @@ use std::{env, fs};
 
 use thalweg::admin::{Severity, verify};
 use thalweg::fetch::OffsetSpec;
+use thalweg::simulation::SimulatedDisk;
 use thalweg::{
-    Broker, Durability, ErrorKind, FetchOptions, Fetched, Offset, ProducerConfig, ProducerRecord, TopicConfig,
-    TopicPartition,
+    Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, FetchOptions, Fetched, Offset, ProducerConfig,
+    ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition,
 };
 
 const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
@@ -93,4 +94,122 @@ fn kill_and_delete(durability: Durability) {
     let names = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let of_topic: Vec<_> = names.filter(|name| name.starts_with("t-") || name.ends_with("-delete")).collect();
     assert_eq!(of_topic, ["t-0"], "nothing is left of the first one");
+}
+
+/// The values of topic `t` that are left, each of which is its offset.
+fn offsets(broker: &Broker) -> Vec<Offset> {
+    let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+    let (mut found, mut next) = (Vec::new(), partition.log_start().unwrap());
+    while next < partition.high_watermark().unwrap() {
+        let fetched = fetch(broker, "t", next);
+        found.extend(checked(&fetched));
+        next = fetched.next_offset();
+    }
+    found
+}
+
+fn checked(fetched: &Fetched) -> Vec<Offset> {
+    let records = fetched.decode(true).unwrap();
+    records.iter().for_each(|record| assert_eq!(record.value().unwrap(), record.offset().to_be_bytes()));
+    records.iter().map(|record| record.offset()).collect()
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+}
+
+fn assert_tidy(dir: &Path) {
+    let mut left = [names(dir), names(&dir.join("t-0"))].concat();
+    left.retain(|name| ["-delete", ".deleted", ".cleaned", ".swap"].iter().any(|end| name.ends_with(end)));
+    assert!(left.is_empty(), "{left:?}");
+    let found = verify(dir).unwrap();
+    assert!(found.worst() < Some(Severity::Warning), "{found}");
+}
+
+/// Makes topic `t`, which rolls, is copied to `backup`, is compacted and loses its front. Returns what was read before all that.
+fn change_under_a_reader(broker: &Broker, backup: &Path) -> Fetched {
+    let config = TopicConfig::new().internal_segment_bytes(1000);
+    broker.create_topic("t", 1, config.clone()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    let send = |offset: Offset| {
+        producer
+            .send(ProducerRecord::new("t", &offset.to_be_bytes()).key(&[offset as u8 % 5]))
+            .unwrap()
+            .wait()
+            .unwrap();
+    };
+    (0..3).for_each(send);
+    let held = fetch(broker, "t", 0);
+    (3..60).for_each(send);
+    broker.checkpoint(backup).unwrap();
+    broker.alter_topic("t", config.clone().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    broker.compact_now().unwrap();
+    let left = offsets(broker);
+    assert!(left.len() < 30 && left.ends_with(&[55, 56, 57, 58, 59]), "{left:?}");
+    broker.alter_topic("t", config).unwrap();
+    broker.partition(&TopicPartition::new("t", 0)).unwrap().delete_records(58).unwrap();
+    assert_eq!(checked(&held), [0, 1, 2]);
+    held
+}
+
+#[test]
+fn logs_change_under_their_readers_and_a_crash_leaves_nothing() {
+    if let Some(directory) = env::var_os(CHILD) {
+        let directory = Path::new(&directory);
+        let broker = Broker::open(directory.join("data")).unwrap();
+        let _of_deleted = change_under_a_reader(&broker, &directory.join("first"));
+        broker.delete_topic("t").unwrap();
+        let _of_compacted = change_under_a_reader(&broker, &directory.join("second"));
+        std::process::exit(42); // nothing is closed, and no reader lets go
+    }
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("second")).unwrap(); // a backup takes the place of an empty directory
+    let child = Command::new(env::current_exe().unwrap())
+        .args(["--exact", "logs_change_under_their_readers_and_a_crash_leaves_nothing", "--nocapture"])
+        .env(CHILD, dir.path())
+        .output()
+        .unwrap();
+    assert_eq!(child.status.code(), Some(42), "{}", String::from_utf8_lossy(&child.stderr));
+    for (name, start) in [("data", 58), ("first", 0), ("second", 0)] {
+        let broker = Broker::open(dir.path().join(name)).unwrap();
+        assert_eq!(offsets(&broker), Vec::from_iter(start..60), "{name}");
+        broker.close().unwrap();
+        assert_tidy(&dir.path().join(name));
+    }
+}
+
+#[test]
+fn a_torn_end_is_cut_after_a_simulated_kill() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("t", &[0; 8])).unwrap().wait().unwrap();
+    disk.kill();
+    drop((producer, broker));
+    let log = dir.path().join("t-0/00000000000000000000.log");
+    let bytes = fs::read(&log).unwrap();
+    let batch = &bytes[..12 + usize::from(bytes[11])];
+    fs::write(&log, [batch, &batch[..30]].concat()).unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    assert_eq!((offsets(&broker), broker.recovery().cut_bytes()), (vec![0], 30));
+}
+
+#[test]
+fn bad_names_and_a_second_broker_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let is_asked_for = cfg!(not(any(windows, target_vendor = "apple")));
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().portable_topic_names(is_asked_for)).unwrap();
+    broker.create_topic("Orders", 1, TopicConfig::new()).unwrap();
+    for name in ["con", "AUX", "nul.x", "com1", "x.", "orders", "__Consumer_Offsets", "a:b", "a\\b", "a ", ""] {
+        let error = broker.create_topic(name, 1, TopicConfig::new()).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{name}: {error}");
+    }
+    let longest = "x".repeat(249); // its paths are longer than the 260 characters of Windows' older calls
+    broker.create_topic(&longest, 1, TopicConfig::new()).unwrap();
+    broker.delete_topic(&longest).unwrap();
+    let second = Broker::open(dir.path()).unwrap_err();
+    assert!(matches!(second.kind(), ErrorKind::DirectoryLocked { .. }), "{second}");
+    ReadOnlyBroker::open(dir.path()).unwrap();
+    broker.close().unwrap();
 }

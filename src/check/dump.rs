@@ -73,7 +73,7 @@ pub fn dump(path: impl AsRef<Path>, options: &DumpOptions, out: &mut dyn Write) 
 fn dump_on(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
     let entries = match disk.list(path) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return dump_file(disk, path, options, out),
+        Err(_) if disk.entry(path).is_ok_and(|entry| !entry.is_dir) => return dump_file(disk, path, options, out),
         Err(error) => return Err(Error::io("list", path, error)),
     };
     for entry in entries.iter().filter(|entry| !entry.is_dir) {

@@ -8,7 +8,7 @@ use super::recover::{Recovering, Scanned};
 use super::side_file::{keep_end, set_aside};
 use crate::error::Result;
 use crate::segment::{Damage, End, SegmentFile};
-use crate::sys::{DiskFile, SyncPoint, is_full, replace_with_copy};
+use crate::sys::{OpenMode, SyncPoint, is_full, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
 /// Which of the bytes that are cut off are kept in side files.
@@ -31,7 +31,7 @@ impl Recovering<'_> {
         behind: &[(Offset, FilePos)],
         (reason, keep): (String, Keep),
     ) -> Result<()> {
-        let Scanned { place, file, file_len, len, .. } = scanned;
+        let Scanned { place, file_len, len, .. } = scanned;
         let (path, end) = (place.path(SegmentFile::Log), scanned.end());
         let mut kept_in = Vec::new();
         let mut bytes_behind = 0;
@@ -42,12 +42,13 @@ impl Recovering<'_> {
         }
         if keep == Keep::Everything && end.file_pos < *len {
             let range = (u64::from(end.file_pos), u64::from(*len));
-            let kept = self.place.reserve.with_io(|| keep_end(&*self.place.disk, &**file, &path, range));
+            let disk = &*self.place.disk;
+            let kept = self.place.reserve.with_io(|| keep_end(disk, &*disk.open(&path, OpenMode::Read)?, &path, range));
             kept_in.push(kept.map_err(|error| self.refused("keep the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
             // Synced before anything is appended: what is cut must not come back behind new batches.
-            self.cut_file(&**file, &path, end)?;
+            self.cut_file(&path, end)?;
         }
         // Zeros are no room where something is missing.
         let len = if scanned.found.damage == Some(Damage::Zeros) { file_len } else { len };
@@ -64,16 +65,20 @@ impl Recovering<'_> {
 
     /// A copy of the beginning takes the place of the file: the bytes behind may be mapped by somebody who read them before
     /// they were lost, or be in a backup that shares the file. Where there is no room for a copy, the file is cut.
-    fn cut_file(&self, file: &dyn DiskFile, path: &Path, end: End) -> Result<()> {
+    ///
+    /// Recovery does not have it open meanwhile: not every file system of Windows replaces an open file.
+    fn cut_file(&self, path: &Path, end: End) -> Result<()> {
         match replace_with_copy(&*self.place.disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
-            Err(error) if is_full(&error) => self.shorten(file, path, end),
+            Err(error) if is_full(&error) => self.shorten(path, end),
             replaced => replaced.map_err(|error| self.refused("cut the segment", path, error)),
         }
     }
 
     /// Cuts a file behind `end`, where nobody has read anything.
-    pub(super) fn shorten(&self, file: &dyn DiskFile, path: &Path, end: End) -> Result<()> {
-        file.set_len(u64::from(end.file_pos)).map_err(|error| self.refused("cut the segment", path, error))?;
+    pub(super) fn shorten(&self, path: &Path, end: End) -> Result<()> {
+        let refused = |error| self.refused("cut the segment", path, error);
+        let file = self.place.disk.open(path, OpenMode::Write).map_err(refused)?;
+        file.set_len(u64::from(end.file_pos)).map_err(refused)?;
         file.sync(SyncPoint::CutSegment).map_err(|error| sync_failed(path, error).in_partition(&self.place.partition))
     }
 

@@ -58,7 +58,7 @@ impl Disk for HookDisk {
         let mut fail = self.0.fail_open_of.lock();
         if fail.is_some_and(|name| path.ends_with(name)) {
             *fail = None;
-            return Err(io::Error::from_raw_os_error(24));
+            return Err(crate::sys::error_of(24));
         }
         drop(fail);
         Ok(Arc::new(HookFile(RealDisk::default().open(path, mode)?, self.clone())))

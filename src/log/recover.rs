@@ -258,7 +258,6 @@ pub(super) struct Recovering<'a> {
 /// A file after its walk.
 pub(super) struct Scanned {
     pub(super) place: SegmentPlace,
-    pub(super) file: Arc<dyn DiskFile>,
     /// Bytes in the file.
     pub(super) file_len: FilePos,
     /// Bytes in the file without the room that was reserved for it.
@@ -330,7 +329,7 @@ impl Recovering<'_> {
                 self.recovery.damaged_files.push(DamagedFile::new(scanned.place.path(SegmentFile::Log), what));
             }
             if found.is_none() && end.file_pos < scanned.file_len {
-                self.shorten(&*scanned.file, &scanned.place.path(SegmentFile::Log), end)?;
+                self.shorten(&scanned.place.path(SegmentFile::Log), end)?;
             }
             if found.is_none() {
                 // Behind compacted offsets the next segment may begin later than this one ends.
@@ -511,7 +510,7 @@ impl Recovering<'_> {
         }
         let (found, indexes) = walked;
         let (file_len, len) = (len, self.without_room(&found, len));
-        Ok(Scanned { place, file, file_len, len, found, from, indexes })
+        Ok(Scanned { place, file_len, len, found, from, indexes })
     }
 
     /// Opens a file of which the device has what is read from it. Where the system keeps what it did not write, because
@@ -527,9 +526,9 @@ impl Recovering<'_> {
         // Open as long as it is read, so that the system does not forget what it could not write. Windows may not replace it then.
         let _file = (!cfg!(windows)).then_some(file);
         match replace_with_copy(disk, path, u64::from(len), SyncPoint::RecoveredCopy) {
-            Err(error) if is_full(&error) => {
+            Err(error) if is_full(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) => {
                 let file = disk.open(path, OpenMode::Write)?;
-                // In the same place after all: that needs no room.
+                // In the same place after all: that needs no room, and others may have the file open.
                 rewrite(&*file, u64::from(len))?;
                 file.sync(SyncPoint::RecoveredCopy)?;
                 Ok(file)
@@ -594,9 +593,11 @@ impl Recovering<'_> {
     }
 
     /// Whether whole batches follow the place where the batches of the walk end.
-    fn has_batch_behind(&self, Scanned { place, file, file_len, found, .. }: &Scanned) -> Result<bool> {
-        holds_batch_behind(&**file, (found.valid_end, *file_len), (place.base, found.next_offset))
-            .map_err(|error| self.refused("read the segment", &place.path(SegmentFile::Log), error))
+    fn has_batch_behind(&self, Scanned { place, file_len, found, .. }: &Scanned) -> Result<bool> {
+        let path = place.path(SegmentFile::Log);
+        let refused = |error| self.refused("read the segment", &path, error);
+        let file = place.disk.open(&path, OpenMode::Read).map_err(refused)?;
+        holds_batch_behind(&*file, (found.valid_end, *file_len), (place.base, found.next_offset)).map_err(refused)
     }
 
     pub(super) fn sync_dir(&self, point: SyncPoint) -> Result<()> {

@@ -209,7 +209,7 @@ impl Disk for FaultyDisk {
         match &mut *left {
             Some(0) => {
                 *left = None;
-                return Err(io::Error::from_raw_os_error(EMFILE));
+                return Err(crate::sys::error_of(EMFILE));
             }
             Some(left) => *left -= 1,
             None => {}
@@ -246,7 +246,7 @@ impl DiskFile for FaultyFile {
         match &mut *left {
             Some(0) => {
                 *left = None;
-                return Err(io::Error::from_raw_os_error(EIO));
+                return Err(crate::sys::error_of(EIO));
             }
             Some(left) => *left -= 1,
             None => {}

@@ -89,6 +89,8 @@ pub(crate) use sync_point::SyncPoint;
 #[cfg(feature = "simulation")]
 pub use sync_point::SyncPoint;
 pub use sync_times::SyncStats;
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) use system::error_of;
 #[cfg(feature = "server")]
 pub(crate) use system::handles_allowed;
 pub(crate) use system::{Owner, access, free_bytes, is_out_of_handles, owner};

@@ -91,6 +91,9 @@ pub(super) fn check_portable_name<'a>(name: &str, mut there: impl Iterator<Item 
         "it is the name of a device on Windows"
     } else if name.ends_with('.') {
         "Windows takes no name that ends with a dot"
+    } else if !is_internal(name) && is_internal(&name.to_ascii_lowercase()) {
+        // These are made when they are needed, and would take the files of this one.
+        "Windows and macOS do not tell it from the name of a topic of the engine's own"
     } else if there.any(|other| other.eq_ignore_ascii_case(name)) {
         "a topic is there whose name differs in the case of its letters only, which Windows and macOS do not tell apart"
     } else {
@@ -143,7 +146,20 @@ mod tests {
     #[test]
     fn names_that_not_every_system_takes() {
         let check = |name: &str| check_portable_name(name, ["Orders", "a"].into_iter());
-        for name in ["con", "CON", "aux", "nul.x", "com1", "LPT9.a", "orders.", "...", "orders", "A"] {
+        for name in [
+            "con",
+            "CON",
+            "aux",
+            "nul.x",
+            "com1",
+            "LPT9.a",
+            "orders.",
+            "...",
+            "orders",
+            "A",
+            "__Schedule",
+            "__CONSUMER_OFFSETS",
+        ] {
             assert!(matches!(check(name).unwrap_err().kind(), ErrorKind::InvalidTopic { .. }), "{name}");
         }
         for name in ["console", "com", "com0", "com10", "lpt", "x.con", "order", "__consumer_offsets"] {

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use thalweg::{Broker, BrokerConfig, FetchOptions, Fetched, OffsetSpec, ReadMode, ReadOnlyBroker, TopicConfig};
+use thalweg::{Broker, BrokerConfig, FetchOptions, Fetched, ReadMode, ReadOnlyBroker, TopicConfig};
 
 use crate::read_mode;
-use crate::support::{Store, all_values, fast, open, open_read_only, send_each, tp};
+use crate::support::{Store, all_values, fast, open, send_each, tp};
 
 /// Names of `.log` files of the store that this process has mapped.
 #[cfg(target_os = "linux")]
@@ -44,14 +44,14 @@ fn segments_are_mapped_in_one_mode_and_in_no_other() {
     is_right("sealed segments");
     assert_eq!(all_values(&broker).len(), 50);
     let partition = broker.partition(&tp(0)).unwrap();
-    assert!(partition.list_offset(OffsetSpec::MaxTimestamp).unwrap().is_some());
+    assert!(partition.list_offset(thalweg::OffsetSpec::MaxTimestamp).unwrap().is_some());
     is_right("all of them");
     broker.close().unwrap();
     drop((sealed, partition));
     assert_eq!(maps(&store), [""; 0], "nothing is left");
 
     let broker = store.open();
-    let reader = open_read_only(store.dir.path()).unwrap();
+    let reader = crate::support::open_read_only(store.dir.path()).unwrap();
     let followed = reader.partition(&tp(0)).unwrap();
     let fetched = followed.fetch(0, &FetchOptions::new()).unwrap();
     assert_eq!(fetched.decode(true).unwrap().len(), 50);

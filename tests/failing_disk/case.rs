@@ -117,7 +117,9 @@ impl Case {
     /// Whether an application can make sense of an error.
     pub(crate) fn is_sensible(&self, error: &Error, is_first: bool) -> Result<(), &'static str> {
         let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-        let is_injected = source.is_some_and(|source| source.raw_os_error() == Some(self.errno));
+        // Other systems have other numbers.
+        let is_injected =
+            source.is_some_and(|source| cfg!(not(target_os = "linux")) || source.raw_os_error() == Some(self.errno));
         match error.kind() {
             ErrorKind::Storage { .. } if !error.to_string().contains("open") => Err("the text does not say what to do"),
             ErrorKind::Storage { .. } if error.is_retriable() => Err("a failed partition cannot be tried again"),

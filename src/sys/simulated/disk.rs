@@ -238,7 +238,7 @@ impl Disk for SimulatedDisk {
         let (link, inode) = state.look_up(from).ok_or(io::ErrorKind::NotFound)?;
         state.look_up(to); // what it replaces
         let (from_place, to_place) = (state.place(from)?, state.place(to)?);
-        fs::rename(from, to)?;
+        RealDisk::default().rename(from, to)?;
         let change = EntryChange { link, inode, from: Some(from_place), to: Some(to_place) };
         state.move_entry(change, Operation::new("rename", from).to(to));
         Ok(())

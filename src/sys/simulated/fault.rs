@@ -79,7 +79,7 @@ impl Fault {
         self
     }
 
-    /// The system's number of the error.
+    /// The number that the error has on Linux. On macOS and Windows the usual errors of a disk become the system's own.
     pub fn errno(mut self, errno: i32) -> Self {
         self.errno = errno;
         self
@@ -109,7 +109,7 @@ pub(super) struct Failed {
 
 impl Failed {
     pub(super) fn over() -> Self {
-        Failed { error: io::Error::from_raw_os_error(EIO), written: Some(0), is_over: true }
+        Failed { error: crate::sys::error_of(EIO), written: Some(0), is_over: true }
     }
 
     /// Of `len` bytes, those that were written all the same.
@@ -149,11 +149,8 @@ impl Faults {
             met = Some(*fault);
             fault.for_ever
         });
-        let failed = |fault: Fault| Failed {
-            error: io::Error::from_raw_os_error(fault.errno),
-            written: fault.written,
-            is_over: false,
-        };
+        let failed =
+            |fault: Fault| Failed { error: crate::sys::error_of(fault.errno), written: fault.written, is_over: false };
         met.map_or(Ok(()), |fault| Err(failed(fault)))
     }
 }

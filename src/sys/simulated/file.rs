@@ -163,7 +163,7 @@ impl DiskFile for SimulatedFile {
         match state.node(inode) {
             Some(node) if node.errors != self.errors_seen.swap(node.errors, Ordering::SeqCst) => {
                 node.is_told = true;
-                Err(io::Error::from_raw_os_error(EIO))
+                Err(crate::sys::error_of(EIO))
             }
             _ => Ok(()),
         }

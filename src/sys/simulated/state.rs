@@ -124,7 +124,8 @@ impl DiskState {
 
     /// The file or directory of this name, if there is one.
     pub(super) fn look_up(&mut self, path: &Path) -> Option<(Link, Inode)> {
-        let (mut at, mut walked) = ((0, ROOT), PathBuf::from("/"));
+        let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows with its drive
+        let (mut at, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
         for name in names(path) {
             walked.push(&name);
             let known = self.tree.get(&at.1).and_then(|dir| dir.get(&name)).copied();
@@ -255,7 +256,7 @@ impl DiskState {
         let granted = more.min(left);
         node.allocated += granted;
         self.used += granted;
-        let outcome = if granted < more { Err(io::Error::from_raw_os_error(ENOSPC)) } else { Ok(()) };
+        let outcome = if granted < more { Err(crate::sys::error_of(ENOSPC)) } else { Ok(()) };
         (len - (more - granted), outcome)
     }
 

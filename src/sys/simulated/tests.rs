@@ -265,7 +265,7 @@ fn after_a_failed_sync_the_next_one_has_nothing_to_write() {
     let file = place.durable("f", b"old");
     file.write_at(b"new", 0).unwrap();
     place.disk.fail(Fault::of(OperationKind::Sync));
-    assert_eq!(file.sync(SyncPoint::Commit).unwrap_err().raw_os_error(), Some(EIO));
+    assert_eq!(file.sync(SyncPoint::Commit).unwrap_err().raw_os_error(), crate::sys::error_of(EIO).raw_os_error());
     file.sync(SyncPoint::Commit).unwrap();
     let path = place.path.join("f");
     let later = place.disk.open(&path, OpenMode::Write).unwrap();
@@ -357,7 +357,7 @@ fn operations_fail_when_they_are_told_to() {
     let file = place.create("f");
     place.disk.fail(Fault::of(OperationKind::Write).after(1).errno(ENOSPC).written(2));
     file.write_at(b"abc", 0).unwrap();
-    assert_eq!(file.write_at(b"def", 3).unwrap_err().raw_os_error(), Some(ENOSPC));
+    assert_eq!(file.write_at(b"def", 3).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
     assert_eq!(fs::read(place.path.join("f")).unwrap(), b"abcde", "in part");
     file.write_at(b"def", 3).unwrap();
     place.disk.fail(Fault::any().for_ever());
@@ -374,9 +374,9 @@ fn all_files_share_the_space() {
     place.disk.set_capacity(Some(100));
     let (one, two) = (place.create("one"), place.create("two"));
     one.write_at(&[1; 60], 0).unwrap();
-    assert_eq!(two.reserve(50).unwrap_err().raw_os_error(), Some(ENOSPC));
+    assert_eq!(two.reserve(50).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
     two.set_len(0).unwrap();
-    assert_eq!(two.write_at(&[1; 50], 0).unwrap_err().raw_os_error(), Some(ENOSPC));
+    assert_eq!(two.write_at(&[1; 50], 0).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
     assert_eq!(two.len().unwrap(), 40, "as much as fits");
     one.write_at(&[2; 60], 0).unwrap();
     drop(one);

@@ -1,10 +1,14 @@
 //! What each system says of files and limits, in its own way.
 
+#[cfg(any(test, feature = "simulation"))]
+mod errno;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;
 
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) use errno::error_of;
 #[cfg(unix)]
 pub(crate) use unix::{access, free_bytes, handles_allowed, inode, is_out_of_handles, owner};
 #[cfg(windows)]

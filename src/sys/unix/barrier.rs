@@ -9,15 +9,15 @@ pub(crate) fn barrier_sync(file: &File) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     // SAFETY: the handle is open as long as `file`, and the command takes no argument.
-    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_BARRIERFSYNC) } {
-        -1 => match io::Error::last_os_error() {
-            error if matches!(error.raw_os_error(), Some(libc::ENOTSUP | libc::EINVAL | libc::ENOTTY)) => {
-                file.sync_data()
-            }
-            error => Err(error),
-        },
-        _ => Ok(()),
+    while unsafe { libc::fcntl(file.as_raw_fd(), libc::F_BARRIERFSYNC) } == -1 {
+        let error = io::Error::last_os_error();
+        match error.raw_os_error() {
+            Some(libc::EINTR) => {} // as a failed sync, a signal would stop the log
+            Some(libc::ENOTSUP | libc::EINVAL | libc::ENOTTY) => return file.sync_data(),
+            _ => return Err(error),
+        }
     }
+    Ok(())
 }
 
 /// Elsewhere a sync does both.

@@ -6,7 +6,6 @@ use std::os::windows::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use winapi_util::Handle;
 use winapi_util::file::information;
 
 use super::super::super::lock::{LockFailure, read_pid, write_pid};
@@ -33,7 +32,9 @@ pub(crate) fn write_at(file: &File, bytes: &[u8], pos: u64) -> io::Result<usize>
 
 /// What tells a file from others, and how many names it has.
 pub(crate) fn identity(path: &Path, _metadata: &Metadata) -> io::Result<(u64, u64)> {
-    let found = information(Handle::from_path_any(path)?)?;
+    // Without the right to read, which whoever has the file open can deny. One that is just being removed is refused for a moment.
+    let open = || OpenOptions::new().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
+    let found = information(try_again(MOMENT, open)?)?;
     Ok((found.file_index(), found.number_of_links()))
 }
 
@@ -74,7 +75,7 @@ const SECOND: &[u64] = &[1, 4, 16, 64, 256, 512];
 const MOMENT: &[u64] = &[1, 4, 16, 64];
 
 /// Programs that search files for viruses or words keep new ones open for a moment, in ways that forbid a change.
-fn try_again(pauses: &[u64], change: impl Fn() -> io::Result<()>) -> io::Result<()> {
+fn try_again<T>(pauses: &[u64], change: impl Fn() -> io::Result<T>) -> io::Result<T> {
     for milliseconds in pauses {
         match change() {
             Err(error) if is_in_use(&error) => std::thread::sleep(Duration::from_millis(*milliseconds)),

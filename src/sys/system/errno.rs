@@ -1,0 +1,28 @@
+//! Errors that are made up for tests, and mean the same on every system.
+
+use std::io;
+
+/// The number on Linux, on macOS and on Windows.
+const NUMBERS: [[i32; 3]; 9] = [
+    [5, 5, 1117],    // EIO
+    [11, 35, 10035], // EAGAIN
+    [12, 12, 8],     // ENOMEM
+    [13, 13, 5],     // EACCES
+    [23, 23, 1450],  // ENFILE
+    [24, 24, 4],     // EMFILE
+    [28, 28, 112],   // ENOSPC
+    [30, 30, 19],    // EROFS
+    [122, 69, 1295], // EDQUOT
+];
+
+const EINTR: i32 = 4;
+
+/// This system's error for a number of Linux. Other numbers than those of a disk's usual errors stay as they are.
+pub(crate) fn error_of(errno: i32) -> io::Error {
+    io::Error::from_raw_os_error(match NUMBERS.into_iter().find(|[linux, ..]| *linux == errno) {
+        Some([_, apple, _]) if cfg!(target_vendor = "apple") => apple,
+        Some([.., windows]) if cfg!(windows) => windows,
+        None if cfg!(windows) && errno == EINTR => return io::ErrorKind::Interrupted.into(),
+        _ => errno,
+    })
+}
