@@ -1,4 +1,7 @@
-"""Kills of the server while one client produces, one commits and one writes transactions."""
+"""Kills of the server while one client produces, one commits and one writes transactions.
+
+Committed offsets stay within the logs, since a start sets back those beyond the end.
+"""
 
 import itertools
 import os
@@ -33,14 +36,15 @@ def kills_amid_everything(server: Server, name: str) -> None:
         for number in numbers:
             producer.produce(plain, str(number), on_delivery=lambda _, record: sent.append(record))
         producer.flush(PATIENCE)
-        assert [(record.error(), record.offset()) for record in sent] == [(None, number) for number in numbers]
+        outcomes = [record.error() or record.offset() for record in sent]
+        assert outcomes == list(numbers), f"{outcomes} for {numbers}"
 
     def commit(step: int) -> None:
-        again(lambda: consumers[plain].commit(offsets=[TopicPartition(plain, 0, step)], asynchronous=False))
-        again(lambda: is_committed(plain, step))  # The next commit would hide the loss of this one.
+        again(lambda: consumers[plain].commit(offsets=[TopicPartition(plain, 0, step % 30)], asynchronous=False))
+        again(lambda: is_committed(plain, step % 30))  # The next commit would hide the loss of this one.
 
     def transact(step: int) -> None:
-        offsets, group = [TopicPartition(left, 0, step)], consumers[left].consumer_group_metadata()
+        offsets, group = [TopicPartition(left, 0, len(committed) + 1)], consumers[left].consumer_group_metadata()
         transactor.begin_transaction()
         try:
             transactor.produce(left, str(step))
@@ -56,7 +60,7 @@ def kills_amid_everything(server: Server, name: str) -> None:
             interrupted.append(step)
         if committed[-1] != step:
             again(lambda: transactor.abort_transaction(PATIENCE))
-        again(lambda: is_committed(left, committed[-1]))
+        again(lambda: is_committed(left, len(committed)))
 
     def is_committed(topic: str, offset: int) -> None:
         (found,) = consumers[topic].committed([TopicPartition(topic, 0)], PATIENCE)
@@ -65,8 +69,8 @@ def kills_amid_everything(server: Server, name: str) -> None:
     with consumers[plain], consumers[left]:
         produced, commits, _ = repeat_amid_kills(server, produce, commit, transact)
         server.restart(SIGKILL)
-        again(lambda: is_committed(plain, commits - 1))
-        again(lambda: is_committed(left, committed[-1]))
+        again(lambda: is_committed(plain, (commits - 1) % 30))
+        again(lambda: is_committed(left, len(committed)))
     assert read(server, plain) == list(range(10 * produced))
     assert read(server, left) == read(server, right) == committed
     assert len(interrupted) <= KILLS, f"{KILLS} kills failed the transactions {interrupted}"
@@ -93,6 +97,8 @@ def repeat_amid_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]
         try:
             for _ in range(KILLS):
                 until(partial(advanced, steps.copy()))
+                if stop.is_set():
+                    break
                 server.restart(SIGKILL)
         finally:
             stop.set()
