@@ -25,7 +25,8 @@ pub struct SendFuture<'a>(Sending<'a>);
 enum Sending<'a> {
     Local(LocalSending<'a>),
     #[cfg(feature = "kafka")]
-    Cluster(Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>),
+    /// Never locked: the mutex keeps the future `Sync`, as it is without the feature.
+    Cluster(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
 }
 
 impl std::fmt::Debug for SendFuture<'_> {
@@ -46,7 +47,7 @@ impl<'a> SendFuture<'a> {
 
     #[cfg(feature = "kafka")]
     pub(super) fn remote(sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>) -> Self {
-        SendFuture(Sending::Cluster(sending))
+        SendFuture(Sending::Cluster(sending.into()))
     }
 }
 
@@ -57,7 +58,7 @@ impl Future for SendFuture<'_> {
         match &mut self.get_mut().0 {
             Sending::Local(sending) => sending.poll(context),
             #[cfg(feature = "kafka")]
-            Sending::Cluster(sending) => sending.as_mut().poll(context),
+            Sending::Cluster(sending) => sending.get_mut().as_mut().poll(context),
         }
     }
 }

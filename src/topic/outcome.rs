@@ -102,6 +102,7 @@ impl<T: Clone> Outcome<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::{Clock, SystemClock};
     use crate::sync::{AtomicU32, Ordering};
 
     #[test]
@@ -112,7 +113,7 @@ mod tests {
             Box::new(move |value| _ = sum.fetch_add(value, Ordering::Relaxed))
         };
         outcome.then(add(&sum));
-        assert_eq!(outcome.wait(Some(Instant::now())), None);
+        assert_eq!(outcome.wait(Some(SystemClock.instant())), None);
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| outcome.wait(None));
             outcome.settle(3);
