@@ -256,7 +256,7 @@ fn kafka_reads_the_transactions_that_thalweg_wrote() {
     for part in states.chain([r#""transactionalId":"a""#, r#""topic":"t","partitionIds":[0,1]"#].map(String::from)) {
         assert!(dumped.contains(&part), "{part}: {dumped:.3000}");
     }
-    if std::env::var_os("THALWEG_LONG").is_none() {
+    if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
         return println!("with THALWEG_LONG a broker is given the logs, too");
     }
     let (kafka, logs) = (Kafka::new(), dir.path().to_str().unwrap());

@@ -23,7 +23,7 @@ use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 const CHILD: &str = "THALWEG_SOAK_CHILD";
 
 fn seconds() -> Option<u64> {
-    let long = std::env::var_os("THALWEG_LONG").map(|_| 600);
+    let long = std::env::var_os("THALWEG_LONG").filter(|long| !long.is_empty()).map(|_| 600);
     std::env::var("THALWEG_SOAK").ok().map(|seconds| seconds.parse().unwrap()).or(long)
 }
 

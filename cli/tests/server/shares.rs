@@ -481,7 +481,7 @@ fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
 #[test]
 #[cfg(unix)]
 fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
-    if std::env::var_os("THALWEG_LONG").is_none() {
+    if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
         return eprintln!("skip: Kafka's share consumers run with THALWEG_LONG=1");
     }
     let server = with_records(6);
