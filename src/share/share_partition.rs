@@ -267,6 +267,10 @@ impl SharePartition {
             let is_whole = want.is_whole && count == want.count && 1 < plan.len_max;
             if want.bytes < FETCH_BYTES {
                 reading.forget(); // it may be more
+                let next = || self.partition.fetch(plan.first, &options(rules).max_bytes(1));
+                if !want.is_first && next().is_ok_and(|batch| want.bytes < batch.len()) {
+                    return Ok(None);
+                }
             }
             let options = options(rules).max_bytes(want.bytes.clamp(1, FETCH_BYTES));
             let records = match reading.read(&self.partition, &plan, count, is_whole, &options) {

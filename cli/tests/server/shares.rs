@@ -247,6 +247,16 @@ fn a_fetch_has_each_batch_of_its_records_once_and_keeps_its_limits() {
 }
 
 #[test]
+fn a_second_batch_comes_only_if_it_fits() {
+    let server = with_records(1);
+    let len = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap().size().unwrap() as i32;
+    (0..4).for_each(|_| send(server.broker(), 1));
+    let mut member = Member::join(&server, "a");
+    assert_eq!(batches(&member.fetch(9, |request| request.max_bytes = 2 * len - 1)), [0]);
+    assert_eq!(batches(&member.fetch(9, |request| request.max_bytes = 2 * len)), [1, 2]);
+}
+
+#[test]
 fn a_fetch_waits_for_a_commit_and_has_nothing_that_was_aborted() {
     let server = serve(ServerConfig::new());
     let mut member = Member::join(&server, "a");
