@@ -32,11 +32,12 @@
 //! | type | task |
 //! |---|---|
 //! | [`Broker`] | opens a data directory, manages topics and groups, and creates producers and consumers |
-//! | [`Producer`] | sends [`ProducerRecord`]s; each returns an [`Ack`] |
+//! | [`Producer`] | sends [`ProducerRecord`]s; each returns an [`Ack`]. It has [transactions](manual::transactions), too |
 //! | [`Consumer`] | reads as a member of a group, and commits |
 //! | [`queue::Queue`] | gives jobs to workers, and tries them again when they fail |
 //! | [`Partition`], [`Fetcher`] | read by offset, without a group |
 //! | [`typed::Producer`], [`typed::Consumer`] | the same for your own types instead of bytes |
+//! | [`server::Server`](manual::server) | lets Kafka's clients connect |
 //! | [`ReadOnlyBroker`] | reads a directory that another process has open |
 //! | [`verify`], [`repair`], [`dump()`] | check, repair and print a directory that is closed |
 //!
@@ -48,6 +49,7 @@
 //!
 //! A topic's [`Durability`] decides when a record is acknowledged, and what it survives then. By default it survives a power loss,
 //! and consumers see no record before that. Every batch has a checksum, which is compared before its records are returned.
+//! Clients of the server compare it themselves.
 //! [`manual::promises`] lists all promises with their tests.
 //!
 //! # Limits

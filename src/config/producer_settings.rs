@@ -142,7 +142,7 @@ settings! {
 
         /// `max.in.flight.requests.per.connection`: default 5, range 1 to 2147483647, with idempotence to 5.
         ///
-        /// It is checked and has no effect: batches of a partition are written one after the other.
+        /// It has an effect on a cluster only: a broker writes the batches of a partition one after the other.
         "max.in.flight.requests.per.connection" in "1 to 2147483647" if is_count;
         max_in_flight: usize = 5;
         fn max_in_flight_requests_per_connection(count: usize) = count;

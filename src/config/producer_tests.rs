@@ -13,7 +13,7 @@ use crate::types::Compression;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// For every key with a field a value that is not the default; transactions are refused and come by themselves.
+/// For every key with a field a value that is not the default; those of transactions come by themselves.
 const OTHER_VALUES: &[(&str, &str)] = &[
     ("acks", "1"),
     ("enable.idempotence", "false"),
