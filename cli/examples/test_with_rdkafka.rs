@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let consumer: BaseConsumer = config.set("group.id", "billing").set("auto.offset.reset", "earliest").create()?;
     consumer.subscribe(&["orders"])?;
-    let order = consumer.poll(Duration::from_secs(30)).ok_or("no order came")??;
+    // A poll also ends, without a record, when the consumer gets its partitions.
+    let order = (0..30).find_map(|_| consumer.poll(Duration::from_secs(1))).ok_or("no order came")??;
     assert_eq!(order.payload(), Some(&b"two pears"[..]));
     println!("the order came back from {}", kafka.bootstrap_servers());
     Ok(())
