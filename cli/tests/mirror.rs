@@ -183,7 +183,7 @@ fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> B
 }
 
 fn impatient(kafka: &Kafka) -> MirrorConfig {
-    MirrorConfig::new(kafka.address()).tries(1).patience(Duration::from_secs(2)).property("compression.type", "none")
+    MirrorConfig::new(kafka.address()).tries(1).patience(Duration::from_secs(5)).property("compression.type", "none")
 }
 
 /// Runs a mirror until it fails for this reason. On a busy machine its patience can end before.

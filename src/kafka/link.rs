@@ -144,6 +144,13 @@ pub(super) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Er
     Error::new(ErrorKind::Cluster { reason: reason.into(), is_retriable })
 }
 
+/// Why a transaction was given up of which the cluster has said nothing.
+const SILENCE: &str = "no answer";
+
+pub(super) fn is_silence(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason == SILENCE)
+}
+
 /// What a failed call means, with what the connections have said. What the cluster refuses for good it refuses again.
 pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Failure {
     use RDKafkaErrorCode::{
@@ -534,7 +541,7 @@ impl Link {
             self.check_refused()?;
             let said = self.producer.context().said();
             if !goes_on(said.clone()) {
-                let text = said.map_or("no answer".to_owned(), |said| format!("could not send: {said}"));
+                let text = said.map_or(SILENCE.to_owned(), |said| format!("could not send: {said}"));
                 return Err(Failure::Passing(cluster_error(text, true)));
             }
         }

@@ -7,7 +7,7 @@ use super::backlog::Backlog;
 use super::config::MirrorConfig;
 use super::copying::Copying;
 use super::groups;
-use super::link::{Failure, Link, Outcome, Refused, cluster_error};
+use super::link::{Failure, Link, Outcome, Refused, cluster_error, is_silence};
 use super::refused::{Refusals, put_aside};
 use super::source::{Mark, Source, WAIT};
 use super::space;
@@ -211,6 +211,7 @@ impl Mirror {
 
     fn run_sessions(&self, end: End, refusals: &mut Refusals) -> Result<()> {
         let [mut pause, longest] = PAUSES;
+        let mut former = None;
         while self.goes_on() {
             let before = self.stats().handed_over;
             let session = match self.config.is_from_cluster {
@@ -225,8 +226,13 @@ impl Mirror {
                     return Err(error);
                 }
                 Err(Failure::Refused(_)) => continue, // nothing is left of the session in which it was noted
+                // Patience has ended in the middle of this try: the one before knows what is wrong.
+                Err(Failure::Passing(error)) if is_silence(&error) && before == self.stats().handed_over => {
+                    former.unwrap_or(error)
+                }
                 Err(Failure::Passing(error)) => error,
             };
+            former = Some(error.clone());
             tracing::warn!("the mirror tries again: {error}");
             self.note(|stats| stats.failure = Some(error.clone()));
             if self.is_out_of_patience(end) {
