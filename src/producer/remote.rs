@@ -73,6 +73,8 @@ pub(super) struct RemoteProducer {
     /// The first record of the transaction that was refused here, of which the cluster's client knows nothing.
     refused: Mutex<Option<Error>>,
     made: Instant,
+    /// Only the times of transactions are counted in it.
+    counters: Counters,
     sent: Arc<Counts>,
     writer: Box<dyn Writer>,
 }
@@ -124,6 +126,7 @@ impl Producer {
                 closed: AtomicBool::new(false),
                 refused: Mutex::default(),
                 made: SystemClock.instant(),
+                counters: Counters::new(SystemClock.instant()),
                 sent: Arc::default(),
                 writer,
             })),
@@ -170,7 +173,10 @@ impl RemoteProducer {
         if let (Step::Commit, Some(error)) = (step, self.refused.lock().clone()) {
             return Err(has_failed(error));
         }
-        self.writer.transact(step, self.config.get_max_block())?;
+        let began = SystemClock.instant();
+        let outcome = self.writer.transact(step, self.config.get_max_block());
+        self.counters.note_step(step, SystemClock.instant().saturating_duration_since(began));
+        outcome?;
         if let Step::Begin | Step::Abort = step {
             *self.refused.lock() = None;
         }
@@ -196,7 +202,7 @@ impl RemoteProducer {
             record_send_rate: records as f64 / elapsed,
             record_error_total: self.sent.errors.load(Ordering::Relaxed),
             buffer_total_bytes: self.config.get_buffer_memory(),
-            ..Counters::new(self.made).read(self.made, (0, 0))
+            ..self.counters.read(self.made, (0, 0))
         }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::batch::SentBatch;
+use super::transactions::Step;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 
 /// What a producer counts. Changed once for a batch, not for a record, by whoever writes it; nothing is published through
@@ -22,6 +23,11 @@ pub(super) struct Counters {
     append_ns: AtomicU64,
     memory_wait_ns: AtomicU64,
     flush_ns: AtomicU64,
+    txn_init_ns: AtomicU64,
+    txn_begin_ns: AtomicU64,
+    txn_send_offsets_ns: AtomicU64,
+    txn_commit_ns: AtomicU64,
+    txn_abort_ns: AtomicU64,
     /// Those of partitions that are written to. Locked to read them all, and to take one over, so that no sum goes back.
     alone: Mutex<Vec<Arc<AloneCounts>>>,
 }
@@ -58,6 +64,11 @@ impl Counters {
             append_ns: zero(),
             memory_wait_ns: zero(),
             flush_ns: zero(),
+            txn_init_ns: zero(),
+            txn_begin_ns: zero(),
+            txn_send_offsets_ns: zero(),
+            txn_commit_ns: zero(),
+            txn_abort_ns: zero(),
             alone: Mutex::default(),
         }
     }
@@ -131,6 +142,17 @@ impl Counters {
         add(&self.flush_ns, nanos(time));
     }
 
+    pub(super) fn note_step(&self, step: Step<'_>, time: Duration) {
+        let counter = match step {
+            Step::Init => &self.txn_init_ns,
+            Step::Begin => &self.txn_begin_ns,
+            Step::SendOffsets(..) => &self.txn_send_offsets_ns,
+            Step::Commit => &self.txn_commit_ns,
+            Step::Abort => &self.txn_abort_ns,
+        };
+        add(counter, nanos(time));
+    }
+
     pub(super) fn read(&self, now: Instant, (available, limit): (usize, usize)) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counted = self.alone.lock();
@@ -155,6 +177,11 @@ impl Counters {
             buffer_total_bytes: limit as u64,
             batch_split_total: get(&self.splits),
             flush_time: Duration::from_nanos(get(&self.flush_ns)),
+            txn_init_time: Duration::from_nanos(get(&self.txn_init_ns)),
+            txn_begin_time: Duration::from_nanos(get(&self.txn_begin_ns)),
+            txn_send_offsets_time: Duration::from_nanos(get(&self.txn_send_offsets_ns)),
+            txn_commit_time: Duration::from_nanos(get(&self.txn_commit_ns)),
+            txn_abort_time: Duration::from_nanos(get(&self.txn_abort_ns)),
         }
     }
 }
@@ -216,6 +243,16 @@ pub struct ProducerStats {
     pub batch_split_total: u64,
     /// `flush-time-ns-total`: time in [`flush`](crate::Producer::flush).
     pub flush_time: Duration,
+    /// `txn-init-time-ns-total`: time in [`init_transactions`](crate::Producer::init_transactions).
+    pub txn_init_time: Duration,
+    /// `txn-begin-time-ns-total`: time in [`begin_transaction`](crate::Producer::begin_transaction).
+    pub txn_begin_time: Duration,
+    /// `txn-send-offsets-time-ns-total`: time in [`send_offsets_to_transaction`](crate::Producer::send_offsets_to_transaction).
+    pub txn_send_offsets_time: Duration,
+    /// `txn-commit-time-ns-total`: time in [`commit_transaction`](crate::Producer::commit_transaction).
+    pub txn_commit_time: Duration,
+    /// `txn-abort-time-ns-total`: time in [`abort_transaction`](crate::Producer::abort_transaction).
+    pub txn_abort_time: Duration,
 }
 
 impl ProducerStats {
@@ -237,6 +274,11 @@ impl ProducerStats {
             ("buffer-total-bytes", self.buffer_total_bytes as f64),
             ("batch-split-total", self.batch_split_total as f64),
             ("flush-time-ns-total", self.flush_time.as_nanos() as f64),
+            ("txn-init-time-ns-total", self.txn_init_time.as_nanos() as f64),
+            ("txn-begin-time-ns-total", self.txn_begin_time.as_nanos() as f64),
+            ("txn-send-offsets-time-ns-total", self.txn_send_offsets_time.as_nanos() as f64),
+            ("txn-commit-time-ns-total", self.txn_commit_time.as_nanos() as f64),
+            ("txn-abort-time-ns-total", self.txn_abort_time.as_nanos() as f64),
         ]
         .into_iter()
     }

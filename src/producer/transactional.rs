@@ -52,7 +52,10 @@ impl LocalProducer {
         let Some(_stepping) = transactional.stepping.try_lock().filter(|_| !is_in_callback()) else {
             return Err(Error::illegal_state("a transaction is led by one call at a time, and by no callback"));
         };
-        transactional.step(shared, step).inspect_err(|error| {
+        let began = shared.engine.clock.instant();
+        let outcome = transactional.step(shared, step);
+        shared.stats.note_step(step, shared.engine.clock.instant().saturating_duration_since(began));
+        outcome.inspect_err(|error| {
             if is_fatal(error) {
                 transactional.note_failure(error);
             }
@@ -203,6 +206,8 @@ impl Transactional {
         self.enter(Phase::Flushing);
         self.check_failure()?;
         settle_all(shared)?;
+        // A close takes the queues away before their batches fail, so they can look settled.
+        shared.check_open()?;
         self.check_failure()?;
         self.enter(Phase::Committing);
         Ok(())
@@ -286,4 +291,40 @@ fn out_of_order(phase: Phase) -> Error {
         Phase::Flushing | Phase::Committing => "the transaction is being committed: if that failed, commit or abort it",
         Phase::Aborting => "the transaction is being aborted: if that failed, abort it again",
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::producer::Side;
+    use super::*;
+    use crate::broker::Broker;
+    use crate::client::ProducerRecord;
+    use crate::config::{ProducerConfig, TopicConfig};
+
+    #[test]
+    fn a_commit_that_a_close_overtakes_commits_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let config = ProducerConfig::new().transactional_id("id").linger(Duration::from_secs(60));
+        let producer = broker.producer(config).unwrap();
+        producer.init_transactions().unwrap();
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", "written")).unwrap().detach();
+        producer.flush().unwrap();
+        producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
+        let shared = match &producer.side {
+            Side::Local(local) => local.shared(),
+            #[cfg(feature = "kafka")]
+            Side::Cluster(_) => unreachable!(),
+        };
+        // The commit has found the producer open, and the close has come as far as this.
+        shared.close();
+        let _queues = shared.queues.take_all();
+        let committed = shared.transactional.as_ref().unwrap().step(shared, Step::Commit);
+        assert_eq!(*committed.unwrap_err().kind(), ErrorKind::Closed);
+        assert_eq!(broker.partition(&TopicPartition::new("t", 0)).unwrap().last_stable_offset().unwrap(), 0);
+    }
 }

@@ -64,11 +64,13 @@ impl Producer {
     /// # Errors
     ///
     /// Nothing is committed: [`TransactionAbortable`](ErrorKind::TransactionAbortable) if a record has failed or the time is over,
-    /// [`ProducerFenced`](ErrorKind::ProducerFenced), [`IllegalState`](ErrorKind::IllegalState) outside a transaction and in a
-    /// callback.
+    /// [`IllegalState`](ErrorKind::IllegalState) outside a transaction and in a callback.
     ///
     /// All may be committed, or nothing: after one that [is retriable](Error::is_retriable), call it again; after
-    /// [`Storage`](ErrorKind::Storage), the next open of the broker finds out.
+    /// [`Storage`](ErrorKind::Storage) or [`Closed`](ErrorKind::Closed), the next open of the broker finds out.
+    ///
+    /// After [`ProducerFenced`](ErrorKind::ProducerFenced) nothing is committed, unless the call repeats one that failed: that one
+    /// may have committed all.
     pub fn commit_transaction(&self) -> Result<()> {
         on_side!(&self.side, transact(Step::Commit))
     }
