@@ -86,8 +86,11 @@ impl TransactionCoordinator {
             partition.log()?.check_failure()?;
         }
         let begins = known.metadata.state != TransactionState::Ongoing;
+        let mut grown = TransactionMetadata { state: TransactionState::Ongoing, ..known.metadata.clone() };
+        grown.partitions.extend(partitions.iter().cloned());
+        entry.check_room(&grown)?;
         entry.record(&mut known, |metadata| {
-            metadata.partitions.extend(partitions.iter().cloned());
+            metadata.partitions = grown.partitions;
             if begins {
                 (metadata.state, metadata.began) = (TransactionState::Ongoing, metadata.updated);
                 metadata.former = None;
@@ -155,5 +158,29 @@ impl TransactionCoordinator {
         let entry = Entry::new(id.to_owned(), log, TransactionMetadata::empty(nobody, 0, self.clock.now()));
         self.timer.wake_at(self, self.clock.instant() + EXPIRY_INTERVAL);
         Ok(Arc::clone(self.entries.lock().entry(id.to_owned()).or_insert(entry)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::Broker;
+
+    #[test]
+    fn the_largest_transaction_can_be_aborted_without_its_producer() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let coordinator = &broker.engine().transactions;
+        let init = |known_as| coordinator.init(("id", Duration::from_secs(60)), known_as, || Ok(1), None);
+        let producer = init(None).unwrap();
+        let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();
+        coordinator.add("id", producer, &long).unwrap();
+        let mut next = 0;
+        for count in (0..12).rev().map(|power| 1 << power) {
+            let more: Vec<_> = (next..next + count).map(|number| TopicPartition::new("t", number)).collect();
+            next += if coordinator.add("id", producer, &more).is_ok() { count } else { 0 };
+        }
+        assert!((1..4095).contains(&next), "the limit is reached, within one partition");
+        init(Some(producer)).unwrap();
     }
 }

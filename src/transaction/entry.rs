@@ -93,6 +93,11 @@ impl Entry {
         Ok(Turn { entry: self, synced: RefCell::default() })
     }
 
+    /// Refuses a transaction whose end could not be recorded.
+    pub(super) fn check_room(&self, metadata: &TransactionMetadata) -> Result<()> {
+        state_log::check_room(&self.log, &self.id, metadata)
+    }
+
     /// Makes a change, first in the log and then in memory.
     pub(super) fn record(&self, known: &mut Known, change: impl FnOnce(&mut TransactionMetadata)) -> Result<()> {
         known.metadata = self.append(known, change)?;

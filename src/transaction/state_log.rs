@@ -17,6 +17,9 @@ const PARTITIONS: i32 = 50;
 /// The smallest there are: the active segment is never compacted, and every open reads it.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
+/// More than a batch takes beside the id and the value, with the header that an abort can add.
+const OVERHEAD_MAX: usize = 256;
+
 /// The partition that has the records of `id`, made if there is none. The caller holds no lock.
 pub(super) fn partition_of(topics: &Topics, id: &str) -> Result<Arc<Partition>> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
@@ -44,6 +47,18 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     );
     let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
     Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
+}
+
+/// Refuses a transaction whose end could not be recorded.
+pub(super) fn check_room(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
+    let config = partition.log()?.config();
+    let limit = config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX));
+    if metadata.encode().is_ok_and(|value| OVERHEAD_MAX + id.len() + value.len() <= limit) {
+        return Ok(());
+    }
+    let reason =
+        format!("the names of a transaction's partitions take more than {limit} bytes: use several transactions");
+    Err(Error::illegal_argument(reason))
 }
 
 /// What a partition says of each id.
