@@ -1,6 +1,6 @@
 //! Members and administrators in other processes. They say themselves who they are, and send their own heartbeats.
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, in_their_topics};
 use super::description::GroupState;
 use super::event::Refusal;
 pub(crate) use super::event::{
@@ -9,6 +9,7 @@ pub(crate) use super::event::{
 use super::group::{Kind, offset_record};
 use super::member::Call;
 pub(crate) use super::member_memory::MemberMemory;
+use super::modern::BrokerTopics;
 pub(crate) use super::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use super::record::GroupMetadata;
 use super::recorded::Recorded;
@@ -104,14 +105,24 @@ impl Coordinator {
         member: &MemberIdentity,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
     ) -> Result<(), Refusal> {
-        let (resets, offsets): (Vec<_>, Vec<_>) = offsets.iter().cloned().partition(|(_, at)| at.offset() < 0);
         let member = Some(member).filter(|member| 0 <= member.generation);
-        self.commit(group, member, &offsets, &[], true, false)?.wait().map_err(Refusal::Unwritten)?;
-        if resets.is_empty() {
-            return Ok(());
-        }
-        let forgotten = resets.iter().map(|(partition, _)| offset_record(group, partition, None)).collect();
-        self.write(group, true, |_, _| Ok(forgotten)).and_then(|recorded| recorded.wait()).map_err(Refusal::Unwritten)
+        // To forget is checked like any commit, and written under the same lock: the partition can get another owner right after.
+        let as_commit = |(partition, at): &(TopicPartition, OffsetAndMetadata)| {
+            (partition.clone(), if at.offset() < 0 { OffsetAndMetadata::new(0) } else { at.clone() })
+        };
+        let (commits, mut checked) = (offsets.iter().map(as_commit).collect::<Vec<_>>(), Ok(()));
+        let written = self.write(group, true, |machine, now| {
+            let topic_ids = self.find_topics(&commits)?;
+            let records = machine.commit(group, member, &commits, &BrokerTopics::new(&self.topics), now);
+            let records =
+                in_their_topics(records.map_err(|refusal| checked = Err(refusal)).unwrap_or_default(), topic_ids);
+            let records = records.into_iter().zip(offsets).map(|(record, (partition, at))| {
+                if at.offset() < 0 { offset_record(group, partition, None) } else { record }
+            });
+            Ok(records.collect())
+        });
+        checked?;
+        written.and_then(|recorded| recorded.wait()).map_err(Refusal::Unwritten)
     }
 
     /// Whether a member may read its group's offsets. Only modern groups ask.
