@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use super::in_flight::Plan;
+use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{RecordQueue, Records};
 use crate::topic::{FetchOptions, Partition};
@@ -14,6 +15,8 @@ pub(super) struct Reader {
     /// Where it goes on.
     next: Offset,
     queue: Option<RecordQueue>,
+    /// At which the queue was fetched.
+    level: Option<IsolationLevel>,
     /// Whether nothing more is handed out.
     is_closed: bool,
 }
@@ -46,6 +49,13 @@ impl Reader {
             (self.next, self.queue) = (records.next_offset(), Some(queue)); // else it would keep a file that is gone
         }
         Ok(records)
+    }
+
+    /// The next reads are at this level. What was fetched at another one is not handed out.
+    pub(super) fn set_level(&mut self, level: IsolationLevel) {
+        if self.level.replace(level) != Some(level) {
+            self.forget();
+        }
     }
 
     /// Has the next read fetch anew.

@@ -206,6 +206,7 @@ impl SharePartition {
             return Ok(());
         }
         let (mut reading, options) = (self.reading.lock(), options(rules));
+        reading.set_level(rules.isolation_level);
         let mut from = 0;
         loop {
             let next = {
@@ -250,6 +251,7 @@ impl SharePartition {
     /// Marks records as begun, or one that cannot be read as given up.
     fn hold(self: &Arc<Self>, rules: &Rules, want: Want) -> Result<Option<(Option<Acquired>, Arc<Round>)>> {
         let mut reading = self.reading.lock();
+        reading.set_level(rules.isolation_level);
         loop {
             if reading.is_closed() {
                 return Ok(None);
