@@ -31,12 +31,17 @@ impl Engine {
 
     /// As [`Broker::delete_topic`](super::Broker::delete_topic).
     pub(crate) fn delete_topic(&self, name: &str) -> Result<()> {
+        self.delete_topic_with_id(name, None)
+    }
+
+    /// With an `id`, another topic that has got the name meanwhile stays.
+    pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_change(name)?;
         let forget = |topic: &str| {
             self.shares.forget_topic(topic)?;
             self.coordinator.forget_topic(topic)
         };
-        let outcome = self.topics.delete(name, forget);
+        let outcome = self.topics.delete(name, id, forget);
         self.lingering.run_now(&*self.clock); // producers let go of it
         outcome
     }

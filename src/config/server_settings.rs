@@ -103,8 +103,8 @@ settings! {
         max_connections_per_ip: usize = 256;
         fn max_connections_per_ip(count: usize) = count, get_max_connections_per_ip;
 
-        /// `max.connection.creation.rate`: new connections a second that a listener accepts from other machines. The others wait.
-        /// Default 100, range 1 to 2147483647.
+        /// `max.connection.creation.rate`: new connections a second from one address that is not this machine's own. What comes
+        /// beyond is closed at once. Default 100, range 1 to 2147483647.
         "max.connection.creation.rate" in "1 to 2147483647" if is_count;
         max_connection_creation_rate: usize = 100;
         fn max_connection_creation_rate(count: usize) = count, get_max_connection_creation_rate;

@@ -46,3 +46,39 @@ fn a_remote_producer_is_not_answered_before_the_sync() {
     assert_eq!(meanwhile, [(ErrorCode::RequestTimedOut, -1), (ErrorCode::None, 2)]);
     assert_eq!(produce(&server, -1, 60_000), (ErrorCode::None, 3));
 }
+
+/// Sends a request for an offset of partition 0.
+fn ask_for_offset(server: &Server, timestamp: i64) -> TcpStream {
+    let partitions = vec![wire::ListOffsetsPartition { timestamp, ..Default::default() }];
+    let topics = vec![wire::ListOffsetsTopic { name: text("t"), partitions, ..Default::default() }];
+    let mut frame = BytesMut::from(&[0, 2, 0, 1, 0, 0, 0, 0, 0, 0][..]);
+    wire::ListOffsetsRequestData { topics, ..Default::default() }.write(&mut frame, 1).unwrap();
+    let mut stream = TcpStream::connect(server.local_addr()).unwrap();
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), &*frame].concat()).unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    stream
+}
+
+fn offset_in(mut stream: TcpStream) -> Option<i64> {
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).ok()?;
+    answer.last_chunk().copied().map(i64::from_be_bytes)
+}
+
+#[test]
+fn questions_for_the_end_wait_for_the_sync_and_keep_no_other_question_waiting() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let faults = disk.faults();
+    let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    produce(&server, -1, 60_000);
+    faults.hold_syncs();
+    produce(&server, 1, 60_000);
+    let latest: Vec<_> = (0..40).map(|_| ask_for_offset(&server, -1)).collect();
+    let earliest = offset_in(ask_for_offset(&server, -2));
+    faults.release();
+    assert_eq!(earliest, Some(0));
+    assert!(latest.into_iter().all(|stream| offset_in(stream) == Some(2)));
+}

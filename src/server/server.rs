@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::access::Access;
 use super::client::Node;
 use super::net::{Listener, Network};
-use super::threads::{Lane, Lanes, Threads};
+use super::threads::{Lanes, Threads};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
@@ -147,6 +147,7 @@ async fn reload(node: Arc<Node>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let same = Arc::clone(&node);
-        let _ = node.lanes.run(Lane::Questions, move || same.access.reload()).await; // again in a moment
+        // In no lane: clients must not be able to delay the loss of their rights.
+        let _ = tokio::task::spawn_blocking(move || same.access.reload()).await; // again in a moment
     }
 }

@@ -1,7 +1,9 @@
 //! The threads of a server: a few for all connections, and others for work that waits or takes long.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::num::NonZero;
+use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -55,8 +57,13 @@ fn count(config: &ServerConfig) -> usize {
 pub(super) enum Lane {
     /// What members of groups and transactional producers ask for. Many wait for one sync.
     Members,
-    /// What reads from the disk, or walks over much.
+    /// Questions about topics and their partitions.
     Questions,
+    /// Answers that can be as large as all that is known of groups or producers, one at a time: memory is counted for an answer
+    /// only once it is built.
+    Reports,
+    /// Records that are not in memory.
+    Reads,
     /// Changes of topics and groups, one at a time.
     Changes,
     /// Requests that take much memory once they are decoded, one at a time.
@@ -69,11 +76,11 @@ pub(super) enum Lane {
 
 /// The free places of each lane.
 #[derive(Debug)]
-pub(super) struct Lanes([Arc<Semaphore>; 6]);
+pub(super) struct Lanes([Arc<Semaphore>; 8]);
 
 impl Lanes {
     pub(super) fn new(config: &ServerConfig) -> Self {
-        Lanes([64, 16, 1, 1, 1, count(config)].map(|places| Arc::new(Semaphore::new(places))))
+        Lanes([64, 16, 1, 16, 1, 1, 1, count(config)].map(|places| Arc::new(Semaphore::new(places))))
     }
 
     /// Has another thread do `work`. What has begun is finished, whether anybody waits or not.
@@ -94,5 +101,21 @@ impl Lanes {
     pub(super) async fn run_here<T>(&self, lane: Lane, work: impl FnOnce() -> T) -> T {
         let _place = self.0[lane as usize].acquire().await;
         tokio::task::block_in_place(work)
+    }
+
+    /// Awaits a future that may block when it is polled. Between two polls it takes neither a place nor a thread.
+    pub(super) async fn await_here<T>(&self, lane: Lane, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        loop {
+            if let Poll::Ready(output) =
+                self.run_here(lane, || future.as_mut().poll(&mut Context::from_waker(&waker))).await
+            {
+                return output;
+            }
+            // The future wakes this task.
+            let mut has_waited = false;
+            poll_fn(|_| if std::mem::replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        }
     }
 }

@@ -127,8 +127,11 @@ impl Topics {
     ///
     /// An error can leave the topic there as it was, or gone with something left of it: then its name is not free, and
     /// the next call for it goes on, or the next open.
-    pub(crate) fn delete(&self, name: &str, forget: impl Fn(&str) -> Result<()>) -> Result<()> {
+    pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, forget: impl Fn(&str) -> Result<()>) -> Result<()> {
         let mut changing = self.begin_change()?;
+        if id.is_some() && id != Some(self.get(name)?.id()) {
+            return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
+        }
         if changing.deletions.contains_key(name) {
             return self.finish_deletion(&mut changing, name, &forget).map(drop);
         }

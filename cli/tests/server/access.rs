@@ -191,6 +191,9 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
         "deny bob read topic a/b",
         "deny bob\u{200b} all cluster",
         "deny \"bob",
+        "deny \"bo*\" all cluster",
+        "deny User:\"bob\" all cluster",
+        "deny bob read* topic t",
     ] {
         fs::write(files.path("rules"), format!("# first\n{line}")).unwrap();
         assert!(refusal(&files.path("rules")).contains("line 2"), "{line}");
@@ -229,6 +232,24 @@ fn every_call_needs_its_permission() {
         }),
         ("describe topic t", |wire, _| wire.ask(8, &list_offset("t", -1)).topics[0].partitions[0].error_code),
         ("describe topic t", |wire, _| wire.ask(13, &metadata("t")).topics[0].error_code),
+        ("describe topic t", |wire, _| {
+            let topics = vec![m!(OffsetForLeaderTopic { topic: s("t"), partitions: vec![Default::default()] })];
+            wire.ask(4, &m!(OffsetForLeaderEpochRequestData { topics })).topics[0].partitions[0].error_code
+        }),
+        ("describe topic t", |wire, _| {
+            let topics = vec![m!(describe_topic_partitions_request::TopicRequest { name: s("t") })];
+            wire.ask(0, &m!(DescribeTopicPartitionsRequestData { topics })).topics[0].error_code
+        }),
+        ("describe topic t", |wire, _| {
+            let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
+            wire.ask(7, &m!(OffsetFetchRequestData { group_id: s("g"), topics })).topics[0].partitions[0].error_code
+        }),
+        ("delete topic t", |wire, topic_id| {
+            let topics = vec![m!(DeleteTopicState { topic_id })];
+            wire.ask(6, &m!(DeleteTopicsRequestData { topics })).responses[0].error_code
+        }),
+        ("describe group g", |wire, _| wire.ask(3, &m!(FindCoordinatorRequestData { key: s("g") })).error_code),
+        ("describe cluster", |wire, _| wire.ask(0, &m!(ListPartitionReassignmentsRequestData {})).error_code),
         ("create topic u", |wire, _| wire.ask(13, &metadata("u")).topics[0].error_code),
         ("create topic u", |wire, _| wire.ask(7, &create("u", 1, 1, "retention.ms")).topics[0].error_code),
         ("alter topic t", |wire, _| wire.ask(3, &grow("t", 3)).results[0].error_code),
@@ -304,4 +325,75 @@ fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
 
     files.certify("server", "renewed");
     eventually(|| is_in(&mut files.connect(&server, Some("alice"))));
+}
+
+#[test]
+fn groups_are_listed_for_who_may_describe_them_or_the_cluster() {
+    let files = Files::new(
+        "allow alice all cluster\nallow alice all topic t\nallow alice all group *\nallow bob describe group g",
+    );
+    let server = serve(files.with_passwords());
+    let [mut alice, mut bob] = ["alice", "bob"].map(|user| as_user(&server, user));
+    ["g", "h"].iter().for_each(|group| drop(alice.ask(9, &commit(group, "t", 0))));
+    let listed = |wire: &mut Wire| -> Vec<_> {
+        wire.ask(5, &m!(ListGroupsRequestData {})).groups.into_iter().map(|group| group.group_id).collect()
+    };
+    assert_eq!((listed(&mut alice).len(), listed(&mut bob)), (2, vec![s("g")]));
+}
+
+#[test]
+fn requests_that_wait_do_not_outlive_a_right_or_a_user() {
+    let files = Files::new("allow * all topic *\nallow * all group *");
+    let server = serve(files.with_passwords());
+    let [mut reader, mut leader, mut joiner, mut bob] =
+        ["alice", "alice", "alice", "bob"].map(|user| as_user(&server, user));
+    [&mut reader, &mut bob].into_iter().for_each(|wire| wire.send(12, &fetch("t", 0)));
+    leader.ask(3, &join("g"));
+    joiner.send(3, &join("g")); // waits for the leader
+    eventually(|| leader.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].members.len() == 2);
+    remove_user(files.path("users"), "bob").unwrap();
+    fs::write(files.path("rules"), "allow admin all group *").unwrap();
+    assert_eq!(bob.next(), None);
+    eventually(|| topics(&mut leader).is_empty());
+
+    let partition = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap();
+    partition.append_batch(&batch(b"secret"), thalweg::Acks::All).unwrap();
+    let answer = fetched(reader.receive::<k::FetchRequestData>(12));
+    assert_eq!((answer.error_code.into(), answer.records), (Code::TopicAuthorizationFailed, Some(Bytes::new())));
+    server.broker().remove_group_members("g", None).unwrap();
+    assert_eq!(Code::from(joiner.receive::<k::JoinGroupRequestData>(3).error_code), Code::GroupAuthorizationFailed);
+}
+
+#[test]
+fn a_quoted_name_is_literal_and_a_removed_authority_ends_its_connections() {
+    let files = Files::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
+    let names = [("server", "server"), ("alice", "alice"), ("edge", "*.edge,1")];
+    if !names.iter().all(|(file, name)| files.certify(file, name)) {
+        return;
+    }
+    let [alice, edge] = ["alice.pem", "edge.pem"].map(|file| fs::read(files.path(file)).unwrap());
+    fs::write(files.path("authorities"), [&alice[..], &edge].concat()).unwrap();
+    let server =
+        serve(files.with_tls().ssl_ca_location(files.path("authorities")).ssl_client_auth(ClientAuth::Required));
+    server.broker().create_topic("u", 1, Default::default()).unwrap();
+    let [mut stays, mut goes] = ["alice", "edge"].map(|file| files.connect(&server, Some(file)));
+    assert_eq!([topics(&mut stays), topics(&mut goes)], [["t"], ["u"]]);
+    fs::write(files.path("authorities"), alice).unwrap();
+    assert_eq!(goes.next(), None);
+    assert!(is_in(&mut stays));
+}
+
+#[test]
+#[cfg(unix)]
+fn changes_of_users_at_the_same_time_all_count_and_leave_no_other_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, users) = (&dir.path().join("users"), ["a", "b", "c", "d"]);
+    assert!(!remove_user(file, "a").unwrap() && !file.exists());
+    std::thread::scope(|scope| {
+        for user in users {
+            scope.spawn(move || set_password(file, user, "secret").unwrap());
+        }
+    });
+    assert_eq!(users.map(|user| remove_user(file, user).unwrap()), [true; 4]);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

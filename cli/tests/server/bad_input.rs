@@ -161,3 +161,22 @@ fn no_changed_byte_of_a_request_makes_the_server_panic() {
     assert!(answered > 500, "only {answered} came as far as an answer");
     assert_eq!(PANICS.load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn a_long_name_is_looked_at_once_for_all_its_partitions() {
+    // Once for each partition, these take longer than the client's patience.
+    let server = serve(ServerConfig::new());
+    let (mut wire, name, numbers) = (Wire::to(&server), "x".repeat(3_500_000), 0..10_000);
+    let mut request = fetch(&name, 0);
+    request.topics[0].partitions =
+        numbers.clone().map(|partition| m!(fetch_request::FetchPartition { partition })).collect();
+    wire.send(12, &request);
+    assert_eq!(wire.next(), None, "no answer can repeat such a name");
+    let mut wire = Wire::to(&server);
+    let topics = Some(vec![m!(DescribableLogDirTopic { topic: s(&name), partitions: numbers.clone().collect() })]);
+    assert!(wire.ask(4, &m!(DescribeLogDirsRequestData { topics })).results[0].topics.is_empty());
+    let mut request = produce(&name[..30_000], &Bytes::new());
+    request.topic_data[0].partition_data = numbers.map(|index| m!(PartitionProduceData { index })).collect();
+    let answer = produced(wire.ask(9, &request));
+    assert_eq!((answer.error_code.into(), answer.error_message), (Code::UnknownTopicOrPartition, None));
+}

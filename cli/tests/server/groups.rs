@@ -230,3 +230,46 @@ fn members_of_all_groups_together_have_a_limit_that_leaves_room_for_small_ones()
     server.broker().remove_group_members("a", None).unwrap();
     eventually(|| join_with("b", 300_000) == Code::None);
 }
+
+#[test]
+fn a_negative_offset_has_its_place_in_the_one_write_of_its_commit() {
+    let server = serve(ServerConfig::new());
+    let mut wire = Wire::to(&server);
+    for offsets in [[-1, 5], [6, -1]] {
+        let mut request = commit("g", "t", offsets[0]);
+        request.topics.extend(commit("g", "t", offsets[1]).topics);
+        wire.ask(9, &request);
+        assert_eq!(committed(&mut wire, 7), offsets[1]);
+    }
+    wire.ask(9, &commit("g", "t", 7));
+    lead(&mut wire, 9);
+    assert_eq!(
+        Code::from(wire.ask(9, &commit("g", "t", -1)).topics[0].partitions[0].error_code),
+        Code::UnknownMemberId
+    );
+    assert_eq!(committed(&mut wire, 7), 7);
+}
+
+#[test]
+fn a_static_member_comes_back_to_its_assignment_and_fences_its_former_self() {
+    let server = serve(ServerConfig::new());
+    let (mut wire, group_instance_id) = (Wire::to(&server), Some(s("one")));
+    let request = k::JoinGroupRequestData { group_instance_id: group_instance_id.clone(), ..join("g") };
+    let sync = |joined: &k::JoinGroupResponseData, assignments| {
+        let (member_id, group_instance_id) = (joined.member_id.clone(), group_instance_id.clone());
+        m!(SyncGroupRequestData {
+            group_id: s("g"),
+            generation_id: joined.generation_id,
+            member_id,
+            group_instance_id,
+            assignments
+        })
+    };
+    let first = wire.ask(9, &request);
+    let own = m!(SyncGroupRequestAssignment { member_id: first.member_id.clone(), assignment: "mine".into() });
+    wire.ask(5, &sync(&first, vec![own]));
+    let second = wire.ask(9, &request);
+    assert_eq!((second.error_code, second.generation_id, second.skip_assignment), (0, first.generation_id, true));
+    assert_eq!(wire.ask(5, &sync(&second, Vec::new())).assignment, "mine");
+    assert_eq!(Code::from(wire.ask(5, &sync(&first, Vec::new())).error_code), Code::FencedInstanceId);
+}

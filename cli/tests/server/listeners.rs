@@ -73,3 +73,19 @@ fn a_test_server_takes_its_connections_and_its_directory_with_it() {
     drop(server);
     assert_eq!((wire.next(), path.exists()), (None, false));
 }
+
+#[test]
+fn the_commands_check_connects_to_the_address_that_clients_are_told() {
+    let check = |advertised: &str| {
+        let arguments = ["serve", "--temporary", "--check", "--listen", "127.0.0.1:0", "--advertise", advertised];
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg")).args(arguments).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (succeeds, text) = check("127.0.0.1:0");
+    assert!(succeeds && text.contains("can be reached"), "{text}");
+    // The client's end of a connection keeps a port at which nobody listens.
+    let server = serve(ServerConfig::new());
+    let wire = Wire::to(&server);
+    let (succeeds, text) = check(&wire.0.local_addr().unwrap().to_string());
+    assert!(!succeeds && text.contains("see --advertise"), "{text}");
+}

@@ -211,3 +211,74 @@ fn a_fetch_that_cannot_be_served_does_not_wait() {
     server.broker().delete_topic("t").unwrap();
     assert_eq!(Code::from(fetched(wire.receive::<k::FetchRequestData>(12)).error_code), Code::UnknownTopicOrPartition);
 }
+
+#[test]
+fn a_partition_that_list_offsets_names_twice_is_refused() {
+    let (server, mut request) = (serve(ServerConfig::new()), list_offset("t", -1));
+    request.topics.push(request.topics[0].clone());
+    request.topics[1].partitions.push(m!(ListOffsetsPartition { partition_index: 1, timestamp: -1 }));
+    let answer = Wire::to(&server).ask(8, &request).topics;
+    let codes: Vec<Code> = answer.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code.into()).collect();
+    assert_eq!(codes, [Code::InvalidRequest, Code::InvalidRequest, Code::None]);
+}
+
+#[test]
+fn an_old_client_gets_no_batch_in_zstd() {
+    let (server, plain) = (serve(ServerConfig::new()), batch(b"a"));
+    let zstd = batch_by(ProducerConfig::new().compression_type(Compression::Zstd), &[1; 2000]);
+    let mut wire = Wire::to(&server);
+    [&plain, &zstd].into_iter().for_each(|batch| drop(wire.ask(9, &produce("t", batch))));
+    let answers = [(9, 0), (9, 1), (10, 1)].map(|(version, offset)| {
+        let answer = fetched(wire.ask(version, &fetch("t", offset)));
+        (answer.error_code.into(), answer.records.unwrap().len())
+    });
+    assert_eq!(answers, [(Code::None, plain.len()), (Code::UnsupportedCompressionType, 0), (Code::None, zstd.len())]);
+}
+
+#[test]
+fn a_log_that_is_not_mapped_is_served_and_waited_for() {
+    let config = thalweg::BrokerConfig::new().read_mode(thalweg::ReadMode::Pread);
+    let server = thalweg::testing::server_with(config, ServerConfig::new().num_network_threads(1)).unwrap();
+    server.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+    let mut waiting: Vec<_> = (0..40).map(|_| Wire::to(&server)).collect(); // more than read at a time
+    waiting.iter_mut().for_each(|wire| wire.send(12, &fetch("t", 0)));
+    let (mut wire, batch) = (Wire::to(&server), batch(&[7; 200_000]));
+    let impatient = k::FetchRequestData { max_wait_ms: 20, ..fetch("t", 0) };
+    assert_eq!(fetched(wire.ask(12, &impatient)).records, Some(Bytes::new()));
+    wire.ask(9, &produce("t", &batch));
+    for mut wire in waiting {
+        assert!(fetched(wire.receive::<k::FetchRequestData>(12)).records.unwrap() == batch);
+    }
+}
+
+#[test]
+fn a_refused_batch_names_the_records_at_fault() {
+    let server = serve(ServerConfig::new());
+    server.broker().alter_topic("t", TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
+    let answer = produced(Wire::to(&server).ask(9, &produce("t", &batch(b"no key"))));
+    let [record] = &answer.record_errors[..] else { panic!("{answer:?}") };
+    assert_eq!((answer.error_code.into(), record.batch_index), (Code::InvalidRecord, 0));
+    assert!(record.batch_index_error_message.as_ref().unwrap().as_str().contains("key"));
+}
+
+#[test]
+fn a_client_with_an_older_leader_epoch_is_fenced() {
+    // Only a log that comes from Kafka has an epoch above 0.
+    let (dir, mut batch) = (tempfile::tempdir().unwrap(), batch(b"a").to_vec());
+    batch[12..16].copy_from_slice(&2_i32.to_be_bytes());
+    thalweg::Broker::open(dir.path()).unwrap().close().unwrap();
+    std::fs::create_dir(dir.path().join("t-0")).unwrap();
+    std::fs::write(dir.path().join("t-0/00000000000000000000.log"), batch).unwrap();
+    std::fs::write(dir.path().join("t-0/leader-epoch-checkpoint"), "0\n1\n2 0\n").unwrap();
+    let broker = thalweg::Broker::open(dir.path()).unwrap();
+    let server = thalweg::server::Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let mut wire = Wire::connect(server.local_addr());
+    for (epoch, code) in [(1, Code::FencedLeaderEpoch), (2, Code::None)] {
+        let (mut records, mut offset) = (fetch("t", 0), list_offset("t", -1));
+        records.topics[0].partitions[0].current_leader_epoch = epoch;
+        offset.topics[0].partitions[0].current_leader_epoch = epoch;
+        let codes =
+            [fetched(wire.ask(12, &records)).error_code, wire.ask(8, &offset).topics[0].partitions[0].error_code];
+        assert_eq!(codes, [code.code(); 2]);
+    }
+}

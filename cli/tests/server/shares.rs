@@ -275,6 +275,23 @@ fn a_fetch_waits_for_a_commit_and_has_nothing_that_was_aborted() {
 }
 
 #[test]
+fn what_was_read_ahead_is_not_handed_out_after_a_change_to_read_committed() {
+    let server = serve(ServerConfig::new());
+    let producer = server.broker().producer(ProducerConfig::new().transactional_id("x")).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    (0..2).for_each(|_| drop(producer.send(ProducerRecord::new("t", "job").partition(0)).unwrap().wait().unwrap()));
+    producer.abort_transaction().unwrap();
+    send(server.broker(), 1);
+    let mut member = Member::join(&server, "a");
+    assert_eq!(member.take(1), [(0, 0, 1)]);
+    assert_eq!(set(&mut member.wire, "share.isolation.level", "read_committed"), Code::None);
+    assert_eq!(member.take(9), [(3, 3, 1)]);
+    let stats = producer.stats();
+    assert!(stats.txn_commit_time.is_zero() && !stats.txn_abort_time.is_zero(), "{stats}");
+}
+
+#[test]
 fn one_wrong_acknowledgement_keeps_the_others_from_counting() {
     let server = with_records(9);
     let [mut a, mut b] = ["a", "b"].map(|id| Member::join(&server, id));
@@ -484,6 +501,18 @@ fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
     let part = a.fetch(1, |_| {}).responses.remove(0).partitions.remove(0);
     assert_eq!((part.error_code.into(), part.records.unwrap().len()), (Code::TopicAuthorizationFailed, 0));
     assert_eq!(calls(&mut a), [Code::TopicAuthorizationFailed; 5]);
+    allow(&["read topic t", of_group]);
+    eventually(|| position(&mut a.wire).is_ok());
+    assert_eq!(a.take(1), [(1, 1, 1)], "the partition is still in the session");
+
+    let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, ..a.next_fetch(1) };
+    a.wire.send(2, &waiting);
+    allow(&["read topic t"]);
+    eventually(|| position(&mut Wire::to(&server)).is_err());
+    send(server.broker(), 1);
+    assert_eq!(Code::from(a.wire.receive::<k::ShareFetchRequestData>(2).error_code), Code::GroupAuthorizationFailed);
+    allow(&[of_group]);
+    eventually(|| position(&mut a.wire) == Err(Code::TopicAuthorizationFailed));
     a.beat(-1);
     assert_eq!(reset(&mut a.wire, 0), Code::TopicAuthorizationFailed);
 }

@@ -41,25 +41,29 @@ impl<T> Loaded<T> {
     }
 
     /// Reads files that have changed, and not since the last look: half of the rules can allow more than all of them.
-    pub(super) fn reload(&self) {
+    /// Returns whether the value is new.
+    pub(super) fn reload(&self) -> bool {
         let [loaded, seen] = &mut *self.stamps.lock();
         if std::mem::replace(seen, stamps(&self.files)) != *seen || seen == loaded {
-            return;
+            return false;
         }
-        match (self.load)(&self.files) {
-            Ok(_) if stamps(&self.files) != *seen => return,
+        let is_new = match (self.load)(&self.files) {
+            Ok(_) if stamps(&self.files) != *seen => return false,
             Ok(value) => {
                 self.value.store(Arc::new(value));
                 tracing::info!("read again: {:?}", self.files);
+                true
             }
             Err(error) => {
                 tracing::error!("a changed file cannot be used, so its old content still holds: {error}");
                 if error.is_retriable() {
-                    return;
+                    return false;
                 }
+                false
             }
-        }
+        };
         loaded.clone_from(seen);
+        is_new
     }
 }
 

@@ -9,8 +9,9 @@ mod users;
 use rules::Rules;
 pub(super) use rules::{Operation, Resource};
 pub(super) use sasl::{Exchange, Step};
-pub(super) use tls::{explain, principal_of};
-use tokio_rustls::TlsAcceptor;
+use tls::Tls;
+pub(super) use tls::{Chain, explain, principal_of};
+use tokio::sync::watch;
 pub(super) use users::Users;
 pub use users::{remove_user, set_password};
 
@@ -23,9 +24,11 @@ use crate::sync::Arc;
 pub(super) const ANONYMOUS: &str = "ANONYMOUS";
 
 pub(super) struct Access {
-    tls: Option<Loaded<TlsAcceptor>>,
+    tls: Option<Loaded<Tls>>,
     users: Option<Loaded<Users>>,
     rules: Option<Loaded<Rules>>,
+    /// Tells connections that the authorities or the users have changed.
+    changes: watch::Sender<()>,
 }
 
 impl Access {
@@ -33,11 +36,16 @@ impl Access {
         let tls = config.get_ssl_identity().map(|(certificate, key)| {
             let files = [certificate, key].into_iter().chain(config.get_ssl_ca_location());
             let client_auth = config.get_ssl_client_auth();
-            Loaded::new(files, move |files| tls::acceptor(&files[0], &files[1], files.get(2), client_auth))
+            Loaded::new(files, move |files| tls::load(&files[0], &files[1], files.get(2), client_auth))
         });
         let users = config.get_credentials_file().map(|file| Loaded::new([file], |files| Users::read(&files[0])));
         let rules = config.get_acl_file().map(|file| Loaded::new([file], |files| Rules::read(&files[0])));
-        Ok(Access { tls: tls.transpose()?, users: users.transpose()?, rules: rules.transpose()? })
+        Ok(Access {
+            tls: tls.transpose()?,
+            users: users.transpose()?,
+            rules: rules.transpose()?,
+            changes: watch::Sender::new(()),
+        })
     }
 
     pub(super) fn has_files(&self) -> bool {
@@ -46,12 +54,20 @@ impl Access {
 
     /// Reads the files that have changed.
     pub(super) fn reload(&self) {
-        self.tls.iter().for_each(Loaded::reload);
-        self.users.iter().for_each(Loaded::reload);
-        self.rules.iter().for_each(Loaded::reload);
+        if self.tls.as_ref().is_some_and(Loaded::reload) | self.users.as_ref().is_some_and(Loaded::reload) {
+            self.changes.send_replace(());
+        }
+        self.rules.as_ref().map(Loaded::reload);
     }
 
-    pub(super) fn tls(&self) -> Option<Arc<TlsAcceptor>> {
+    /// Changes of the authorities and the users. The first comes at once: one may have been made during the TLS handshake.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        let mut changes = self.changes.subscribe();
+        changes.mark_changed();
+        changes
+    }
+
+    pub(super) fn tls(&self) -> Option<Arc<Tls>> {
         self.tls.as_ref().map(Loaded::get)
     }
 

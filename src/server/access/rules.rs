@@ -91,9 +91,21 @@ struct Rule {
     name: Pattern,
 }
 
-/// A name, or with `*` at its end all that begin so.
+/// A name, or all that begin with it.
 #[derive(Debug)]
-struct Pattern(String);
+struct Pattern {
+    text: String,
+    is_prefix: bool,
+}
+
+/// A word of a line.
+#[derive(Clone, Copy)]
+struct Word<'a> {
+    /// Without quotation marks, and without a `*` at the end of the word.
+    text: &'a str,
+    is_quoted: bool,
+    has_star: bool,
+}
 
 impl Rules {
     pub(super) fn read(path: &Path) -> crate::error::Result<Self> {
@@ -121,24 +133,27 @@ impl Rule {
                             or cluster, as in: allow alice read,write topic orders-*";
         let words = words(line).ok_or("a quotation mark is not closed")?;
         let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(FORM.into()) };
-        let allows = match &*verdict.to_ascii_lowercase() {
+        if [verdict, operations, kind].iter().any(|word| word.has_star) {
+            return Err(FORM.into());
+        }
+        let allows = match &*verdict.text.to_ascii_lowercase() {
             "allow" => true,
             "deny" => false,
             _ => return Err(FORM.into()),
         };
-        let resource = match (&*kind.to_ascii_lowercase(), name) {
-            ("topic", [name]) => Resource::Topic(name),
-            ("group", [name]) => Resource::Group(name),
-            ("transactional-id", [name]) => Resource::TransactionalId(name),
-            ("cluster", []) => Resource::Cluster,
+        let (resource, name) = match (&*kind.text.to_ascii_lowercase(), name) {
+            ("topic", [name]) => (Resource::Topic(name.text), *name),
+            ("group", [name]) => (Resource::Group(name.text), *name),
+            ("transactional-id", [name]) => (Resource::TransactionalId(name.text), *name),
+            ("cluster", []) => (Resource::Cluster, Word { text: "", is_quoted: false, has_star: true }),
             _ => return Err(FORM.into()),
         };
-        if let Resource::Topic(name) = resource
-            && check_topic_name(&name.replace('*', "_")).is_err()
+        if let Resource::Topic(text) = resource
+            && check_topic_name(&[text, if name.has_star { "_" } else { "" }].concat()).is_err()
         {
-            return Err(format!("no topic can be called {name:?}"));
+            return Err(format!("no topic can be called {text:?}"));
         }
-        let ((kind, name), possible) = (resource.parts(), resource.operations());
+        let ((kind, _), possible, operations) = (resource.parts(), resource.operations(), operations.text);
         let operation = |word: &str| {
             possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
                 let names: Vec<_> = possible.iter().map(|operation| operation.name()).collect();
@@ -149,36 +164,58 @@ impl Rule {
             true => possible.to_vec(),
             false => operations.split(',').map(operation).collect::<Result<_, _>>()?,
         };
-        let principal = Pattern::new(principal.strip_prefix("User:").unwrap_or(principal))?;
-        Ok(Rule { allows, principal, operations, kind, name: Pattern::new(name.unwrap_or("*"))? })
+        let text = principal.text.strip_prefix("User:").unwrap_or(principal.text);
+        let principal = Pattern::new(Word { text, ..*principal })?;
+        Ok(Rule { allows, principal, operations, kind, name: Pattern::new(name)? })
     }
 }
 
 impl Pattern {
     /// Refuses what looks like more than it is: a denial that never applies would go unnoticed.
-    fn new(text: &str) -> Result<Self, String> {
-        let is_odd = |letter: char| "*?,;'".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
-        match text.is_empty() || text.strip_suffix('*').unwrap_or(text).contains(is_odd) {
-            true => Err(format!("{text:?} is not one name, with * at its end at most")),
-            false => Ok(Pattern(text.to_owned())),
+    fn new(Word { text, is_quoted, has_star }: Word<'_>) -> Result<Self, String> {
+        let is_odd = |letter: char| "*?,;'\"".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
+        if text.is_empty() && !has_star || !is_quoted && text.contains(is_odd) {
+            return Err(format!(
+                "{text:?} is not one name, with * at its end at most; if it is a name, put it in double quotes"
+            ));
         }
+        if text.ends_with('*') && !has_star {
+            return Err(format!("{text:?} would be taken literally: put the * after the closing quotation mark"));
+        }
+        Ok(Pattern { text: text.to_owned(), is_prefix: has_star })
     }
 
     fn matches(&self, name: &str) -> bool {
-        self.0.strip_suffix('*').map_or(self.0 == name, |begin| name.starts_with(begin))
+        if self.is_prefix { name.starts_with(&self.text) } else { self.text == name }
     }
 }
 
 /// The words of a line up to a comment. What stands in quotation marks is one.
-fn words(mut rest: &str) -> Option<Vec<&str>> {
+fn words(mut rest: &str) -> Option<Vec<Word<'_>>> {
     let mut words = Vec::new();
     while !rest.is_empty() && !rest.starts_with('#') {
-        let (word, behind) = match rest.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"')?,
-            None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
+        let (word, after) = match rest.strip_prefix('"') {
+            Some(quoted) => {
+                let (text, after) = quoted.split_once('"')?;
+                (
+                    Word { text, is_quoted: true, has_star: after.starts_with('*') },
+                    after.strip_prefix('*').unwrap_or(after),
+                )
+            }
+            None => {
+                let (text, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+                (
+                    Word {
+                        text: text.strip_suffix('*').unwrap_or(text),
+                        is_quoted: false,
+                        has_star: text.ends_with('*'),
+                    },
+                    after,
+                )
+            }
         };
         words.push(word);
-        rest = behind.trim_start();
+        rest = after.trim_start();
     }
     Some(words)
 }

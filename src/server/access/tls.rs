@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{self, RootCertStore, ServerConnection};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -18,12 +19,45 @@ use crate::config::ClientAuth;
 use crate::error::Result;
 use crate::sync::Arc;
 
-pub(super) fn acceptor(
+/// The server's certificate, and the authorities of its clients.
+pub(in crate::server) struct Tls {
+    acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl Tls {
+    pub(in crate::server) fn acceptor(&self) -> &TlsAcceptor {
+        &self.acceptor
+    }
+}
+
+/// The certificates of a connected client.
+pub(in crate::server) struct Chain {
+    own: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    accepted_by: Arc<Tls>,
+}
+
+impl Chain {
+    /// `None` for a client without a certificate.
+    pub(in crate::server) fn of(connection: &ServerConnection, accepted_by: Arc<Tls>) -> Option<Box<Self>> {
+        let (own, intermediates) = connection.peer_certificates()?.split_first()?;
+        Some(Box::new(Chain { own: own.clone(), intermediates: intermediates.to_vec(), accepted_by }))
+    }
+
+    /// Whether these authorities accept it, too.
+    pub(in crate::server) fn is_accepted_by(&self, tls: &Arc<Tls>) -> bool {
+        Arc::ptr_eq(tls, &self.accepted_by)
+            || tls.verifier.verify_client_cert(&self.own, &self.intermediates, UnixTime::now()).is_ok()
+    }
+}
+
+pub(super) fn load(
     certificate: &Path,
     key: &Path,
     authorities: Option<&PathBuf>,
     client_auth: ClientAuth,
-) -> Result<TlsAcceptor> {
+) -> Result<Tls> {
     let provider = provider();
     let verifier = match authorities {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -44,9 +78,9 @@ pub(super) fn acceptor(
     let secret = secret.map_err(|_| unusable(key, "expected a private key as PEM, without a password"))?;
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, secret))
+        .and_then(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)).with_single_cert(chain, secret))
         .map_err(|error| unusable(certificate, explain(&error)))?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
 /// Common mistakes in plain words.

@@ -188,6 +188,9 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
 ///
 /// Those of [`set_password`] that concern the file.
 pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
+    if file.as_ref().try_exists().is_ok_and(|exists| !exists) {
+        return Ok(false);
+    }
     change(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
@@ -197,9 +200,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> 
     let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // a link stays one
     let dir = path.parent().unwrap_or(path);
     let held_dir = cfg!(unix).then(|| File::open(dir)).transpose().map_err(failed)?;
-    // Another change at the same time must not bring a user back. The file itself is replaced, and cannot hold the lock.
-    let lock = File::create(format!("{}.lock", path.display())).map_err(failed)?;
-    lock.lock().map_err(failed)?;
+    let _lock = lock(path).map_err(failed)?; // another change at the same time must not bring a user back
     let mut users =
         Users::read(path).or_else(|error| if error.is_not_found() { Ok(Users::default()) } else { Err(error) })?;
     let has_changed = change(&mut users);
@@ -207,4 +208,29 @@ fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> 
         users.write(path, dir).and_then(|()| held_dir.iter().try_for_each(File::sync_all)).map_err(failed)?;
     }
     Ok(has_changed)
+}
+
+/// Locks the file itself, which is made if it is not there. So those who may change it can take the lock, and nobody else.
+#[cfg(unix)]
+fn lock(path: &Path) -> io::Result<File> {
+    use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+    match File::options().write(true).create_new(true).mode(0o600).open(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    loop {
+        let file = File::open(path)?;
+        file.lock()?;
+        // Who had the lock before may have replaced the file.
+        if file.metadata()?.ino() == path.metadata()?.ino() {
+            return Ok(file);
+        }
+    }
+}
+
+/// A locked file can be neither read nor replaced here, so another one holds the lock.
+#[cfg(not(unix))]
+fn lock(path: &Path) -> io::Result<File> {
+    let file = File::create(format!("{}.lock", path.display()))?;
+    file.lock().map(|()| file)
 }

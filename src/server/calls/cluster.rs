@@ -1,6 +1,6 @@
 //! What there is: versions, and the one node with its directory.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use super::Request;
 use crate::server::access::{Operation, Resource};
@@ -100,12 +100,14 @@ pub(super) fn describe_log_dirs(
     if let Err(Refused { error_code, .. }) = client.check(Operation::Describe, Resource::Cluster) {
         return Ok(wire::DescribeLogDirsResponseData { error_code, ..Default::default() });
     }
-    let asked = request.topics.iter().flatten();
-    check_count(asked.clone().map(|topic| topic.partitions.len()))?;
-    let asked: HashSet<_> =
-        asked.flat_map(|topic| topic.partitions.iter().map(|number| (topic.topic.as_str(), *number))).collect();
+    check_count(request.topics.iter().flatten().map(|topic| topic.partitions.len()))?;
+    let mut asked = HashMap::<_, HashSet<i32>>::new();
+    for topic in request.topics.iter().flatten() {
+        asked.entry(topic.topic.as_str()).or_default().extend(&topic.partitions);
+    }
     let topics = client.engine().topics.all().into_iter().map(|topic| {
-        let is_asked = |number| request.topics.is_none() || asked.contains(&(&**topic.name(), number));
+        let numbers = asked.get(&**topic.name());
+        let is_asked = |number| request.topics.is_none() || numbers.is_some_and(|numbers| numbers.contains(&number));
         let partitions = (0..).zip(topic.partitions()).filter(|(number, _)| is_asked(*number));
         let partitions = partitions.filter_map(|(partition_index, partition)| {
             let partition_size = partition.size().ok()?.try_into().ok()?;

@@ -5,17 +5,25 @@ use std::collections::{BTreeSet, HashSet};
 use super::members::identity;
 use super::metadata::{FoundTopic, find_topic};
 use super::offsets::partition_in_epoch;
+use super::{LARGE, Request, Underway};
 use crate::client::OffsetAndMetadata;
 use crate::error::ErrorKind;
 use crate::group::Refusal;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
+/// From this version on `OffsetFetch` names several groups.
+const MANY_GROUPS: i16 = 8;
+
 /// Most bytes that one request may turn into, as each of its records repeats the group's id.
 const REPEATED_ID_MAX: usize = 4 << 20;
+
+/// Most bytes of metadata in an answer that is built beside many others.
+const USUAL_METADATA_MAX: usize = 1 << 20;
 
 /// Answers when the commit is as durable as the broker's settings ask for.
 pub(super) fn offset_commit(
@@ -90,12 +98,32 @@ fn commit(
     }
 }
 
-pub(super) fn offset_fetch(
+/// A request whose answer can be large waits with the other reports.
+pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Closing> {
+    let is_usual = request.body.len() <= LARGE && {
+        let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
+        named_partitions(&request.call, &request.decode()?)
+            .is_some_and(|count| count.saturating_mul(len_max) <= USUAL_METADATA_MAX)
+    };
+    request.on(if is_usual { Lane::Members } else { Lane::Reports }, fetch_offsets)
+}
+
+/// How many partitions a request names; `None` if it asks for all of a group.
+fn named_partitions(call: &Call, asked: &wire::OffsetFetchRequestData) -> Option<usize> {
+    if call.version < MANY_GROUPS {
+        return Some(asked.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
+    }
+    let of_group = |group: &wire::OffsetFetchRequestGroup| {
+        Some(group.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>())
+    };
+    asked.groups.iter().map(of_group).sum()
+}
+
+fn fetch_offsets(
     client: &Client,
     call: &Call,
     mut request: wire::OffsetFetchRequestData,
 ) -> Result<wire::OffsetFetchResponseData, Closing> {
-    const MANY_GROUPS: i16 = 8;
     if call.version < MANY_GROUPS {
         let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| wire::OffsetFetchRequestTopics {
             name,

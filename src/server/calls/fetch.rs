@@ -2,19 +2,20 @@
 //!
 //! There are no fetch sessions (KIP-227), which a server may decline: each request names all its partitions.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::metadata::{find_topic, find_topic_by_id};
 use super::offsets::{isolation_level, partition_in_epoch};
-use super::{Request, Underway, millis};
+use super::{Request, Underway, at_once, millis};
 use crate::config::{IsolationLevel, ReadMode};
 use crate::error::Error;
 use crate::log::Fetched;
 use crate::primitive::Encoding;
-use crate::server::access::Operation;
+use crate::record::{Batches, Compression};
+use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
 use crate::server::protocol::{Answer, Call, Closing, ErrorCode, Refused, Writing, check_count, wire};
@@ -25,6 +26,9 @@ use crate::types::Offset;
 
 /// From this version on topics are named by their ids.
 const BY_ID: i16 = 13;
+
+/// The first version whose clients can read batches in zstd.
+const WITH_ZSTD: i16 = 10;
 
 /// Of answers from this size on, a thread that may wait first reads what is not in memory.
 const MAY_BE_COLD: usize = 64 << 10;
@@ -50,30 +54,51 @@ enum Part {
     Read(Arc<Partition>, Offset, usize),
 }
 
-pub(super) fn fetch(request: Request<'_>) -> Result<Underway, Closing> {
-    let (asked, Request { client, call, .. }): (FetchRequestData, _) = (request.decode()?, request);
+impl Wanted {
+    /// Whether the client may still read it: the rules can change while a fetch waits.
+    fn check_again(&self, client: &Client) -> Result<(), Refused> {
+        let topic = self.parts.iter().find_map(|(_, part)| match part {
+            Part::Read(partition, ..) => Some(partition.name().topic()),
+            _ => None,
+        });
+        topic.map_or(Ok(()), |topic| client.check(Operation::Read, Resource::Topic(topic)))
+    }
+}
+
+pub(super) async fn fetch(request: Request<'_>) -> Result<Underway, Closing> {
+    request.apart(begin).await
+}
+
+fn begin(request: &Request<'_>) -> Result<Underway, Closing> {
+    let asked: FetchRequestData = request.decode()?;
+    let (client, call) = (Arc::clone(&request.client), request.call.clone());
     check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
     if 0 < asked.session_epoch {
         let error_code = ErrorCode::FetchSessionIdNotFound.code();
-        return Ok(Box::pin(async move {
-            Answer::to(&call, &wire::FetchResponseData { error_code, ..Default::default() })
-        }));
+        return Answer::to(&call, &wire::FetchResponseData { error_code, ..Default::default() }).map(at_once);
     }
-    let mut seen = HashSet::new();
-    let topics: Vec<_> = asked.topics.iter().map(|topic| plan(&client, &call, topic, &mut seen)).collect();
+    let mut seen = HashMap::new();
+    let topics = asked
+        .topics
+        .iter()
+        .map(|topic| plan(&client, &call, topic, seen.entry((topic.topic.as_str(), topic.topic_id)).or_default()));
+    let topics: Vec<_> = topics.collect();
     let mut fetcher = fetcher(&client, &asked, &topics);
     let level = isolation_level(asked.isolation_level);
     Ok(Box::pin(async move {
-        let found = fetcher.fetch_async().await;
-        for fetched in found.iter().flatten() {
-            warm_up(&client, fetched).await?;
-        }
-        write(&call, &topics, found, level)
+        let found = if client.engine().config.get_read_mode() == ReadMode::Mmap {
+            let found = fetcher.fetch_async().await;
+            warm_up(&client, &found).await?;
+            found
+        } else {
+            client.node.lanes.await_here(Lane::Reads, fetcher.fetch_async()).await
+        };
+        write(&client, &call, &topics, found, level)
     }))
 }
 
 /// Looks a topic's partitions up. One that was `seen` is not served again.
-fn plan<'a>(client: &Client, call: &Call, asked: &'a FetchTopic, seen: &mut HashSet<(&'a str, Uuid, i32)>) -> Wanted {
+fn plan(client: &Client, call: &Call, asked: &FetchTopic, seen: &mut HashSet<i32>) -> Wanted {
     let (name, id) = (asked.topic.as_str(), *asked.topic_id.inner());
     let topic = match BY_ID <= call.version {
         true => find_topic_by_id(client, Operation::Read, asked.topic_id),
@@ -92,7 +117,7 @@ fn plan<'a>(client: &Client, call: &Call, asked: &'a FetchTopic, seen: &mut Hash
         Ok(Part::Read(partition, asked.fetch_offset, size(asked.partition_max_bytes)))
     };
     let refused = |refused: Refused| Part::Refused(refused.error_code);
-    let new = asked.partitions.iter().filter(|asked| seen.insert((name, id, asked.partition)));
+    let new = asked.partitions.iter().filter(|asked| seen.insert(asked.partition));
     Wanted {
         name: name.to_owned(),
         id,
@@ -125,26 +150,63 @@ fn size(bytes: i32) -> usize {
 }
 
 /// Has read into memory what is to be sent, so that no task waits for the disk.
-pub(super) async fn warm_up(client: &Arc<Client>, fetched: &Fetched) -> Result<(), Closing> {
-    let (engine, offset, len) = (client.engine(), fetched.offset(), fetched.len());
-    if MAY_BE_COLD <= len
-        && engine.config.get_read_mode() == ReadMode::Mmap
-        && let Ok(partition) = engine.topics.partition(fetched.partition())
-        && !partition.is_cached(offset, len).unwrap_or(true)
-    {
-        let _ = client.wait_for(Lane::Questions, move |_| partition.warm_up(offset, len)).await?; // sending finds out
+async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Closing> {
+    let found = found.iter().flatten().filter(|fetched| !fetched.is_empty());
+    if found.clone().map(Fetched::len).sum::<usize>() < MAY_BE_COLD {
+        return Ok(());
     }
-    Ok(())
+    let cold = found.filter_map(|fetched| {
+        let (offset, len) = (fetched.offset(), fetched.len());
+        let partition = client.engine().topics.partition(fetched.partition()).ok()?;
+        (!partition.is_cached(offset, len).ok()?).then_some((partition, offset, len))
+    });
+    let cold: Vec<_> = cold.collect();
+    if cold.is_empty() {
+        return Ok(());
+    }
+    let read = move |_: &Client| {
+        for (partition, offset, len) in cold {
+            let _ = partition.warm_up(offset, len); // sending finds out
+        }
+    };
+    client.wait_for(Lane::Reads, read).await
+}
+
+/// The batches, and how many of their bytes are sent. An old client gets those before the first one in zstd.
+fn sendable(call: &Call, found: Result<Fetched, Error>) -> Result<(Fetched, usize), Refused> {
+    let fetched = found?;
+    let len = fetched.decided_len()?;
+    if WITH_ZSTD <= call.version {
+        return Ok((fetched, len));
+    }
+    match before_zstd(&fetched) {
+        Some(0) => Err(ErrorCode::UnsupportedCompressionType.into()),
+        before => Ok((fetched, before.map_or(len, |before| before.min(len)))),
+    }
+}
+
+/// Bytes before the first batch in zstd, if there is one.
+fn before_zstd(fetched: &Fetched) -> Option<usize> {
+    let mut before = 0;
+    for slice in fetched.slices() {
+        for (_, batch) in Batches::new(&slice).map_while(Result::ok) {
+            if matches!(batch.compression(), Ok(Compression::Zstd)) {
+                return Some(before);
+            }
+            before += batch.size();
+        }
+    }
+    None
 }
 
 fn write(
+    client: &Client,
     call: &Call,
     topics: &[Wanted],
     found: Vec<Result<Fetched, Error>>,
     level: IsolationLevel,
 ) -> Result<Answer, Closing> {
-    let with_len = |fetched: Fetched| fetched.decided_len().map(|len| (fetched, len));
-    let (mut writing, mut found) = (Writing::new(call), found.into_iter().map(|found| found.and_then(with_len)));
+    let (mut writing, mut found) = (Writing::new(call), found.into_iter());
     let mut fields = writing.fields();
     fields.i32(0); // nobody is throttled
     if 7 <= call.version {
@@ -158,11 +220,15 @@ fn write(
             false => writing.fields().string(&topic.name)?,
         }
         writing.fields().array_count(topic.parts.len())?;
+        let allowed = topic.check_again(client);
         for (number, part) in &topic.parts {
             let outcome = match part {
                 Part::Refused(code) => Err(*code),
                 Part::Diverged { .. } => Ok(None),
-                Part::Read(..) => found.next().transpose().map_err(|error| Refused::from(error).error_code),
+                Part::Read(..) => {
+                    let outcome = found.next().map(|found| allowed.clone().and_then(|()| sendable(call, found)));
+                    outcome.transpose().map_err(|refused| refused.error_code)
+                }
             };
             writing.fields().i32(*number);
             writing.fields().i16(*outcome.as_ref().err().unwrap_or(&0));

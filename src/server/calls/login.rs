@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::server::access::{Exchange, Step};
+use crate::server::access::{Chain, Exchange, Step};
 use crate::server::client::Client;
 use crate::server::protocol::{Answer, Api, Call, Closing, ErrorCode, Refused, text, wire};
 use crate::server::threads::Lane;
@@ -12,6 +12,7 @@ use crate::sync::Arc;
 pub(in crate::server) struct Login {
     phase: Phase,
     with_plain: bool,
+    chain: Option<Box<Chain>>,
 }
 
 enum Phase {
@@ -28,11 +29,16 @@ type Outcome = (Answer, Result<(), Closing>);
 
 impl Login {
     pub(in crate::server) fn not_needed() -> Self {
-        Login { phase: Phase::NotNeeded, with_plain: false }
+        Login { phase: Phase::NotNeeded, with_plain: false, chain: None }
     }
 
     pub(in crate::server) fn by(deadline: Instant, with_plain: bool) -> Self {
-        Login { phase: Phase::Outside(deadline, None), with_plain }
+        Login { phase: Phase::Outside(deadline, None), with_plain, chain: None }
+    }
+
+    /// With the certificates that the client has shown, if it has.
+    pub(in crate::server) fn with_chain(self, chain: Option<Box<Chain>>) -> Self {
+        Login { chain, ..self }
     }
 
     /// When the client has to be in, if it is not.
@@ -46,16 +52,27 @@ impl Login {
             (Phase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => return Ok(()),
             (Phase::Outside(..), _) => "the client has not authenticated with SASL",
             (Phase::Inside(Some(end), _), _) if *end < Instant::now() => "the client has not authenticated again",
-            (Phase::Inside(_, proved), _)
-                if client
-                    .principal()
-                    .is_some_and(|user| client.node.access.users().fingerprint(user) == Some(proved)) =>
-            {
-                return Ok(());
-            }
-            _ => "the user was removed, or has a new password",
+            (Phase::Inside(..), _) => return self.check_password(client),
         };
         Err(Closing::because(reason))
+    }
+
+    /// Refuses a client whose certificate or password does not hold any more.
+    pub(in crate::server) fn check_again(&self, client: &Client) -> Result<(), Closing> {
+        match self.chain.as_ref().zip(client.node.access.tls()) {
+            Some((chain, tls)) if !chain.is_accepted_by(&tls) => {
+                Err(Closing::because("the client's certificate is not accepted any more"))
+            }
+            _ => self.check_password(client),
+        }
+    }
+
+    fn check_password(&self, client: &Client) -> Result<(), Closing> {
+        let Phase::Inside(_, proved) = &self.phase else { return Ok(()) };
+        match client.principal().is_some_and(|user| client.node.access.users().fingerprint(user) == Some(proved)) {
+            true => Ok(()),
+            false => Err(Closing::because("the user was removed, or has a new password")),
+        }
     }
 
     /// Takes a `SaslHandshake` or a `SaslAuthenticate`.

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::waiting::woken;
-use super::{Request, Underway, millis, owned};
+use super::{Request, Underway, at_once, millis, owned};
 use crate::group::remote::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
 use crate::server::access::{Operation, Resource};
@@ -16,41 +16,52 @@ use crate::topic::Waiter;
 /// Most bytes of all that a member says of itself.
 pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;
 
-pub(super) fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
+    let (asked, Request { client, call, body }) = (request.apart(read_join).await?, request);
+    let (group, join) = match asked {
+        Ok(asked) => asked,
+        Err(refusal) => return Ok(at_once(refusal)),
+    };
+    let (member_id, protocol_type) = (join.member_id.clone().unwrap_or_default(), join.protocol_type.clone());
+    let len = body.len() + call.client_id.len();
+    let asked = ask(&client, &group, len, |coordinator, group, waiter| coordinator.join_remote(group, join, waiter));
+    let asked = asked.await?;
+    Ok(Box::pin(async move {
+        let answer = answered(asked).await;
+        if let Err(refused) = may_read(&client, &group) {
+            return refuse_join(&call, refused, text(member_id));
+        }
+        match answer {
+            Ok(group::Answer::Joined(Ok(joined))) => Answer::to(&call, &joined_response(joined, protocol_type)),
+            other => {
+                let refusal = refusal_in(other);
+                let id =
+                    if let Refusal::MemberIdRequired { member_id } = &refusal { member_id.clone() } else { member_id };
+                refuse_join(&call, refusal.into(), text(id))
+            }
+        }
+    }))
+}
+
+/// The group and what is asked of it, or the answer to a request that is refused.
+fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer>, Closing> {
     let (asked, Request { client, call, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
     check_count([asked.protocols.len()])?;
     let names = [&asked.member_id, &asked.protocol_type].into_iter().chain(&asked.group_instance_id);
-    let allowed = client.check(Operation::Read, Resource::Group(asked.group_id.as_str()));
-    let allowed =
-        allowed.and(check_member(body.len(), names.chain(asked.protocols.iter().map(|protocol| &protocol.name))));
-    if let Err(Refused { error_code, .. }) = allowed {
-        let response = wire::JoinGroupResponseData { error_code, member_id: asked.member_id, ..Default::default() };
-        return Ok(Box::pin(async move { Answer::to(&call, &response) }));
+    let names = names.chain(asked.protocols.iter().map(|protocol| &protocol.name));
+    match may_read(client, asked.group_id.as_str()).and(check_member(body.len(), names)) {
+        Ok(()) => Ok(Ok((asked.group_id.to_string(), joining(client, call, &asked)))),
+        Err(refused) => refuse_join(call, refused, asked.member_id).map(Err),
     }
-    let len = body.len() + call.client_id.len();
-    let (group, join) = (asked.group_id.to_string(), joining(&client, &call, &asked));
-    let (member_id, protocol_type) = (asked.member_id.to_string(), join.protocol_type.clone());
-    Ok(Box::pin(async move {
-        let answer =
-            ask(&client, len, move |coordinator, waiter| coordinator.join_remote(&group, join, waiter)).await?;
-        let response = match answer {
-            Ok(group::Answer::Joined(Ok(joined))) => joined_response(joined, protocol_type),
-            other => {
-                let refusal = refusal_in(other);
-                let member_id = if let Refusal::MemberIdRequired { member_id } = &refusal {
-                    text(member_id)
-                } else {
-                    text(member_id)
-                };
-                wire::JoinGroupResponseData {
-                    error_code: Refused::from(refusal).error_code,
-                    member_id,
-                    ..Default::default()
-                }
-            }
-        };
-        Answer::to(&call, &response)
-    }))
+}
+
+fn refuse_join(call: &Call, Refused { error_code, .. }: Refused, member_id: KafkaString) -> Result<Answer, Closing> {
+    Answer::to(call, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
+}
+
+/// Asked before and after a wait: the rules can change meanwhile.
+fn may_read(client: &Client, group: &str) -> Result<(), Refused> {
+    client.check(Operation::Read, Resource::Group(group))
 }
 
 /// Refuses a member that could not be recorded: that would stop its whole group.
@@ -107,54 +118,64 @@ fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResp
     }
 }
 
-pub(super) fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
-    let (asked, Request { client, call, body }): (wire::SyncGroupRequestData, _) = (request.decode()?, request);
+pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
+    let ((group, sync), Request { client, call, body }) = (request.apart(read_sync).await?, request);
+    // The group has compared them with its own when it answers.
+    let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
+    let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
+    if let Err(Refused { error_code, .. }) = may_read(&client, &group) {
+        return Answer::to(&call, &wire::SyncGroupResponseData { error_code, ..response }).map(at_once);
+    }
+    let asked =
+        ask(&client, &group, body.len(), |coordinator, group, waiter| coordinator.sync_remote(group, sync, waiter));
+    let asked = asked.await?;
+    Ok(Box::pin(async move {
+        match (answered(asked).await, may_read(&client, &group)) {
+            (_, Err(refused)) => response.error_code = refused.error_code,
+            (Ok(group::Answer::Synced(Ok(assignment))), _) => response.assignment = assignment.into(),
+            (other, _) => response.error_code = Refused::from(refusal_in(other)).error_code,
+        }
+        Answer::to(&call, &response)
+    }))
+}
+
+fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Closing> {
+    let asked: wire::SyncGroupRequestData = request.decode()?;
     check_count([asked.assignments.len()])?;
-    let (group, len) = (asked.group_id.to_string(), body.len());
     let sync = SyncGroup {
         member: identity(&asked.member_id, &asked.group_instance_id, asked.generation_id),
         protocol_type: owned(&asked.protocol_type),
         protocol: owned(&asked.protocol_name),
         assignments: asked.assignments.iter().map(|one| (one.member_id.to_string(), one.assignment.to_vec())).collect(),
     };
-    // The group has compared them with its own when it answers.
-    let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
-    Ok(Box::pin(async move {
-        let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
-        match client.check(Operation::Read, Resource::Group(&group)) {
-            Err(refused) => response.error_code = refused.error_code,
-            Ok(()) => {
-                match ask(&client, len, move |coordinator, waiter| coordinator.sync_remote(&group, sync, waiter))
-                    .await?
-                {
-                    Ok(group::Answer::Synced(Ok(assignment))) => response.assignment = assignment.into(),
-                    other => response.error_code = Refused::from(refusal_in(other)).error_code,
-                }
-            }
-        }
-        Answer::to(&call, &response)
-    }))
+    Ok((asked.group_id.to_string(), sync))
 }
 
-/// Asks on a thread that may wait for the disk, and waits for the other members without one. The group may keep `len` bytes.
+/// A call that a group has taken, and who is woken when it has its answer.
+type Asked = Result<(Arc<group::Call>, Arc<Waiter>), Refusal>;
+
+/// Asks on a thread that may wait for the disk. The group may keep `len` bytes; until it has them, they count as the request's.
 async fn ask(
     client: &Arc<Client>,
+    group: &str,
     len: usize,
-    ask: impl FnOnce(&Coordinator, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
-) -> Result<Result<group::Answer, Refusal>, Closing> {
-    let waiter = Arc::<Waiter>::default();
-    let told = Arc::clone(&waiter);
+    ask: impl FnOnce(&Coordinator, &str, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
+) -> Result<Asked, Closing> {
+    let group = group.to_owned();
     let asked = client.wait_for(Lane::Members, move |client| {
-        let coordinator = &client.engine().coordinator;
-        client.node.member_memory.take(coordinator, len).and_then(|()| ask(coordinator, &told))
+        let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
+        client.node.member_memory.take(coordinator, len)?;
+        Ok((ask(coordinator, &group, &waiter)?, waiter))
     });
-    let call = match asked.await? {
-        Ok(call) => call,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+    asked.await
+}
+
+/// Waits for the other members without a thread.
+async fn answered(asked: Asked) -> Result<group::Answer, Refusal> {
+    let (call, waiter) = asked?;
     loop {
         match call.take() {
-            Some(answer) => return Ok(Ok(answer)),
+            Some(answer) => return Ok(answer),
             None => woken(&waiter).await,
         }
     }

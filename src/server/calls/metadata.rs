@@ -22,6 +22,9 @@ pub(super) type FoundTopic = Result<Arc<Topic>, Refused>;
 /// A topic for a client that wants to do something with it. One that may not does not learn whether it is there.
 pub(super) fn find_topic(client: &Client, operation: Operation, name: &str) -> FoundTopic {
     client.check(operation, Resource::Topic(name))?;
+    if check_topic_name(name).is_err() {
+        return Err(ErrorCode::UnknownTopicOrPartition.into()); // a message would repeat the name for each partition
+    }
     Ok(client.engine().topics.get(name)?)
 }
 

@@ -33,7 +33,7 @@ pub(super) use login::Login;
 
 use super::client::Client;
 use super::protocol::{Answer, Api, Call, Closing, KafkaString, RequestBody, ResponseBody};
-use super::threads::Lane::{self, Changes, Members, Questions};
+use super::threads::Lane::{self, Changes, Members, Questions, Reports};
 use crate::sync::Arc;
 
 /// An answer on its way. It is dropped if its client goes.
@@ -48,8 +48,8 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
     let request = Request { client: Arc::clone(client), call, body };
     match request.call.api {
         Api::Produce => produce::produce(request).await,
-        Api::Fetch => fetch::fetch(request),
-        Api::ListOffsets => request.on(Questions, offsets::list_offsets),
+        Api::Fetch => fetch::fetch(request).await,
+        Api::ListOffsets => offsets::list_offsets(request).await,
         Api::OffsetForLeaderEpoch => request.on(Questions, offsets::offset_for_leader_epoch),
         Api::DeleteRecords => request.on(Changes, offsets::delete_records),
         Api::InitProducerId => request.on(Members, producer_ids::init_producer_id),
@@ -58,11 +58,11 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::AddOffsetsToTxn => request.on(Members, transactions::add_offsets_to_txn),
         Api::TxnOffsetCommit => request.on(Members, transactions::txn_offset_commit),
         Api::EndTxn => request.on(Members, transactions::end_txn),
-        Api::DescribeProducers => request.on(Questions, transaction_states::describe_producers),
-        Api::DescribeTransactions => request.on(Questions, transaction_states::describe_transactions),
-        Api::ListTransactions => request.on(Questions, transaction_states::list_transactions),
+        Api::DescribeProducers => request.on(Reports, transaction_states::describe_producers),
+        Api::DescribeTransactions => request.on(Reports, transaction_states::describe_transactions),
+        Api::ListTransactions => request.on(Reports, transaction_states::list_transactions),
 
-        Api::ApiVersions => Ok(Box::pin(ready(cluster::api_versions(&request)))),
+        Api::ApiVersions => request.apart(cluster::api_versions).await.map(at_once),
         Api::DescribeCluster => request.on(Questions, cluster::describe_cluster),
         Api::FindCoordinator => request.on(Members, cluster::find_coordinator),
         Api::DescribeLogDirs => request.on(Questions, cluster::describe_log_dirs),
@@ -79,23 +79,23 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::IncrementalAlterConfigs => request.on(Changes, configs::incremental_alter_configs),
         Api::ListConfigResources => request.on(Questions, configs::list_config_resources),
 
-        Api::JoinGroup => members::join_group(request),
-        Api::SyncGroup => members::sync_group(request),
+        Api::JoinGroup => members::join_group(request).await,
+        Api::SyncGroup => members::sync_group(request).await,
         Api::Heartbeat => request.on(Members, members::heartbeat),
         Api::LeaveGroup => request.on(Members, members::leave_group),
         Api::ConsumerGroupHeartbeat => request.on(Members, consumer_groups::consumer_group_heartbeat),
-        Api::ConsumerGroupDescribe => request.on(Questions, consumer_groups::consumer_group_describe),
+        Api::ConsumerGroupDescribe => request.on(Reports, consumer_groups::consumer_group_describe),
         Api::OffsetCommit => request.on(Members, commits::offset_commit),
-        Api::OffsetFetch => request.on(Members, commits::offset_fetch),
+        Api::OffsetFetch => commits::offset_fetch(request),
         Api::OffsetDelete => request.on(Changes, commits::offset_delete),
-        Api::ListGroups => request.on(Questions, groups::list_groups),
-        Api::DescribeGroups => request.on(Questions, groups::describe_groups),
+        Api::ListGroups => request.on(Reports, groups::list_groups),
+        Api::DescribeGroups => request.on(Reports, groups::describe_groups),
         Api::DeleteGroups => request.on(Changes, groups::delete_groups),
 
         Api::ShareGroupHeartbeat => request.on(Members, share_groups::share_group_heartbeat),
-        Api::ShareGroupDescribe => request.on(Questions, share_groups::share_group_describe),
+        Api::ShareGroupDescribe => request.on(Reports, share_groups::share_group_describe),
         Api::ShareFetch | Api::ShareAcknowledge => share_fetch::exchange(request).await,
-        Api::DescribeShareGroupOffsets => request.on(Questions, share_offsets::describe_share_group_offsets),
+        Api::DescribeShareGroupOffsets => request.on(Reports, share_offsets::describe_share_group_offsets),
         Api::AlterShareGroupOffsets => request.on(Changes, share_offsets::alter_share_group_offsets),
         Api::DeleteShareGroupOffsets => request.on(Changes, share_offsets::delete_share_group_offsets),
     }
@@ -118,6 +118,14 @@ impl Request<'_> {
         self.call.decode(Bytes::copy_from_slice(self.body))
     }
 
+    /// Calls `decode`, which returns nothing larger than the request. The other connections do not wait for a large one.
+    async fn apart<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
+        match LARGE < self.body.len() {
+            true => self.client.node.lanes.run_here(Lane::Large, || decode(self)).await,
+            false => decode(self),
+        }
+    }
+
     /// Has it decoded and answered on a thread that may wait.
     fn on<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
@@ -136,6 +144,10 @@ type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Closing> + Send>;
 /// Not generic, so that the machinery of a task is compiled once for all calls.
 fn later(client: Arc<Client>, lane: Lane, work: Work) -> Underway {
     Box::pin(async move { client.wait_for(lane, work).await? })
+}
+
+fn at_once(answer: Answer) -> Underway {
+    Box::pin(ready(Ok(answer)))
 }
 
 /// A time of a request. A negative one is none.

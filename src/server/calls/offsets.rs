@@ -1,56 +1,95 @@
 //! Places in a partition: offsets by time, the ends of leader epochs, and the log's start.
 
 use std::cmp::Ordering;
+use std::collections::HashMap;
 
 use super::metadata::{FoundTopic, find_topic, latest_epoch};
+use super::waiting::kept;
+use super::{Request, Underway};
 use crate::config::IsolationLevel;
 use crate::group::Recorded;
 use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
-use crate::server::protocol::{Call, Closing, ErrorCode, Refused, check_count, wire};
+use crate::server::protocol::{Answer, Call, Closing, ErrorCode, Refused, check_count, text, wire};
+use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
-pub(super) fn list_offsets(
-    client: &Client,
-    call: &Call,
-    request: wire::ListOffsetsRequestData,
-) -> Result<wire::ListOffsetsResponseData, Closing> {
-    check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let topics = request.topics.into_iter().map(|asked| {
-        let topic = find_topic(client, Operation::Describe, asked.name.as_str());
-        let partitions = asked.partitions.iter().map(|asked| {
-            let mut response =
-                wire::ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..Default::default() };
-            response.error_code =
-                Refused::of(list_offset(call, isolation_level(request.isolation_level), &topic, asked, &mut response))
-                    .error_code;
-            response
-        });
-        wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: asked.name, ..Default::default() }
-    });
-    Ok(wire::ListOffsetsResponseData { topics: topics.collect(), ..Default::default() })
+/// A topic's name, and what is looked for in each of its partitions.
+type Wanted = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), Refused>)>);
+
+/// Waits, without a thread, until readers see what producers with `acks=1` were told is there.
+pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closing> {
+    let ((topics, level), Request { client, call, .. }) = (request.apart(plan).await?, request);
+    let wanted = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, wanted)| wanted.as_ref().ok());
+    let at_end = wanted.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
+    let unseen = at_end.filter_map(|(partition, _)| appended(partition)).filter(|all| all.look().is_none());
+    let unseen: Vec<_> = unseen.collect();
+    unseen.iter().for_each(Recorded::hurry);
+    Ok(Box::pin(async move {
+        for recorded in unseen {
+            let _ = kept(&recorded).await; // a log that has failed shows what it has
+        }
+        client.wait_for(Lane::Questions, move |_| answer(&call, level, topics)).await?
+    }))
 }
 
-fn list_offset(
-    call: &Call,
-    level: IsolationLevel,
-    topic: &FoundTopic,
-    asked: &wire::ListOffsetsPartition,
-    response: &mut wire::ListOffsetsPartitionResponse,
-) -> Result<(), Refused> {
-    let partition = partition_in_epoch(topic, asked.partition_index, asked.current_leader_epoch)?;
-    let spec = match (asked.timestamp, call.version) {
-        (timestamp @ 0.., _) => OffsetSpec::Timestamp(timestamp),
+fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Closing> {
+    let asked: wire::ListOffsetsRequestData = request.decode()?;
+    check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
+    let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
+    for topic in &asked.topics {
+        let counts = counts.entry(topic.name.as_str()).or_default();
+        topic.partitions.iter().for_each(|asked| *counts.entry(asked.partition_index).or_default() += 1);
+    }
+    let topics = asked.topics.iter().map(|asked| {
+        let name = asked.name.as_str();
+        let (topic, counts) = (find_topic(&request.client, Operation::Describe, name), &counts[name]);
+        let wanted = |asked: &wire::ListOffsetsPartition| {
+            let partition = partition_in_epoch(&topic, asked.partition_index, asked.current_leader_epoch)?;
+            // Rule: Kafka's `ReplicaManager.fetchOffset`.
+            if 1 < counts[&asked.partition_index] {
+                return Err(ErrorCode::InvalidRequest.into());
+            }
+            Ok((partition, offset_spec(asked.timestamp, request.call.version)?))
+        };
+        (name.to_owned(), asked.partitions.iter().map(|asked| (asked.partition_index, wanted(asked))).collect())
+    });
+    Ok((topics.collect(), isolation_level(asked.isolation_level)))
+}
+
+fn offset_spec(timestamp: i64, version: i16) -> Result<OffsetSpec, Refused> {
+    Ok(match (timestamp, version) {
+        (0.., _) => OffsetSpec::Timestamp(timestamp),
         (-1, _) => OffsetSpec::Latest,
         (-2, _) => OffsetSpec::Earliest,
         (-3, 7..) => OffsetSpec::MaxTimestamp,
         (-4, 8..) => OffsetSpec::EarliestLocal,
         _ => return Err(ErrorCode::UnsupportedVersion.into()),
-    };
-    show_all(&partition);
+    })
+}
+
+fn answer(call: &Call, level: IsolationLevel, topics: Vec<Wanted>) -> Result<Answer, Closing> {
+    let topics = topics.into_iter().map(|(name, parts)| {
+        let partitions = parts.into_iter().map(|(partition_index, wanted)| {
+            let mut response = wire::ListOffsetsPartitionResponse { partition_index, ..Default::default() };
+            let listed = wanted.and_then(|(partition, spec)| list_offset(call, level, &partition, spec, &mut response));
+            wire::ListOffsetsPartitionResponse { error_code: Refused::of(listed).error_code, ..response }
+        });
+        wire::ListOffsetsTopicResponse { partitions: partitions.collect(), name: text(name), ..Default::default() }
+    });
+    Answer::to(call, &wire::ListOffsetsResponseData { topics: topics.collect(), ..Default::default() })
+}
+
+fn list_offset(
+    call: &Call,
+    level: IsolationLevel,
+    partition: &Partition,
+    spec: OffsetSpec,
+    response: &mut wire::ListOffsetsPartitionResponse,
+) -> Result<(), Refused> {
     let (found, end) = (partition.list_offset(spec)?, partition.end_at(level)?);
     let found = match spec {
         OffsetSpec::Latest => found.map(|found| TimestampOffset { offset: end, ..found }),
@@ -64,9 +103,9 @@ fn list_offset(
     Ok(())
 }
 
-/// Waits until readers see what producers with `acks=1` were told is there. A log that has failed shows what it has.
-fn show_all(partition: &Arc<Partition>) {
-    let _ = partition.log_end().and_then(|end| Recorded::new(Arc::clone(partition), end).wait());
+/// All that a partition has taken so far. Readers may not see the last of it yet.
+fn appended(partition: &Arc<Partition>) -> Option<Recorded> {
+    Some(Recorded::new(Arc::clone(partition), partition.log_end().ok()?))
 }
 
 pub(super) fn offset_for_leader_epoch(
@@ -100,7 +139,7 @@ pub(super) fn delete_records(
         let partitions = asked.partitions.iter().map(|asked| {
             let start = partition_in_epoch(&topic, asked.partition_index, -1).and_then(|partition| {
                 client.engine().check_change(partition.name().topic())?;
-                show_all(&partition);
+                let _ = appended(&partition).map(|all| all.wait()); // a log that has failed shows what it has
                 match asked.offset {
                     ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
                     -1 => Ok(partition.delete_records(partition.high_watermark()?)?),

@@ -2,6 +2,7 @@
 
 use tokio::time::{Instant, timeout_at};
 
+use super::metadata::{FoundTopic, find_topic};
 use super::waiting::kept;
 use super::{Request, Underway, millis, transactions};
 use crate::config::{StoreFullPolicy, TopicCompression};
@@ -22,11 +23,25 @@ const ACKS_ALL: i16 = -1;
 /// The first version with batches in zstd.
 const WITH_ZSTD: i16 = 7;
 
-/// Why a batch is not acknowledged.
-enum Failure {
-    Refused(Refused),
-    /// It can name records.
-    Engine(Error),
+/// Why a batch is not acknowledged, and which of its records are at fault.
+struct Failure(Refused, Vec<wire::BatchIndexAndErrorMessage>);
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Self {
+        Failure(refused, Vec::new())
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let records = error.record_errors().iter().map(|record| wire::BatchIndexAndErrorMessage {
+            batch_index: i32::try_from(record.index).unwrap_or(i32::MAX),
+            batch_index_error_message: Some(text(record.reason)),
+            ..Default::default()
+        });
+        let records = records.collect();
+        Failure(error.into(), records)
+    }
 }
 
 type Taken = Result<(AppendedBatch, Arc<Partition>), Failure>;
@@ -36,8 +51,9 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
     let request = ProduceRequest::read(&call, body)?;
     let mut taken = Vec::new();
     for topic in &request.topics {
+        let found = writable_topic(&client, &request, &topic.name);
         for (number, at) in &topic.batches {
-            taken.push(take(&client, &call, &request, (&topic.name, *number), &mut body[at.clone()]).await);
+            taken.push(take(&client, &call, &request, (&found, *number), &mut body[at.clone()]).await);
         }
     }
     if request.acks == 0 {
@@ -75,13 +91,15 @@ async fn take(
     client: &Client,
     call: &Call,
     request: &ProduceRequest,
-    (topic, number): (&str, i32),
+    (topic, number): (&FoundTopic, i32),
     batch: &mut [u8],
 ) -> Taken {
     let codec = BatchHeader::of_whole(batch).and_then(|header| header.compression().ok()).unwrap_or(Compression::None);
-    check(client, call, request, topic, codec).map_err(Failure::Refused)?;
-    let topic = client.engine().topics.get(topic).map_err(Failure::Engine)?;
-    let partition = topic.partition(number).map_err(Failure::Engine)?;
+    let topic = topic.as_ref().map_err(Refused::clone)?;
+    if codec == Compression::Zstd && call.version < WITH_ZSTD {
+        return Err(Refused::from(ErrorCode::UnsupportedCompressionType).into());
+    }
+    let partition = topic.partition(number)?;
     let (engine, len) = (client.engine(), batch.len() as u64);
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
@@ -94,28 +112,19 @@ async fn take(
         let with_room = || engine.topics.drop_oldest(len).and_then(|()| append(client, request, partition, batch));
         appended = client.node.lanes.run_here(Lane::Batches, with_room).await;
     }
-    let failure = |error| transactions::in_other_words(call, &error).map_or(Failure::Engine(error), Failure::Refused);
+    let failure = |error| transactions::in_other_words(call, &error).map_or_else(|| error.into(), Failure::from);
     Ok((appended.map_err(failure)?, Arc::clone(partition)))
 }
 
-fn check(
-    client: &Client,
-    call: &Call,
-    request: &ProduceRequest,
-    topic: &str,
-    codec: Compression,
-) -> Result<(), Refused> {
+fn writable_topic(client: &Client, request: &ProduceRequest, name: &str) -> FoundTopic {
     if let Some(id) = &request.transactional_id {
         client.check(Operation::Write, Resource::TransactionalId(id))?;
     }
-    client.check(Operation::Write, Resource::Topic(topic))?;
     if !(ACKS_ALL..=1).contains(&request.acks) {
+        client.check(Operation::Write, Resource::Topic(name))?;
         return Err(ErrorCode::InvalidRequiredAcks.into());
     }
-    if codec == Compression::Zstd && call.version < WITH_ZSTD {
-        return Err(ErrorCode::UnsupportedCompressionType.into());
-    }
-    Ok(())
+    find_topic(client, Operation::Write, name)
 }
 
 fn append(
@@ -142,7 +151,7 @@ async fn acknowledge(taken: Taken, deadline: Option<Instant>) -> Result<Partitio
     let (batch, partition) = taken?;
     if let Some(deadline) = deadline {
         let kept = timeout_at(deadline, kept(&recorded(&batch, &partition))).await;
-        kept.map_err(|_| Failure::Refused(ErrorCode::RequestTimedOut.into()))?.map_err(Failure::Engine)?;
+        kept.map_err(|_| Refused::from(ErrorCode::RequestTimedOut))??;
     }
     Ok(PartitionProduceResponse {
         base_offset: batch.base_offset,
@@ -152,17 +161,6 @@ async fn acknowledge(taken: Taken, deadline: Option<Instant>) -> Result<Partitio
     })
 }
 
-fn failed(failure: Failure) -> PartitionProduceResponse {
-    let (record_errors, Refused { error_code, error_message }) = match failure {
-        Failure::Refused(refused) => (Vec::new(), refused),
-        Failure::Engine(error) => {
-            let records = error.record_errors().iter().map(|record| wire::BatchIndexAndErrorMessage {
-                batch_index: i32::try_from(record.index).unwrap_or(i32::MAX),
-                batch_index_error_message: Some(text(record.reason)),
-                ..Default::default()
-            });
-            (records.collect(), error.into())
-        }
-    };
+fn failed(Failure(Refused { error_code, error_message }, record_errors): Failure) -> PartitionProduceResponse {
     PartitionProduceResponse { error_code, error_message, record_errors, base_offset: -1, ..Default::default() }
 }

@@ -86,7 +86,9 @@ pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> 
             Err(refused) => return write(&call, refused, 0, &[]),
         };
         begun.settle().await;
-        begun.take(&client).await?;
+        if let Err(refused) = begun.take(&client).await? {
+            return write(&call, refused, 0, &[]);
+        }
         write(&call, Refused::default(), in_millis(begun.session.lock_duration()), &Vec::from_iter(begun.parts))
     }))
 }
@@ -133,12 +135,16 @@ fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
     let (mut parts, mut acks) = (BTreeMap::<_, Part>::new(), Vec::new());
     for (key, said) in asked.named {
         let part = parts.entry(key).or_default();
+        // The member does not name it again, so one that the rules refuse for now is a part of the session, too.
+        if asked.fetch.is_some()
+            && let Some(topic) = client.engine().topics.find_by_id(key.0)
+            && let Ok(partition) = topic.partition(key.1)
+        {
+            session.add(partition);
+        }
         match find_partition(client, key) {
             Ok(partition) => {
                 acks.extend((!said.is_empty()).then(|| (key, session.acknowledge(&partition, &said, asked.may_renew))));
-                if asked.fetch.is_some() {
-                    session.add(&partition);
-                }
             }
             Err(refused) if said.is_empty() && asked.fetch.is_some() => part.fetched = refused,
             Err(refused) => (part.fetched, part.acknowledged) = (refused.clone(), refused),
@@ -199,13 +205,16 @@ impl Begun {
         settled.await;
     }
 
-    /// Takes records. Waits for some, unless there is an error to be told.
-    async fn take(&mut self, client: &Arc<Client>) -> Result<(), Closing> {
-        let Some((demand, wait)) = self.fetch else { return Ok(()) };
+    /// Takes records. Waits for some, unless there is an error to be told. The rules are asked at each look: they can change.
+    async fn take(&mut self, client: &Arc<Client>) -> Result<Result<(), Refused>, Closing> {
+        let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
         let may_wait =
             self.parts.values().all(|part| part.fetched.error_code == 0 && part.acknowledged.error_code == 0);
         loop {
+            if let Err(refused) = client.check(Operation::Read, Resource::Group(self.session.group_name())) {
+                return Ok(Err(refused));
+            }
             let waiter = Arc::<Waiter>::default();
             let (session, same) = (Arc::clone(&self.session), Arc::clone(&waiter));
             let looked =
@@ -220,13 +229,12 @@ impl Begun {
                 }
             }
             if is_over || timeout_at(deadline, woken(&waiter)).await.is_err() {
-                return Ok(());
+                return Ok(Ok(()));
             }
         }
     }
 }
 
-/// The rules are asked each time: they can change while a session lasts.
 fn look(client: &Client, session: &Session, demand: Demand) -> Vec<(Key, Result<Taken, Refused>)> {
     session.take(demand, |topic| client.check(Operation::Read, Resource::Topic(topic)))
 }

@@ -163,7 +163,8 @@ pub(super) fn delete_topics(
                 _ => Err(Refused::new(ErrorCode::InvalidRequest, "name a topic or its id, and not both")),
             };
             let name = found.clone().ok().or(name);
-            let deleted = found.and_then(|name| Ok(client.engine().delete_topic(name.as_str())?));
+            let id = (!topic_id.is_nil()).then(|| *topic_id.inner());
+            let deleted = found.and_then(|name| Ok(client.engine().delete_topic_with_id(name.as_str(), id)?));
             let Refused { error_code, error_message } = Refused::of(deleted);
             wire::DeletableTopicResult { name, topic_id, error_code, error_message, ..Default::default() }
         });

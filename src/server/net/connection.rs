@@ -48,6 +48,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         let mut ending = pin!(async move { drop(ending.wait_for(|ending| *ending).await) });
         let (mut is_over, mut since) = (false, Instant::now());
         let mut timer = pin!(sleep_until(since));
+        let mut access_change = pin!(next_change(self.client.node.access.changes()));
         loop {
             while self.begin_next().await? {
                 since = Instant::now();
@@ -56,10 +57,15 @@ impl<'m, S: Socket> Connection<'m, S> {
                 return Ok(());
             }
             let (reads, was_within_request) = (self.reads(), self.frames.is_within_request());
+            let grows_since = self.frames.is_full().then(Instant::now);
             let deadline = self.deadline(since);
             deadline.into_iter().for_each(|(at, _)| timer.as_mut().reset(at));
             tokio::select! {
                 biased;
+                changes = &mut access_change => {
+                    self.login.check_again(&self.client)?;
+                    access_change.set(next_change(changes));
+                }
                 answer = poll_fn(|context| poll_answers(&mut self.underway, context)) => {
                     self.send(answer?).await?;
                     since = Instant::now();
@@ -73,6 +79,8 @@ impl<'m, S: Socket> Connection<'m, S> {
                     is_over = !read?;
                     if !was_within_request {
                         since = Instant::now();
+                    } else if let Some(began) = grows_since {
+                        since += began.elapsed(); // the wait for memory is not the client's fault
                     }
                 }
             }
@@ -90,7 +98,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         let config = &self.client.node.config;
         if let Some(deadline) = self.login.deadline() {
             Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
-        } else if self.frames.is_within_request() && self.reads() {
+        } else if self.frames.is_within_request() && self.reads() && !self.frames.is_full() {
             let reason = "the rest of a request did not come within socket.transfer.timeout.ms";
             Some((since + config.get_socket_transfer_timeout(), Some(reason)))
         } else {
@@ -114,6 +122,9 @@ impl<'m, S: Socket> Connection<'m, S> {
         self.api = call.api;
         self.login.admit(&self.client, call.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = call.api {
+            if FREE / 2 < frame.len() {
+                return Err(Closing::because(format_args!("a SASL request has more than {} bytes", FREE / 2)));
+            }
             let body = Bytes::copy_from_slice(&frame[at..]);
             self.frames.pop();
             Box::pin(self.log_in(&call, body)).await?;
@@ -145,6 +156,11 @@ impl<'m, S: Socket> Connection<'m, S> {
         let sent = timeout(patience, socket::send(&mut self.stream, answer));
         Ok(sent.await.map_err(|_| Closing::because("the client does not read its answers in time"))??)
     }
+}
+
+async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
+    let _ = changes.changed().await; // the sender outlives the connections
+    changes
 }
 
 /// The answers that are there, from the first on, as one.

@@ -71,15 +71,21 @@ impl<'m> Frames<'m> {
         0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_LEN + size)
     }
 
-    /// Reads what has come, after [`first`](Frames::first) has accepted the size. False if the client has closed. Nothing is lost if
-    /// the future is dropped.
+    /// Whether the buffer has to grow before more is read. That can take until others give memory back.
+    pub(super) fn is_full(&self) -> bool {
+        0 < self.len() && self.len() == self.bytes.capacity()
+    }
+
+    /// Reads what has come, after [`first`](Frames::first) has accepted the size, or lets a [full](Frames::is_full) buffer grow.
+    /// False if the client has closed. Nothing is lost if the future is dropped.
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Closing> {
         self.bytes.drain(..std::mem::take(&mut self.start));
-        if let Some(size) = self.size().filter(|_| self.bytes.len() == self.bytes.capacity()) {
+        if let Some(size) = self.size().filter(|_| self.is_full()) {
             let capacity = (SIZE_LEN + size).min(8 * self.bytes.len());
             self.memory.cover(&mut self.portion, capacity).await;
             self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
             self.due = None;
+            return Ok(true);
         }
         if self.bytes.capacity() <= FREE {
             return Ok(self.fill(stream).await);

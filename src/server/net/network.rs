@@ -13,7 +13,7 @@ use super::listener::{Listener, Security};
 use super::memory::Memory;
 use super::places::{Place, Places};
 use crate::error::Error;
-use crate::server::access::{ANONYMOUS, explain, principal_of};
+use crate::server::access::{ANONYMOUS, Chain, explain, principal_of};
 use crate::server::calls::Login;
 use crate::server::client::{Address, Client, Node};
 use crate::server::protocol::Closing;
@@ -47,7 +47,6 @@ impl Network {
 
     async fn accept_all(self: Arc<Self>, socket: TcpListener, advertised: Arc<Address>, security: Security) {
         let (mut tasks, mut ending, config) = (JoinSet::new(), self.ending.clone(), &self.node.config);
-        let rate = u32::try_from(config.get_max_connection_creation_rate()).unwrap_or(u32::MAX);
         loop {
             let accepted = tokio::select! {
                 _ = ending.changed() => break,
@@ -61,18 +60,15 @@ impl Network {
                 continue;
             };
             let from = peer.ip().to_canonical();
-            let Some(place) = self.places.take(from, config) else {
+            let Some(place) = self.places.take(from, config, Instant::now()) else {
                 static REFUSALS: Seldom = Seldom::new();
                 if REFUSALS.is_due() {
-                    tracing::warn!(%peer, "connection refused: max.connections, max.connections.per.ip or a third of `ulimit -n` is reached");
+                    tracing::warn!(%peer, "connection refused: max.connections, max.connections.per.ip, max.connection.creation.rate or a third of `ulimit -n` is reached");
                 }
                 continue;
             };
             let client = Arc::new(Client::new(Arc::clone(&self.node), Arc::clone(&advertised), peer));
             tasks.spawn(Arc::clone(&self).serve(stream, client, security, place));
-            if !from.is_loopback() {
-                sleep(Duration::from_secs(1) / rate).await;
-            }
         }
         drop(socket);
         while tasks.join_next().await.is_some() {}
@@ -101,15 +97,19 @@ impl Network {
     ) -> Result<(), Closing> {
         let failed =
             |reason: &dyn std::fmt::Display| Closing::because(format_args!("the TLS handshake failed: {reason}"));
-        let acceptor = self.node.access.tls().ok_or_else(|| failed(&"there is no certificate"))?;
-        let accepted = timeout_at(deadline, acceptor.accept(stream)).await.map_err(|error| failed(&error))?;
+        let tls = self.node.access.tls().ok_or_else(|| failed(&"there is no certificate"))?;
+        let mut ending = self.ending.clone();
+        let accepted = tokio::select! {
+            accepted = timeout_at(deadline, tls.acceptor().accept(stream)) => accepted.map_err(|error| failed(&error))?,
+            _ = ending.wait_for(|ending| *ending) => return Ok(()),
+        };
         let stream = accepted.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(cause) => failed(&explain(cause)),
             None => Closing::Gone,
         })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
-        let login = login(&client, &principal, security, deadline);
+        let login = login(&client, &principal, security, deadline).with_chain(Chain::of(stream.get_ref().1, tls));
         Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
     }
 }

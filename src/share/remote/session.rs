@@ -1,6 +1,6 @@
 //! Share sessions (Kafka's `ShareSession`): which partitions a member fetches from, the number of its next request, and its records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -112,6 +112,10 @@ impl Session {
         self.is_open.load(Ordering::Acquire)
     }
 
+    pub(crate) fn group_name(&self) -> &str {
+        &self.name.group
+    }
+
     /// Fetches from this partition, too.
     pub(crate) fn add(&self, partition: &Arc<Partition>) {
         self.partitions.lock().insert((partition.topic_id(), partition.name().partition()), Arc::clone(partition));
@@ -148,7 +152,7 @@ impl Session {
     }
 
     /// Takes what is there now. Returns the partitions that have records or an error. Who is not in the group gets nothing.
-    /// Partitions that are gone, or whose topic `check` refuses, leave the session.
+    /// Partitions that are gone leave the session. Those whose topic `check` refuses stay, and are passed over.
     pub(crate) fn take<E: From<Error>>(
         &self,
         demand: Demand,
@@ -157,16 +161,23 @@ impl Session {
         let mut partitions = self.partitions.lock();
         let mut found = Vec::new();
         let Some(member) = self.members.find(&self.name).filter(|_| self.is_open()) else { return found };
+        let mut refused = BTreeSet::new();
         partitions.retain(|key, partition| {
-            let readable = check(partition.name().topic()).and_then(|()| Ok(partition.check_exists()?));
-            readable.map_err(|error| found.push((*key, Err(error)))).is_ok()
+            let exists = partition.check_exists();
+            let stays = exists.is_ok();
+            if let Err(error) = check(partition.name().topic()).and_then(|()| Ok(exists?)) {
+                found.push((*key, Err(error)));
+                refused.insert(*key);
+            }
+            stays
         });
         let _rules = member.group.keep_rules();
         let Demand { count, bytes, is_whole } = demand;
         let mut want = Want { member: self.holder, count, bytes, is_whole, is_first: true, lock: self.lock_duration() };
         let turn = self.turn.load(Ordering::Relaxed);
         for (at, (key, partition)) in partitions.iter().enumerate().cycle().skip(turn).take(partitions.len()) {
-            let Some(share) = member.group.find(partition).filter(|share| share.is_begun()) else { continue };
+            let share = member.group.find(partition).filter(|share| share.is_begun() && !refused.contains(key));
+            let Some(share) = share else { continue };
             let (mut taken, is_first) = (Taken::default(), want.is_first);
             let outcome = take_from(&share, &mut want, &mut taken);
             if taken.ranges().len() == 0 {
