@@ -60,9 +60,7 @@ fn plain(criterion: &mut Criterion) {
 fn compressed(criterion: &mut Criterion) {
     let count = size(64 << 20, 1 << 20) / 100;
     let mut group = Group::new(criterion, "100_bytes_compressed", Throughput::Elements(count as u64), []);
-    for (compression, is_built_in) in
-        [(Compression::Lz4, cfg!(feature = "lz4")), (Compression::Zstd, cfg!(feature = "zstd"))]
-    {
+    for (compression, is_built_in) in [(Compression::Lz4, true), (Compression::Zstd, cfg!(feature = "zstd"))] {
         let log = LazyCell::new(|| {
             let (log, mut random) =
                 (Log::new(os(), ProducerConfig::new().compression_type(compression)), Random::default());

@@ -85,7 +85,8 @@ pub mod config;
 pub mod consumer;
 mod error;
 pub mod fetch;
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod group;
 #[cfg(feature = "kafka")]

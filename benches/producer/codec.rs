@@ -10,18 +10,14 @@ pub(crate) type Compress = Box<dyn FnMut(&[u8]) -> usize>;
 /// The codecs that this build has.
 pub(crate) fn built_in() -> Vec<(Compression, fn() -> Compress)> {
     vec![
-        #[cfg(feature = "gzip")]
         (Compression::Gzip, gzip),
-        #[cfg(feature = "snappy")]
         (Compression::Snappy, snappy),
-        #[cfg(feature = "lz4")]
         (Compression::Lz4, lz4),
         #[cfg(feature = "zstd")]
         (Compression::Zstd, zstd),
     ]
 }
 
-#[cfg(feature = "gzip")]
 fn gzip() -> Compress {
     let mut state = flate2::Compress::new(flate2::Compression::default(), false);
     let mut out = vec![0; 2 << 20];
@@ -32,7 +28,6 @@ fn gzip() -> Compress {
     })
 }
 
-#[cfg(feature = "snappy")]
 fn snappy() -> Compress {
     let (mut encoder, mut out) = (snap::raw::Encoder::new(), vec![0; 64 << 10]);
     Box::new(move |records| {
@@ -41,7 +36,6 @@ fn snappy() -> Compress {
     })
 }
 
-#[cfg(feature = "lz4")]
 fn lz4() -> Compress {
     let mut out = vec![0; 128 << 10];
     Box::new(move |records| {

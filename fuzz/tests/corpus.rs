@@ -1,7 +1,5 @@
 //! Runs every target over its corpus, without a fuzzer.
 
-#![cfg(fuzzing)]
-
 use std::fs;
 use std::path::Path;
 

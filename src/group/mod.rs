@@ -55,7 +55,7 @@ pub(crate) use recorded::Recorded;
 pub(crate) use transactional::TransactionalCommit;
 
 /// Decodes a record and, if it can be written, checks that it reads as the same again. For the fuzzer.
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
 pub(crate) fn decode_offsets_record(key: &[u8], value: Option<&[u8]>) {
     use record::CoordinatorRecord;
     let Ok(record) = CoordinatorRecord::decode(key, value) else { return };

@@ -85,7 +85,7 @@ mod varint;
 pub(crate) use batch::{Batch, Batches};
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use builder::BatchFields;
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
 pub(crate) use builder::seal;
 pub(crate) use builder::{BatchBuilder, assign, stamp_log_append_time, store};
 pub(crate) use compress::{InflateBuffer, Inflater};

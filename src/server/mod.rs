@@ -19,7 +19,7 @@ mod server;
 mod threads;
 
 pub use access::{remove_user, set_password};
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
 pub(crate) use protocol::decode_request;
 pub use server::Server;
 

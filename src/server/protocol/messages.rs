@@ -44,7 +44,7 @@ macro_rules! apis {
                 }
             }
 
-            #[cfg(fuzzing)]
+            #[cfg(feature = "_fuzzing")]
             pub(super) fn decode(self, mut body: Bytes, version: i16) -> Result<(), Closing> {
                 match self {
                     $(Api::$api => wire::$request::read_from(&mut body, version).map(drop),)*

@@ -13,7 +13,7 @@ pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, R
 pub(super) use produce_request::ProduceRequest;
 
 /// Decodes a request. Where the server has its own decoder, the library has to find the same. For the fuzzer.
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
 pub(crate) fn decode_request(frame: &[u8]) {
     let Ok((call, at)) = Call::read(frame) else { return };
     let body = bytes::Bytes::copy_from_slice(&frame[at..]);

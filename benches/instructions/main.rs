@@ -1,9 +1,9 @@
 //! How many instructions the hot paths take, by valgrind's `callgrind`.
 //!
 //! ```text
-//! cargo bench --bench instructions               # fails where one has grown by more than 5 %
-//! cargo bench --bench instructions -- --renew    # writes the counts that the next runs are compared with
-//! cargo bench --bench instructions -- poll       # those with this in their names
+//! cargo bench -p thalweg-instructions               # fails where one has grown by more than 5 %
+//! cargo bench -p thalweg-instructions -- --renew    # writes the counts that the next runs are compared with
+//! cargo bench -p thalweg-instructions -- poll       # those with this in their names
 //! ```
 //!
 //! What else the machine does changes no count, so that small steps are seen that a clock cannot see. But the kernel's part,
@@ -16,7 +16,6 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
 #![expect(clippy::print_stdout, reason = "the result of the benchmark")]
 
-#[path = "instructions/paths.rs"]
 mod paths;
 
 use std::collections::BTreeMap;
@@ -30,13 +29,13 @@ use paths::{HotPath, PATHS, Store, Turn};
 const LIMIT: f64 = 1.05;
 
 /// The table, from the package's root.
-const TABLE: &str = "benches/instructions/counts.txt";
+const TABLE: &str = "counts.txt";
 
 /// Has the allocator keep small pieces apart for good. Joining and splitting them depends on what lies beside them, as on the
 /// length of the directory's name, which made counts differ by 6 %.
 const ALLOCATOR: &str = "glibc.malloc.mxfast=0:glibc.malloc.tcache_count=60000";
 
-const RENEW: &str = "cargo bench --bench instructions -- --renew";
+const RENEW: &str = "cargo bench -p thalweg-instructions -- --renew";
 
 /// Names of paths and their instructions an operation.
 type Counts = BTreeMap<String, f64>;
