@@ -4,8 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 mod consumed_record;
+mod zeros;
 
 pub use consumed_record::{ConsumedRecord, RecordPart};
+pub(crate) use zeros::resize_with_zeros;
 
 /// Number of a record within its partition, counted from 0 without gaps at the time of the append.
 ///

@@ -7,7 +7,7 @@ use super::dump::{DumpOptions, Shown};
 use crate::record::{Batch, ControlType, EndTransaction, HEADER_LEN, Inflater, Record};
 use crate::segment::{announces_batch, data_end, find_batch_behind};
 use crate::sys::DiskFile;
-use crate::types::{FilePos, Offset};
+use crate::types::{FilePos, Offset, resize_with_zeros};
 
 /// Prints every batch that can be found in `file`, which belongs to the segment at `base` and begins `ahead` bytes into it.
 pub(super) fn dump_log(
@@ -84,7 +84,7 @@ impl LogDump<'_> {
     }
 
     fn fill(&mut self, at: FilePos, len: usize) -> io::Result<()> {
-        self.bytes.resize(len, 0);
+        resize_with_zeros(&mut self.bytes, len);
         let read = self.file.read_at(&mut self.bytes, u64::from(at))?;
         self.bytes.truncate(read);
         Ok(())

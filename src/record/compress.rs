@@ -7,6 +7,7 @@ use std::io::Read;
 
 use super::header::Compression;
 use super::malformed::Malformed;
+use crate::types::resize_with_zeros;
 
 mod deflater;
 #[cfg(feature = "gzip")]
@@ -67,7 +68,7 @@ impl InflateBuffer {
         let end = self.len.checked_add(wanted)?;
         self.bytes.try_reserve(end.saturating_sub(self.bytes.len())).ok()?;
         if self.bytes.len() < end {
-            self.bytes.resize(end, 0);
+            resize_with_zeros(&mut self.bytes, end);
         }
         self.bytes.get_mut(self.len..end)
     }
@@ -77,7 +78,7 @@ impl InflateBuffer {
     fn room(&mut self, wanted: usize) -> &mut [u8] {
         let end = self.len.saturating_add(wanted);
         if self.bytes.len() < end {
-            self.bytes.resize(end, 0);
+            resize_with_zeros(&mut self.bytes, end);
         }
         self.bytes.get_mut(self.len..end).unwrap_or_default()
     }

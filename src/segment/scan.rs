@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use super::reader::{bad_offsets, follows};
 use crate::record::{Batch, HEADER_LEN, Malformed};
 use crate::sys::DiskFile;
-use crate::types::{FilePos, Offset};
+use crate::types::{FilePos, Offset, resize_with_zeros};
 
 /// Read in pieces of this size: large enough to stream, small enough to stay in the processor's cache.
 const PIECE: usize = 256 * 1024;
@@ -306,7 +306,7 @@ struct Piece {
 
 impl Piece {
     fn fill(&mut self, file: &dyn DiskFile, from: FilePos, len: FilePos) -> io::Result<()> {
-        self.bytes.resize(len as usize, 0);
+        resize_with_zeros(&mut self.bytes, len as usize);
         let read = file.read_at(&mut self.bytes, u64::from(from))?;
         self.bytes.truncate(read);
         Ok(())

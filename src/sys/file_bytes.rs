@@ -8,7 +8,7 @@ use super::disk::DiskFile;
 use super::file_system::Mapping;
 use super::handle::Handle;
 use crate::sync::{Arc, AtomicU32, Ordering};
-use crate::types::{FilePos, ReadMode};
+use crate::types::{FilePos, ReadMode, resize_with_zeros};
 
 /// The bytes of a file that only grows, up to a [`published`](FileBytes::published) end: in a map, or read by system calls
 /// that copy them. Below that end they never change.
@@ -192,7 +192,7 @@ impl ReadBytes {
         if buffer.capacity() < len {
             *buffer = vec![0; len]; // asks the system for zeros, instead of writing them
         } else {
-            buffer.resize(len, 0);
+            resize_with_zeros(buffer, len);
         }
         let read = match &self.file {
             ReadFile::Open(file) => file.read_at(buffer, pos)?,

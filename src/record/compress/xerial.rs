@@ -2,6 +2,7 @@
 //! snappy's own framing format, and has no checksums.
 
 use super::{Compression, InflateBuffer, Malformed};
+use crate::types::resize_with_zeros;
 
 /// Magic, version 1, lowest compatible version 1.
 const HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
@@ -62,7 +63,7 @@ pub(super) fn deflate(encoder: &mut snap::raw::Encoder, input: &[u8], out: &mut 
         let start = out.len() + 4;
         let mut len = [0; 4];
         out.extend_from_slice(&len);
-        out.resize(start + snap::raw::max_compress_len(block.len()), 0);
+        resize_with_zeros(out, start + snap::raw::max_compress_len(block.len()));
         let written = encoder.compress(block, out.get_mut(start..).unwrap_or_default()).map_err(|_| BAD)?;
         out.truncate(start + written);
         // A block of 32 KiB takes less than 64 KiB, so the length fits.

@@ -5,6 +5,7 @@ use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
 
 use super::{Compression, InflateBuffer, Malformed};
+use crate::types::resize_with_zeros;
 
 const BAD: Malformed = Malformed::BadCompression(Compression::Zstd);
 const MAGIC: u32 = 0xfd2f_b528;
@@ -57,7 +58,7 @@ pub(super) fn deflate(
     context.set_parameter(CParameter::CompressionLevel(level)).map_err(|_| BAD)?;
     context.set_parameter(CParameter::ContentSizeFlag(false)).map_err(|_| BAD)?;
     let start = out.len();
-    out.resize(start + compress_bound(input.len()), 0);
+    resize_with_zeros(out, start + compress_bound(input.len()));
     let written = context.compress2(out.get_mut(start..).unwrap_or_default(), input);
     if KEPT_MAX < context.sizeof() || written.is_err() {
         *state = None;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::cut::Chance;
 use super::random::Random;
 use crate::sync::Arc;
+use crate::types::resize_with_zeros;
 
 /// What is written back, becomes clean, or is dropped as a whole.
 const PAGE: u64 = 4096;
@@ -86,7 +87,7 @@ impl Content {
 
     pub(super) fn sync(&mut self) {
         let longest = self.len.max(self.stable.len() as u64);
-        self.stable.resize(longest as usize, 0);
+        resize_with_zeros(&mut self.stable, longest as usize);
         for pieces in self.pages.values_mut() {
             for piece in pieces.iter().filter(|piece| piece.dirty) {
                 piece.apply(&mut self.stable, (piece.start, piece.end));
@@ -94,14 +95,14 @@ impl Content {
             pieces.retain(|piece| !piece.dirty);
         }
         self.pages.retain(|_, pieces| !pieces.is_empty());
-        self.stable.resize(self.len as usize, 0);
+        resize_with_zeros(&mut self.stable, self.len as usize);
         self.lens.clear();
     }
 
     /// What is read past the cache: the system writes back what is dirty first, which makes nothing durable.
     pub(super) fn written_back(&self) -> Vec<u8> {
         let mut content = self.stable.clone();
-        content.resize(self.len as usize, 0);
+        resize_with_zeros(&mut content, self.len as usize);
         for piece in self.pages.values().flatten().filter(|piece| piece.dirty) {
             piece.apply(&mut content, (piece.start, piece.end));
         }
@@ -141,7 +142,7 @@ impl Content {
             },
         };
         let mut content = self.stable.clone();
-        content.resize(len as usize, 0);
+        resize_with_zeros(&mut content, len as usize);
         for (page, pieces) in &self.pages {
             for sector in 0..PAGE / SECTOR {
                 let start = page * PAGE + sector * SECTOR;

@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::OFlags;
 
+use crate::types::resize_with_zeros;
+
 /// Opens a file so that it can be read like that.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(super) const DIRECT: OFlags = OFlags::DIRECT;
@@ -57,7 +59,7 @@ impl DeviceWindow {
     fn fill(&mut self, file: &File, pos: u64, len: usize) -> io::Result<()> {
         let ahead = (pos % BLOCK as u64) as usize;
         let len = (ahead + len).max(WINDOW).next_multiple_of(BLOCK);
-        self.room.resize(len + BLOCK, 0);
+        resize_with_zeros(&mut self.room, len + BLOCK);
         let start = self.room.as_ptr().align_offset(BLOCK);
         (self.blocks, self.from, self.is_last) = (start..start, pos - ahead as u64, false);
         let blocks = self.room.get_mut(start..start + len).unwrap_or_default();
