@@ -16,7 +16,7 @@
 //! | poll | InvalidSessionTimeout | consumer_errors::a_session_lasts_as_long_as_the_broker_allows |
 //! | poll | UnsupportedAssignor | consumer_errors::an_assignor_of_the_coordinator_is_one_that_it_has |
 //! | poll | FencedInstanceId | rebalance::the_older_of_two_with_one_instance_id_is_out_for_good |
-//! | poll | UnreleasedInstanceId | consumer_protocol::a_static_member_that_comes_back_in_time_finds_its_partitions |
+//! | poll | UnreleasedInstanceId | both_protocols::a_static_member_that_comes_back_in_time_finds_its_partitions |
 //! | poll | CallbackFailed | rebalance::a_listener_that_fails_or_panics_is_told_of_once_and_the_assignment_stands, consumer_protocol::a_listener_that_fails_is_told_again_and_can_commit_what_it_gives, consumer_callbacks::an_assignor_that_makes_no_sense_is_told_of |
 //! | poll | Wakeup | wakeup::a_poll_that_waits_is_ended_once |
 //! | poll | Closed | consume::closing_the_broker_ends_a_poll |

@@ -1,89 +1,17 @@
-//! Groups whose coordinator shares out the partitions (`group.protocol=consumer`): the stories that
-//! `rebalance` has for the classic protocol, and what only these groups have.
+//! What only those groups do whose coordinator shares out the partitions (`group.protocol=consumer`).
 
 use std::time::Duration;
 
 use thalweg::{
-    Broker, BrokerConfig, CloseOptions, Consumer, ConsumerConfig, ErrorKind, GroupMembershipOperation, GroupProtocol,
-    GroupState, ListenerResult, Rebalance, RebalanceListener, TopicPartition,
+    BrokerConfig, ConsumerConfig, ErrorKind, GroupProtocol, GroupState, ListenerResult, Rebalance, RebalanceListener,
+    TopicPartition,
 };
 
-use crate::rebalance::{SECOND, Told, assigned, member, settle};
+use crate::rebalance::{Told, assigned, member, settle};
 use crate::support::{Simulated, fast, poll_values, send_each, tp};
 
 fn config() -> ConsumerConfig {
     crate::rebalance::config().group_protocol(GroupProtocol::Consumer)
-}
-
-/// Three members, each of which has joined before the next.
-fn join_one_by_one(broker: &Broker, told: &Told) -> [Consumer; 3] {
-    let mut a = member(broker, "a", &config(), told);
-    settle(&mut [&mut a]);
-    let mut b = member(broker, "b", &config(), told);
-    settle(&mut [&mut a, &mut b]);
-    let mut c = member(broker, "c", &config(), told);
-    settle(&mut [&mut a, &mut b, &mut c]);
-    [a, b, c]
-}
-
-#[test]
-fn members_give_up_what_goes_and_keep_the_rest() {
-    let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
-    let told = Told::default();
-    let mut a = member(broker, "a", &config(), &told);
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["a assigned 0123"]);
-    let mut b = member(broker, "b", &config(), &told);
-    settle(&mut [&mut a, &mut b]);
-    let both = told.take();
-    // The newcomer hears that there is nothing for it yet, and gets its share when the other one has given it up.
-    assert_eq!(both, ["b assigned ", "a revoked 23", "a assigned ", "b assigned 23"]);
-    b.close().unwrap();
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["b revoked 23", "a assigned 23"]);
-}
-
-#[test]
-fn what_stays_flows_while_the_rest_is_on_its_way() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let told = Told::default();
-    let mut a = member(broker, "a", &config(), &told);
-    settle(&mut [&mut a]);
-    let mut b = member(broker, "b", &config(), &told);
-    b.poll(Duration::ZERO).unwrap();
-    assert_eq!(broker.group("g").unwrap().listing.state, GroupState::Reconciling);
-    send_each(broker, ["x"]);
-    assert_eq!(a.poll(Duration::ZERO).unwrap().len(), 1, "in the middle of it");
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a), assigned(&b)), ("0".into(), "1".into()));
-}
-
-#[test]
-fn more_members_than_partitions_leave_some_idle_until_an_owner_leaves() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let [a, mut b, mut c] = join_one_by_one(broker, &Told::default());
-    assert_eq!((assigned(&a), assigned(&b), assigned(&c)), ("0".into(), "1".into(), String::new()));
-    a.close().unwrap();
-    settle(&mut [&mut b, &mut c]);
-    assert_eq!((assigned(&b), assigned(&c)), ("1".into(), "0".into()));
-}
-
-#[test]
-fn partitions_that_are_added_and_topics_that_come_and_go_are_shared_out() {
-    let Simulated { broker, .. } = &Simulated::new(BrokerConfig::new());
-    let told = Told::default();
-    let [mut a, mut b] = ["a", "b"].map(|name| member(broker, name, &config(), &told));
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!(told.take(), ["a assigned ", "b assigned "]);
-    broker.create_topic("t", 1, fast()).unwrap();
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a).len(), assigned(&b).len()), (0, 1), "the last member gets what is over");
-    broker.create_partitions("t", 4).unwrap();
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a).len(), assigned(&b).len()), (2, 2));
-    broker.delete_topic("t").unwrap();
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a).len(), assigned(&b).len()), (0, 0));
 }
 
 #[test]
@@ -142,46 +70,6 @@ fn a_member_that_an_administrator_removes_learns_of_it_and_joins_anew() {
     assert_eq!(broker.group("g").unwrap().listing.state, GroupState::Empty);
     settle(&mut [&mut a]);
     assert_eq!(told.take(), ["a assigned 01", "a lost 01", "a assigned 01"]);
-}
-
-#[test]
-fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
-    let simulated = &Simulated::with_topic(2, fast());
-    let broker = &simulated.broker;
-    let told = Told::default();
-    let named = |name: &str| config().group_instance_id(name);
-    let mut one = member(broker, "a", &named("one"), &told);
-    let mut two = member(broker, "b", &named("two"), &told);
-    settle(&mut [&mut one, &mut two]);
-    // Nobody else can have its name meanwhile.
-    let mut other = member(broker, "c", &named("one"), &told);
-    let error = other.poll(Duration::ZERO).unwrap_err();
-    assert_eq!(error.kind(), &ErrorKind::UnreleasedInstanceId { group: "g".to_owned() });
-    told.take();
-    one.close().unwrap();
-    settle(&mut [&mut two]);
-    settle(&mut [&mut other, &mut two]);
-    assert_eq!(told.take(), ["a revoked 0", "c assigned 0"], "the other one notices nothing");
-    other.close().unwrap();
-    simulated.pass(45 * SECOND);
-    settle(&mut [&mut two]);
-    assert_eq!(assigned(&two), "01");
-}
-
-#[test]
-fn whether_the_group_is_left_can_be_chosen() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
-    let told = Told::default();
-    let close = |config: &ConsumerConfig, operation| {
-        let mut consumer = member(broker, "a", config, &told);
-        settle(&mut [&mut consumer]);
-        consumer.close_with(CloseOptions::new().membership(operation)).unwrap();
-        broker.group("g").unwrap().members.len()
-    };
-    let named = config().group_instance_id("one");
-    assert_eq!(close(&named, GroupMembershipOperation::LeaveGroup), 0, "also one with an instance id");
-    assert_eq!(close(&named, GroupMembershipOperation::Default), 1);
-    assert_eq!(close(&config(), GroupMembershipOperation::RemainInGroup), 2, "until the end of the session");
 }
 
 #[test]

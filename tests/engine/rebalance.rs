@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thalweg::simulation::Background;
 use thalweg::{
-    AssignmentStrategy, AutoOffsetReset, Broker, BrokerConfig, CloseOptions, Consumer, ConsumerConfig, ConsumerWaker,
+    AssignmentStrategy, AutoOffsetReset, Broker, CloseOptions, Consumer, ConsumerConfig, ConsumerWaker,
     CooperativeStickyAssignor, ErrorKind, GroupMembershipOperation, GroupProtocol, ListenerResult, MemberSubscription,
     OffsetAndMetadata, PartitionAssignor, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener,
     RebalanceProtocol, TopicPartition,
@@ -66,7 +66,7 @@ pub(crate) fn config() -> ConsumerConfig {
     ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest).enable_auto_commit(false)
 }
 
-fn cooperative() -> ConsumerConfig {
+pub(crate) fn cooperative() -> ConsumerConfig {
     config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky])
 }
 
@@ -105,62 +105,6 @@ fn eager_members_give_up_everything_and_get_their_share() {
     a.close().unwrap();
     settle(&mut [&mut b]);
     assert_eq!(told.take(), ["a revoked 01", "b revoked 23", "b assigned 0123"]);
-}
-
-#[test]
-fn cooperative_members_keep_what_stays_theirs() {
-    let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
-    let told = Told::default();
-    let mut a = member(broker, "a", &cooperative(), &told);
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["a assigned 0123"]);
-    let mut b = member(broker, "b", &cooperative(), &told);
-    settle(&mut [&mut a, &mut b]);
-    let both = told.take();
-    assert_eq!(both.iter().filter(|told| told.starts_with("a revoked")).collect::<Vec<_>>(), ["a revoked 23"]);
-    assert_eq!((assigned(&a), assigned(&b)), ("01".to_owned(), "23".to_owned()), "{both:?}");
-    assert_eq!(both.last().map(String::as_str), Some("b assigned 23"), "{both:?}");
-    b.close().unwrap();
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["b revoked 23", "a assigned 23"]);
-}
-
-#[test]
-fn partitions_that_stay_go_on_during_a_cooperative_rebalance() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let told = Told::default();
-    let mut a = member(broker, "a", &cooperative(), &told);
-    settle(&mut [&mut a]);
-    let mut b = member(broker, "b", &cooperative(), &told);
-    b.poll(Duration::ZERO).unwrap(); // waits for the other one
-    send_each(broker, ["x"]);
-    assert_eq!(a.poll(Duration::ZERO).unwrap().len(), 1, "in the middle of it");
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a).len(), assigned(&b).len()), (1, 1));
-}
-
-#[test]
-fn more_members_than_partitions_leave_some_idle_until_an_owner_leaves() {
-    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
-    let told = Told::default();
-    let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| member(broker, name, &config(), &told));
-    settle(&mut [&mut a, &mut b, &mut c]);
-    assert_eq!((assigned(&a), assigned(&b), assigned(&c)), ("0".into(), "1".into(), String::new()));
-    a.close().unwrap();
-    settle(&mut [&mut b, &mut c]);
-    assert_eq!((assigned(&b), assigned(&c)), ("0".into(), "1".into()));
-}
-
-#[test]
-fn partitions_that_are_added_are_shared_out() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
-    let told = Told::default();
-    let [mut a, mut b] = ["a", "b"].map(|name| member(broker, name, &config(), &told));
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a), assigned(&b)), ("0".into(), String::new()));
-    broker.create_partitions("t", 4).unwrap();
-    settle(&mut [&mut a, &mut b]);
-    assert_eq!((assigned(&a), assigned(&b)), ("01".into(), "23".into()));
 }
 
 #[test]
@@ -211,29 +155,6 @@ fn two_groups_see_everything() {
 }
 
 #[test]
-fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
-    let simulated = &Simulated::with_topic(2, fast());
-    let broker = &simulated.broker;
-    let told = Told::default();
-    let named = |name: &str| config().group_instance_id(name);
-    let mut one = member(broker, "a", &named("one"), &told);
-    let mut two = member(broker, "b", &named("two"), &told);
-    settle(&mut [&mut one, &mut two]);
-    assert_eq!((assigned(&one), assigned(&two)), ("0".into(), "1".into()));
-    told.take();
-    one.close().unwrap();
-    settle(&mut [&mut two]);
-    let mut again = member(broker, "a", &named("one"), &told);
-    settle(&mut [&mut again, &mut two]);
-    assert_eq!(told.take(), ["a revoked 0", "a assigned 0"], "the other one notices nothing");
-    // Outside of its session it is like anybody else.
-    again.close().unwrap();
-    simulated.pass(46 * SECOND);
-    settle(&mut [&mut two]);
-    assert_eq!(assigned(&two), "01");
-}
-
-#[test]
 fn the_older_of_two_with_one_instance_id_is_out_for_good() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let told = Told::default();
@@ -249,28 +170,6 @@ fn the_older_of_two_with_one_instance_id_is_out_for_good() {
         let error = older.poll(Duration::ZERO).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::FencedInstanceId { .. }), "{error}");
     }
-}
-
-#[test]
-fn whether_the_group_is_left_can_be_chosen() {
-    let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
-    let told = Told::default();
-    let named = config().group_instance_id("one");
-    let waits = |broker: &Broker| {
-        let mut next = broker.consumer(config()).unwrap();
-        next.subscribe(&["t"]).unwrap();
-        next.poll(Duration::ZERO).unwrap();
-        next.assignment().is_empty()
-    };
-    let close = |config: &ConsumerConfig, operation| {
-        let mut consumer = member(broker, "a", config, &told);
-        settle(&mut [&mut consumer]);
-        consumer.close_with(CloseOptions::new().membership(operation)).unwrap();
-    };
-    close(&named, GroupMembershipOperation::LeaveGroup);
-    assert!(!waits(broker), "also one with an instance id");
-    close(&config(), GroupMembershipOperation::RemainInGroup);
-    assert!(waits(broker), "for the end of the session");
 }
 
 #[test]
@@ -290,21 +189,6 @@ fn members_may_read_different_topics() {
     one.subscribe(&["t"]).unwrap();
     settle(&mut [&mut both, &mut one]);
     assert!(names(&one).iter().all(|name| name.starts_with("t-")), "{:?}", names(&one));
-}
-
-#[test]
-fn a_topic_that_comes_later_is_read_from_then_on() {
-    let Simulated { broker, .. } = &Simulated::new(BrokerConfig::new());
-    let told = Told::default();
-    let mut a = member(broker, "a", &config(), &told);
-    settle(&mut [&mut a]);
-    assert_eq!(told.take(), ["a assigned "]);
-    broker.create_topic("t", 2, fast()).unwrap();
-    settle(&mut [&mut a]);
-    assert_eq!(assigned(&a), "01");
-    broker.delete_topic("t").unwrap();
-    settle(&mut [&mut a]);
-    assert_eq!(assigned(&a), "");
 }
 
 /// A listener that fails as it is told to.
