@@ -24,7 +24,7 @@ fn an_update_that_is_cut_short_leaves_the_start_where_it_was() {
     assert_eq!(in_parts(Update::default()), [Update::default()]);
 }
 
-/// Scenario 38, with enough ranges for a snapshot of several records.
+/// There are so many ranges that the snapshot takes several records.
 #[test]
 fn a_snapshot_that_is_cut_anywhere_is_the_old_state_or_the_new_one() {
     const NAME: &str = "00000000000000000000.log";

@@ -58,7 +58,7 @@ fn jobs_of_before_the_first_worker_are_done_and_their_space_comes_back() {
 }
 
 #[test]
-fn scenario_25_dead_letters_are_looked_at_driven_again_and_dropped() {
+fn dead_letters_are_looked_at_driven_again_and_dropped() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -127,7 +127,7 @@ fn everything_can_be_printed() {
 }
 
 #[test]
-fn scenarios_26_and_27_jobs_with_the_same_key_are_done_in_their_order() {
+fn jobs_with_the_same_key_are_done_in_their_order() {
     let store = Store::new();
     let broker = store.open();
     let config = QueueConfig::new().one_at_a_time_by_key().first_retry_after(Duration::from_millis(1)).tries(3);

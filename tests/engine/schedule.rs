@@ -111,7 +111,6 @@ impl World {
     }
 }
 
-/// Scenario 28, the half of a plain consumer.
 #[test]
 fn a_record_comes_when_its_time_has_come_and_not_before() {
     let world = World::new(1, TopicConfig::new());
@@ -169,7 +168,7 @@ fn damage(dir: &Path, slot: i64, at: usize) {
     fs::write(path, content).unwrap();
 }
 
-/// Scenario 29, with `THALWEG_SCHEDULED=10000000` in full. What is damaged shows whether it is read.
+/// What is damaged shows whether it is read. `THALWEG_SCHEDULED=10000000` runs it with ten million records.
 #[test]
 fn at_open_only_the_hour_at_hand_is_read() {
     let asked = std::env::var("THALWEG_SCHEDULED").ok();
@@ -222,7 +221,6 @@ fn damage_in_the_schedule_takes_what_it_hits_and_nothing_else() {
     }
 }
 
-/// Scenario 30.
 #[test]
 fn what_is_due_in_300_hours_is_written_three_times() {
     let world = World::new(1, fast());
@@ -239,7 +237,6 @@ fn what_is_due_in_300_hours_is_written_three_times() {
     assert_eq!(entries(world.broker()), (2, 0), "what is done with is deleted");
 }
 
-/// Scenario 31.
 #[test]
 fn what_was_due_while_nobody_was_there_comes_at_open_once() {
     for (hours, closed_for) in [(1, 2), (1, 200), (250, 300), (30, 1000), (700, 5000)] {
@@ -256,8 +253,6 @@ fn what_was_due_while_nobody_was_there_comes_at_open_once() {
     }
 }
 
-/// Scenario 32.
-///
 /// Defends D20.
 #[test]
 fn a_record_can_be_cancelled_until_it_is_due() {
@@ -332,7 +327,7 @@ fn assert_all_sent(values: &[String], count: usize) -> usize {
     values.len() - count
 }
 
-/// Scenario 33: the process ends after each of the steps in which they are sent.
+/// The process ends after each of the steps in which due records are sent.
 ///
 /// Defends D20.
 #[test]
@@ -359,7 +354,7 @@ fn a_crash_in_the_middle_of_many_due_records_repeats_at_most_1000() {
     assert!(repeated.len() > 1 && repeated.contains(&0), "{repeated:?}");
 }
 
-/// Scenario 33 for the power: after any operation, whatever else the device had.
+/// The power goes after any operation, whatever else the device had.
 ///
 /// Defends D20.
 #[test]
@@ -400,7 +395,6 @@ fn a_power_cut_loses_nothing_that_was_scheduled() {
     }
 }
 
-/// Scenario 36.
 #[test]
 fn the_wall_clock_decides() {
     let world = World::new(1, fast());

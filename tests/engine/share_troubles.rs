@@ -26,7 +26,7 @@ fn send(broker: &Broker, record: ProducerRecord<'_>) {
 }
 
 #[test]
-fn scenario_23_what_a_full_disk_refuses_can_be_accepted_later() {
+fn what_a_full_disk_refuses_can_be_accepted_later() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -94,7 +94,7 @@ fn the_timer_rests_while_the_state_cannot_be_written() {
 
 /// Defends D24.
 #[test]
-fn scenario_24_a_dead_letter_waits_until_it_can_be_written() {
+fn a_dead_letter_waits_until_it_can_be_written() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 4);
@@ -152,7 +152,7 @@ fn a_dead_letter_is_there_once_while_the_state_of_the_group_cannot_be_written() 
 }
 
 #[test]
-fn scenario_36_no_lock_and_no_retry_goes_by_the_wall_clock() {
+fn no_lock_and_no_retry_goes_by_the_wall_clock() {
     const HOUR_MS: i64 = 3_600_000;
     let world = Simulated::new();
     let broker = world.open();

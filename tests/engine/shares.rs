@@ -1,4 +1,4 @@
-//! Share groups: the scenarios of their specification, by their numbers.
+//! Share groups: each record is done once, tried again after a failure, or ends as a dead letter.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -100,7 +100,7 @@ pub(crate) fn dead_letters(broker: &Broker) -> Vec<(BTreeMap<String, String>, Ve
 
 /// Defends D22.
 #[test]
-fn scenario_1_eight_workers_do_each_record_once() {
+fn eight_workers_do_each_record_once() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10_000);
@@ -129,7 +129,7 @@ fn scenario_1_eight_workers_do_each_record_once() {
 }
 
 #[test]
-fn scenario_2_what_is_done_above_the_start_is_known() {
+fn what_is_done_above_the_start_is_known() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -144,7 +144,7 @@ fn scenario_2_what_is_done_above_the_start_is_known() {
 }
 
 #[test]
-fn scenarios_3_and_17_a_failure_is_tried_again_after_a_while_also_after_a_restart() {
+fn a_failure_is_tried_again_after_a_while_also_after_a_restart() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -196,7 +196,7 @@ fn what_was_postponed_for_days_waits_on_after_a_restart_whatever_the_clock_says(
 }
 
 #[test]
-fn scenario_4_a_panic_fails_the_record_and_the_worker_goes_on() {
+fn a_panic_fails_the_record_and_the_worker_goes_on() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -216,7 +216,7 @@ fn scenario_4_a_panic_fails_the_record_and_the_worker_goes_on() {
 }
 
 #[test]
-fn scenario_5_a_record_that_always_fails_ends_as_a_dead_letter() {
+fn a_record_that_always_fails_ends_as_a_dead_letter() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 2);
@@ -241,7 +241,7 @@ fn scenario_5_a_record_that_always_fails_ends_as_a_dead_letter() {
 }
 
 #[test]
-fn scenario_6_what_is_rejected_never_comes_again() {
+fn what_is_rejected_never_comes_again() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 1);
@@ -258,7 +258,7 @@ fn scenario_6_what_is_rejected_never_comes_again() {
 }
 
 #[test]
-fn scenario_7_to_postpone_is_no_try() {
+fn to_postpone_is_no_try() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 1);
@@ -274,7 +274,7 @@ fn scenario_7_to_postpone_is_no_try() {
 
 /// Defends D22.
 #[test]
-fn scenarios_8_and_9_a_late_accept_does_not_count() {
+fn a_late_accept_does_not_count() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -291,7 +291,7 @@ fn scenarios_8_and_9_a_late_accept_does_not_count() {
 }
 
 #[test]
-fn scenario_10_a_renewed_delivery_goes_on() {
+fn a_renewed_delivery_goes_on() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -307,7 +307,7 @@ fn scenario_10_a_renewed_delivery_goes_on() {
 }
 
 #[test]
-fn scenario_11_one_slow_record_does_not_stop_the_others() {
+fn one_slow_record_does_not_stop_the_others() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3000);
@@ -327,7 +327,7 @@ fn scenario_11_one_slow_record_does_not_stop_the_others() {
 
 /// Defends D21.
 #[test]
-fn scenario_12_what_a_killed_process_had_in_hand_comes_again_at_once() {
+fn what_a_killed_process_had_in_hand_comes_again_at_once() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 8);
@@ -343,7 +343,7 @@ fn scenario_12_what_a_killed_process_had_in_hand_comes_again_at_once() {
     assert!(again.iter().map(|job| (job.offset(), job.delivery_count())).eq((0..8).map(|offset| (offset, 2))));
 }
 
-/// As scenario 13, in one process.
+/// The kill is simulated here; `process_kill` has a real one.
 #[test]
 fn a_record_that_ends_the_process_is_found_and_its_neighbours_survive() {
     let world = Simulated::new();
@@ -392,7 +392,7 @@ fn a_record_that_ends_the_process_is_found_and_its_neighbours_survive() {
 }
 
 #[test]
-fn scenario_14_what_makes_batches_fail_is_found() {
+fn what_makes_batches_fail_is_found() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 500);
@@ -421,7 +421,7 @@ fn scenario_14_what_makes_batches_fail_is_found() {
 }
 
 #[test]
-fn scenario_18_a_close_gives_back_what_is_in_hand() {
+fn a_close_gives_back_what_is_in_hand() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -439,7 +439,7 @@ fn scenario_18_a_close_gives_back_what_is_in_hand() {
 }
 
 #[test]
-fn scenario_19_a_graceful_stop_waits_for_the_jobs_at_hand() {
+fn a_graceful_stop_waits_for_the_jobs_at_hand() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 100);
@@ -485,7 +485,7 @@ fn what_is_not_done_after_the_grace_is_given_back() {
 }
 
 #[test]
-fn scenario_20_the_next_poll_accepts_the_last_one() {
+fn the_next_poll_accepts_the_last_one() {
     let world = Simulated::new();
     for (polls, expected) in [(1, 0), (2, 2)] {
         let broker = world.open();
@@ -516,7 +516,7 @@ fn scenario_20_the_next_poll_accepts_the_last_one() {
 }
 
 #[test]
-fn scenarios_21_and_22_explicit_acknowledgements_are_for_all_records_and_hold_together() {
+fn explicit_acknowledgements_are_for_all_records_and_hold_together() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -566,7 +566,7 @@ fn a_renewed_record_is_returned_once_more() {
 
 /// Defends D21.
 #[test]
-fn scenario_34_records_that_are_deleted_count_as_lost() {
+fn records_that_are_deleted_count_as_lost() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -580,7 +580,7 @@ fn scenario_34_records_that_are_deleted_count_as_lost() {
 }
 
 #[test]
-fn scenario_35_what_is_not_done_is_kept() {
+fn what_is_not_done_is_kept() {
     let store = Store::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
@@ -606,7 +606,7 @@ fn scenario_35_what_is_not_done_is_kept() {
 }
 
 #[test]
-fn scenario_37_many_that_wait_hold_up_new_ones() {
+fn many_that_wait_hold_up_new_ones() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 200);
@@ -624,7 +624,7 @@ fn scenario_37_many_that_wait_hold_up_new_ones() {
 }
 
 #[test]
-fn scenario_40_members_agree_on_the_settings_of_the_group() {
+fn members_agree_on_the_settings_of_the_group() {
     let store = Store::new();
     let broker = store.open();
     let first = broker.share_consumer(config()).unwrap();

@@ -138,7 +138,7 @@ fn what_workers_have_done_survives_their_kill_and_nothing_else_is_lost() {
     assert!(done.len() as u64 > KILLS, "the kills come too early: {} done, {end} sent", done.len());
 }
 
-/// Scenario 13: eight workers on 20 records, one of which ends the process.
+/// Eight workers take 20 records, one of which ends the process.
 ///
 /// Defends D21 and D24.
 #[test]
