@@ -22,9 +22,10 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
+use thalweg::consumer::Waker;
 use thalweg::{
-    AutoOffsetReset, Broker, Consumer, ConsumerConfig, ConsumerWaker, ErrorKind, Producer, ProducerConfig,
-    ProducerRecord, Store, TopicConfig,
+    AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, Producer, ProducerConfig, ProducerRecord, Store,
+    TopicConfig,
 };
 
 const TOPIC: &str = "ticks";
@@ -106,7 +107,7 @@ fn stop_on_signals() -> io::Result<Arc<AtomicBool>> {
 }
 
 /// Has a signal end the consumer's wait, too. A thread does it: a handler must not take the lock that it needs.
-fn wake_when_stopped(stop: &Arc<AtomicBool>, waker: ConsumerWaker) {
+fn wake_when_stopped(stop: &Arc<AtomicBool>, waker: Waker) {
     let stop = Arc::clone(stop);
     thread::spawn(move || {
         while !stop.load(Ordering::Relaxed) {
@@ -116,7 +117,7 @@ fn wake_when_stopped(stop: &Arc<AtomicBool>, waker: ConsumerWaker) {
     });
 }
 
-fn until_stopped(stop: &AtomicBool, waker: &ConsumerWaker, work: impl FnOnce() -> Result<()>) -> Result<()> {
+fn until_stopped(stop: &AtomicBool, waker: &Waker, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let outcome = work();
     stop.store(true, Ordering::Relaxed);
     waker.wake();

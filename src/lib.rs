@@ -151,7 +151,7 @@ pub use consumer::{
     AsyncCommitter, CommitAck, ConsumedRecord, ConsumerGroupMetadata, ConsumerInterceptor, ConsumerMetrics,
     ConsumerRecordsIter, CooperativeStickyAssignor, GroupMetrics, ListenerResult, MemberSubscription,
     OffsetAndTimestamp, PartitionAssignor, PartitionMetrics, RangeAssignor, Rebalance, RebalanceListener,
-    RebalanceProtocol, RoundRobinAssignor, StickyAssignor, Timing, Waker as ConsumerWaker, Waker as FetchWaker,
+    RebalanceProtocol, RoundRobinAssignor, StickyAssignor, Timing,
 };
 #[doc(hidden)]
 pub use fetch::{
@@ -163,6 +163,14 @@ pub use producer::{
     OwnedRecord, Partitioner, ProducerInterceptor, ProducerStats, RoundRobinPartitioner, SendFuture, SentAll,
     TrySendError,
 };
+
+// Former names. They are types of their own because Rust ignores `deprecated` on a `use`.
+#[doc(hidden)]
+#[deprecated(note = "renamed to `thalweg::consumer::Waker`")]
+pub type ConsumerWaker = consumer::Waker;
+#[doc(hidden)]
+#[deprecated(note = "renamed to `thalweg::fetch::Waker`")]
+pub type FetchWaker = fetch::Waker;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -367,7 +367,7 @@ fn cpu_ticks() -> u64 {
 #[expect(unsafe_code, reason = "a waker whose copying does something")]
 fn a_waker_that_comes_back_when_it_is_copied() {
     use std::task::{RawWaker, RawWakerVTable};
-    static INTERRUPTS: Mutex<Option<thalweg::FetchWaker>> = Mutex::new(None);
+    static INTERRUPTS: Mutex<Option<thalweg::fetch::Waker>> = Mutex::new(None);
     fn copy(data: *const ()) -> RawWaker {
         let interrupts = INTERRUPTS.lock().unwrap().clone();
         if let Some(interrupts) = interrupts {
@@ -401,7 +401,7 @@ fn what_can_be_sent() {
     sent::<FetchFuture>();
     sent::<thalweg::FetcherFuture<'static>>();
     sent::<Fetcher>();
-    shared::<thalweg::FetchWaker>();
+    shared::<thalweg::fetch::Waker>();
     sent::<thalweg::RecordBatches<'static>>();
 }
 

@@ -309,7 +309,7 @@ fn a_dropped_fetch_of_several_partitions_changes_nothing() {
     assert_eq!(numbers(&fetcher), [0, 1]);
 }
 
-/// [`thalweg::FetchWaker::wake`] ends the wait that is under way, as a future and as a blocking call.
+/// [`thalweg::fetch::Waker::wake`] ends the wait that is under way, as a future and as a blocking call.
 #[test]
 fn a_wake_up_ends_the_wait_that_is_under_way() {
     let simulated = Simulated::with_topic(2, fast());
@@ -345,7 +345,7 @@ fn a_wake_up_ends_the_wait_that_is_under_way() {
     }
 }
 
-/// [`thalweg::FetchWaker::wake`]: when nobody waits, "the next one that would wait", and only that one.
+/// [`thalweg::fetch::Waker::wake`]: when nobody waits, "the next one that would wait", and only that one.
 #[test]
 fn a_wake_up_that_nobody_waits_for_is_for_the_next_fetch_that_would_wait() {
     let simulated = Simulated::with_topic(1, fast());
@@ -444,7 +444,7 @@ fn everything_is_read_once_and_in_order_under_load() {
 }
 
 /// A task that wakes the fetcher when it goes: an application's code, which runs where its last waker is dropped.
-struct WakesWhenDropped(thalweg::FetchWaker);
+struct WakesWhenDropped(thalweg::fetch::Waker);
 
 impl Wake for WakesWhenDropped {
     fn wake(self: Arc<Self>) {}

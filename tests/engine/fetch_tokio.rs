@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Broker, FetchFuture, FetchOptions, FetchWaker, Fetcher, FetcherFuture, Offset, Partition};
+use thalweg::{Broker, FetchFuture, FetchOptions, Fetcher, FetcherFuture, Offset, Partition};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Store, fast, send_batch, tp};
@@ -34,8 +34,8 @@ fn futures_go_to_any_thread() {
     is_send::<FetchFuture>();
     is_send::<FetcherFuture<'_>>();
     is_send::<Fetcher>();
-    is_send::<FetchWaker>();
-    is_sync::<FetchWaker>();
+    is_send::<thalweg::fetch::Waker>();
+    is_sync::<thalweg::fetch::Waker>();
 }
 
 /// A fetch that lost a race, or that a timeout gave up, took nothing and is in nobody's way.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thalweg::consumer::Waker;
 use thalweg::simulation::Background;
 use thalweg::{
-    AssignmentStrategy, AutoOffsetReset, Broker, CloseOptions, Consumer, ConsumerConfig, ConsumerWaker,
-    CooperativeStickyAssignor, ErrorKind, GroupMembershipOperation, GroupProtocol, ListenerResult, MemberSubscription,
-    OffsetAndMetadata, PartitionAssignor, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener,
-    RebalanceProtocol, TopicPartition,
+    AssignmentStrategy, AutoOffsetReset, Broker, CloseOptions, Consumer, ConsumerConfig, CooperativeStickyAssignor,
+    ErrorKind, GroupMembershipOperation, GroupProtocol, ListenerResult, MemberSubscription, OffsetAndMetadata,
+    PartitionAssignor, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener, RebalanceProtocol, TopicPartition,
 };
 
 use crate::support::{Simulated, Store, fast, poll_values, send_each, tp};
@@ -281,7 +281,7 @@ fn a_member_that_is_busy_with_records_while_the_others_join_stays_in() {
 
 /// Shares out as `cooperative-sticky`, and wakes a consumer in the middle of it.
 #[derive(Clone, Debug, Default)]
-struct Waking(Arc<Mutex<Option<ConsumerWaker>>>);
+struct Waking(Arc<Mutex<Option<Waker>>>);
 
 impl PartitionAssignor for Waking {
     fn name(&self) -> &str {

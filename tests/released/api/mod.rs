@@ -4,6 +4,7 @@
 //! Types of arguments and results are written out; `generic.rs` has what an argument of more than one type may be.
 
 #![expect(dead_code, reason = "it is compiled, not called")]
+#![expect(deprecated, reason = "former names go on working")]
 #![expect(clippy::type_complexity, reason = "types are written out")]
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
