@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::local::LocalConsumer;
-use super::membership::Membership;
+use super::rebalance::Event;
 
 /// How often something was done, and how long that took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,26 +107,47 @@ impl GroupCounters {
         self.counted.heartbeat_total += heartbeats;
         self.rebalance_began = None;
     }
+
+    /// The group has answered a commit after this time.
+    pub(super) fn note_commit(&mut self, took: Duration) {
+        self.counted.commits.note(took);
+    }
+
+    /// The application has waited for a commit for this time.
+    pub(super) fn note_commit_sync(&mut self, took: Duration) {
+        self.counted.commit_sync_time += took;
+    }
+
+    /// The listener has needed this time for an event.
+    pub(super) fn note_listener(&mut self, event: Event, took: Duration) {
+        match event {
+            Event::Revoked => self.counted.revoked.note(took),
+            Event::Assigned => self.counted.assigned.note(took),
+            Event::Lost => self.counted.lost.note(took),
+        }
+    }
+
+    /// What was counted so far, with the heartbeats of the present membership and the time of its last one.
+    pub(super) fn read(
+        &self,
+        now: Instant,
+        assigned_partitions: usize,
+        (beats, last_beat): (u64, Option<Instant>),
+    ) -> GroupMetrics {
+        let ago = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
+        GroupMetrics {
+            assigned_partitions,
+            heartbeat_total: self.counted.heartbeat_total + beats,
+            last_heartbeat_ago: ago(last_beat),
+            last_rebalance_ago: ago(self.rebalance_ended),
+            ..self.counted.clone()
+        }
+    }
 }
 
 fn note(timing: &mut Timing, began: &mut Option<Instant>, now: Instant) {
     if let Some(began) = began.take() {
         timing.note(now.saturating_duration_since(began));
-    }
-}
-
-impl LocalConsumer {
-    pub(super) fn group_metrics(&self, now: Instant) -> GroupMetrics {
-        let ago = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
-        let counters = &self.counters.group;
-        let (beats, last_beat) = self.membership.as_ref().map_or((0, None), Membership::heartbeats);
-        GroupMetrics {
-            assigned_partitions: self.subscription.partitions.len(),
-            heartbeat_total: counters.counted.heartbeat_total + beats,
-            last_heartbeat_ago: ago(last_beat),
-            last_rebalance_ago: ago(counters.rebalance_ended),
-            ..counters.counted.clone()
-        }
     }
 }
 

@@ -1,12 +1,11 @@
 //! What can be asked about topics and partitions, whether they are assigned or not.
 
 use super::consumer::{Consumer, on_side};
-use super::local::LocalConsumer;
 use crate::client::OffsetAndMetadata;
-use crate::error::{Error, ErrorKind, Result};
-use crate::log::OffsetSpec;
-use crate::sync::Arc;
-use crate::topic::{Partition, Topic, TopicDescription};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::{Error, Result};
+use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// A record that was found by its time: [`Consumer::offsets_for_times`]. It can be [sought](Consumer::seek) as it is.
@@ -18,7 +17,6 @@ pub struct OffsetAndTimestamp {
 }
 
 impl OffsetAndTimestamp {
-    #[cfg(feature = "kafka")]
     pub(super) fn new(offset: Offset, timestamp: Timestamp, leader_epoch: Option<i32>) -> Self {
         OffsetAndTimestamp { offset, timestamp, leader_epoch }
     }
@@ -133,64 +131,5 @@ impl Consumer {
     /// [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed).
     pub fn list_topics(&self) -> Result<Vec<TopicDescription>> {
         on_side!(&self.side, list_topics())
-    }
-}
-
-impl LocalConsumer {
-    pub(super) fn offsets_for_times(
-        &self,
-        times: &[(TopicPartition, Timestamp)],
-    ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
-        self.begin_lookup()?;
-        let find = |(name, time): &(TopicPartition, Timestamp)| {
-            let partition = self.engine.topics.partition(name)?;
-            let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
-            let end = partition.end_at(self.config.get_isolation_level())?;
-            let found = found.filter(|found| found.offset < end).map(|found| OffsetAndTimestamp {
-                offset: found.offset,
-                timestamp: found.timestamp,
-                leader_epoch: partition.leader_epoch_at(found.offset),
-            });
-            Ok((name.clone(), found))
-        };
-        times.iter().map(find).collect()
-    }
-
-    pub(super) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.ask_each(partitions, Partition::log_start)
-    }
-
-    pub(super) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.ask_each(partitions, |partition| partition.end_at(self.config.get_isolation_level()))
-    }
-
-    pub(super) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        self.begin_lookup()?;
-        match self.engine.topics.get(topic) {
-            Ok(topic) => Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub(super) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
-        self.begin_lookup()?;
-        Ok(self.engine.topics.all().iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
-    }
-
-    fn ask_each(
-        &self,
-        partitions: &[TopicPartition],
-        ask: impl Fn(&Partition) -> Result<Offset>,
-    ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.begin_lookup()?;
-        let answer = |name: &TopicPartition| Ok((name.clone(), ask(&*self.engine.topics.partition(name)?)?));
-        partitions.iter().map(answer).collect()
-    }
-
-    /// What all lookups have in common: over a network each of them would wait.
-    fn begin_lookup(&self) -> Result<()> {
-        self.engine.check_open()?;
-        self.check_wakeup()
     }
 }

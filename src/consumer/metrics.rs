@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 
 use super::consumer::{Consumer, on_side};
 use super::group_metrics::{GroupCounters, GroupMetrics};
-use super::local::LocalConsumer;
-use super::partition_state::PartitionState;
 use crate::types::TopicPartition;
 
 /// What a consumer counts: plain numbers, changed a few times for each poll and not for a record, by the one thread that has
@@ -137,14 +135,6 @@ impl Consumer {
     }
 }
 
-impl LocalConsumer {
-    pub(super) fn metrics(&self) -> ConsumerMetrics {
-        let now = self.engine.clock.instant();
-        let partitions = self.subscription.partitions.iter().map(PartitionMetrics::of).collect();
-        self.counters.read(now, partitions, self.group_metrics(now))
-    }
-}
-
 impl Counters {
     /// What was counted so far, with what `partitions` and `group` say at `now`.
     pub(super) fn read(
@@ -179,17 +169,6 @@ impl Counters {
             group,
             elapsed,
             partitions,
-        }
-    }
-}
-
-impl PartitionMetrics {
-    fn of(state: &PartitionState) -> Self {
-        PartitionMetrics {
-            partition: state.partition().name().clone(),
-            records_consumed_total: state.records_consumed(),
-            records_lag: state.lag(),
-            records_lead: state.lead(),
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Partitions that are to return nothing for a while.
 
 use super::consumer::{Consumer, on_side};
-use super::local::LocalConsumer;
-use super::partition_state::PartitionState;
 use crate::error::Result;
 use crate::types::TopicPartition;
 
@@ -35,20 +33,5 @@ impl Consumer {
     /// The partitions that are paused, sorted.
     pub fn paused(&self) -> Vec<TopicPartition> {
         on_side!(&self.side, paused())
-    }
-}
-
-impl LocalConsumer {
-    pub(super) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.change(partitions, |state| state.pause(true))
-    }
-
-    pub(super) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.waiting.forget();
-        self.change(partitions, |state| state.pause(false))
-    }
-
-    pub(super) fn paused(&self) -> Vec<TopicPartition> {
-        self.subscription.names_of(PartitionState::is_paused)
     }
 }

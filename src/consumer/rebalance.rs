@@ -4,8 +4,6 @@ use std::error::Error as StdError;
 use std::result;
 
 use super::consumer::Consumer;
-use super::local::LocalConsumer;
-use super::telling::Tells;
 use crate::client::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -166,24 +164,6 @@ pub(super) enum Event {
     Revoked,
     Assigned,
     Lost,
-}
-
-impl LocalConsumer {
-    /// Tells the listener, if there is one. The consumer is whole whatever it does.
-    pub(super) fn tell_listener(&mut self, event: Event, partitions: &[TopicPartition]) -> Result<()> {
-        let Some(mut listener) = self.listener.take() else { return Ok(()) };
-        let began = self.engine.clock.instant();
-        let told = self.tell_listener_of(&mut *listener, event, partitions);
-        self.listener = Some(listener);
-        let took = self.engine.clock.instant().saturating_duration_since(began);
-        let counted = &mut self.counters.group.counted;
-        match event {
-            Event::Revoked => counted.revoked.note(took),
-            Event::Assigned => counted.assigned.note(took),
-            Event::Lost => counted.lost.note(took),
-        }
-        told
-    }
 }
 
 impl Event {

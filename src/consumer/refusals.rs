@@ -3,10 +3,7 @@
 use std::error::Error as StdError;
 use std::fmt;
 
-use super::local::LocalConsumer;
-use super::membership::Membership;
 use crate::error::{Error, ErrorKind};
-use crate::group::Refusal;
 
 /// Why a commit is refused for good: the source of [`CommitFailed`](ErrorKind::CommitFailed) or [`Closed`](ErrorKind::Closed).
 #[derive(Clone, Copy, Debug)]
@@ -55,89 +52,7 @@ impl fmt::Display for Why {
 
 impl StdError for Why {}
 
-impl LocalConsumer {
-    /// Why a commit is refused after the partitions were lost.
-    pub(super) fn lost(&self) -> Error {
-        self.commit_failed(Why::Lost)
-    }
-
-    /// The error of a commit that was refused, and what it says about the membership. `is_kept` says that the consumer made it by
-    /// itself: nobody is asked to poll for it, least of all who has closed the consumer.
-    pub(super) fn commit_refused(&mut self, refusal: &Refusal, is_kept: bool) -> Error {
-        let is_joining = self.membership.as_ref().is_some_and(Membership::is_joining);
-        match refusal {
-            // To poll helps against the latter, too: it brings the new epoch.
-            Refusal::RebalanceInProgress | Refusal::StaleMemberEpoch => {
-                if !is_joining {
-                    let _ = self.note_refusal(refusal); // to join anew is all that it asks for
-                }
-                self.refused_in_rebalance(is_kept)
-            }
-            Refusal::UnknownMemberId
-            | Refusal::IllegalGeneration
-            | Refusal::GroupIdNotFound
-            | Refusal::FencedMemberEpoch => {
-                if is_joining {
-                    return self.refused_in_rebalance(is_kept);
-                }
-                let why = self.why_out();
-                let _ = self.note_refusal(refusal); // the caller learns of it by this error
-                self.commit_failed(why)
-            }
-            refusal => self.error_of(refusal),
-        }
-    }
-
-    fn refused_in_rebalance(&self, is_kept: bool) -> Error {
-        if is_kept || self.is_closing() {
-            return self.commit_failed(Why::Leaving);
-        }
-        Error::new(ErrorKind::RebalanceInProgress { group: self.group_name() })
-    }
-
-    fn why_out(&self) -> Why {
-        match &self.membership {
-            None if self.subscription.is_by_group() => Why::HasNotJoined,
-            None => Why::Outsider,
-            Some(membership) if membership.is_overdue(self.engine.clock.instant()) => Why::Overdue,
-            Some(_) => Why::Out,
-        }
-    }
-
-    pub(super) fn commit_failed(&self, why: Why) -> Error {
-        commit_failed(self.group_name(), why)
-    }
-
-    fn group_name(&self) -> String {
-        self.config.get_group_id().unwrap_or_default().to_owned()
-    }
-
-    /// A refusal as the application gets it.
-    pub(super) fn error_of(&mut self, refusal: &Refusal) -> Error {
-        let group = self.group_name();
-        let kind = match refusal {
-            Refusal::Unwritten(error) => return error.clone(),
-            Refusal::FencedInstanceId => {
-                let error = Error::new(ErrorKind::FencedInstanceId { group });
-                self.failures.end_with(error.clone());
-                return error;
-            }
-            Refusal::GroupMaxSizeReached { limit } => ErrorKind::GroupMaxSizeReached { group, limit: *limit },
-            Refusal::UnreleasedInstanceId => ErrorKind::UnreleasedInstanceId { group },
-            Refusal::UnsupportedAssignor => ErrorKind::UnsupportedAssignor { group },
-            // The latter is what Kafka says of a group whose members speak the other protocol.
-            Refusal::InconsistentGroupProtocol | Refusal::GroupIdNotFound => {
-                ErrorKind::InconsistentGroupProtocol { group }
-            }
-            Refusal::InvalidSessionTimeout => ErrorKind::InvalidSessionTimeout { group },
-            Refusal::CoordinatorNotAvailable => ErrorKind::Closed,
-            other => ErrorKind::IllegalState { reason: format!("group {group} refused the consumer: {other}") },
-        };
-        Error::new(kind)
-    }
-}
-
-fn commit_failed(group: String, why: Why) -> Error {
+pub(super) fn commit_failed(group: String, why: Why) -> Error {
     Error::new(ErrorKind::CommitFailed { group }).caused_by(why)
 }
 

@@ -4,6 +4,7 @@
 //! other side never chooses where to read.
 
 mod commits;
+mod failures;
 mod lookups;
 mod positions;
 mod reader;
@@ -17,17 +18,16 @@ use std::task::{Context, Poll};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use self::failures::Failures;
 use super::auto_commit::AutoCommit;
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, Side};
-use super::failures::Failures;
 use super::interceptors::Interceptors;
-use super::local::exclusive_modes;
 use super::metrics::Counters;
+use super::mode::{Mode, exclusive_modes};
 use super::rebalance::{Event, RebalanceListener};
 use super::records::{ConsumerRecords, Origin};
 use super::sent_commits::SentCommits;
-use super::subscription::Mode;
 use super::telling::Tells;
 use crate::client::TopicPattern;
 use crate::clock::{Clock, SystemClock};

@@ -3,8 +3,6 @@
 use std::time::{Duration, Instant};
 
 use super::consumer::{Consumer, Side};
-use super::local::LocalConsumer;
-use super::membership::Membership;
 use crate::error::Result;
 use crate::sync::Arc;
 
@@ -25,7 +23,7 @@ impl Consumer {
     /// Has the polls follow `script`, which lives as long as the consumer.
     pub(crate) fn follow(&mut self, script: Arc<dyn Script>) {
         match &mut self.side {
-            Side::Local(consumer) => consumer.script = Some(script),
+            Side::Local(consumer) => consumer.follow(script),
             #[cfg(feature = "kafka")]
             Side::Cluster(_) => {}
         }
@@ -34,24 +32,9 @@ impl Consumer {
     /// Ends the heartbeats, until it joins its group anew.
     pub(crate) fn stop_heartbeats(&self) {
         match &self.side {
-            Side::Local(consumer) => consumer.membership.iter().for_each(Membership::stop_heartbeats),
+            Side::Local(consumer) => consumer.stop_heartbeats(),
             #[cfg(feature = "kafka")]
             Side::Cluster(_) => {}
         }
-    }
-}
-
-impl LocalConsumer {
-    pub(super) fn begin_scripted_poll(&self, timeout: Duration) -> Result<Duration> {
-        self.script.as_ref().map_or(Ok(timeout), |script| script.begin_poll(timeout))
-    }
-
-    /// Waits as far as the script has something happen, or has the time pass. False without a script.
-    pub(super) fn wait_by_script(&self, until: Option<Instant>) -> bool {
-        let Some(script) = &self.script else { return false };
-        if !self.waiting.waiter().wait_until(until) {
-            script.pass_until(until);
-        }
-        true
     }
 }

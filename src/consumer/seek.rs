@@ -1,11 +1,7 @@
 //! Moving positions.
 
 use super::consumer::{Consumer, on_side};
-use super::fetcher::concerned;
-use super::local::LocalConsumer;
-use super::position::Position;
 use crate::client::OffsetAndMetadata;
-use crate::config::AutoOffsetReset;
 use crate::error::{Error, Result};
 use crate::types::TopicPartition;
 
@@ -73,38 +69,5 @@ impl Consumer {
     /// As [`seek_to_beginning`](Consumer::seek_to_beginning).
     pub fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, seek_to_end(partitions))
-    }
-}
-
-impl LocalConsumer {
-    /// `to` is not negative.
-    pub(super) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
-        self.engine.check_open()?;
-        to.check_topic(partition, self.subscription.get(partition)?.partition().topic_id())?;
-        self.move_positions(std::slice::from_ref(partition), to.into())
-    }
-
-    pub(super) fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset_positions(partitions, AutoOffsetReset::Earliest)
-    }
-
-    pub(super) fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset_positions(partitions, AutoOffsetReset::Latest)
-    }
-
-    fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
-        match partitions {
-            [] => self.move_positions(&self.assignment(), Position::Reset(to)),
-            some => self.move_positions(some, Position::Reset(to)),
-        }
-    }
-
-    fn move_positions(&mut self, partitions: &[TopicPartition], to: Position) -> Result<()> {
-        self.change(partitions, |state| state.move_to(to))?;
-        self.waiting.forget();
-        self.auto_commit.note_moved();
-        // An error that nobody has seen yet is that of the place that was left. Where it is not, it comes again.
-        self.failures.drop_if(|error| concerned(error).iter().any(|partition| partitions.contains(partition)));
-        Ok(())
     }
 }

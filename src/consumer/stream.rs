@@ -1,16 +1,10 @@
-//! Polling and closing in asynchronous code. Committing is, wherever: [`CommitAck`] is a future.
+//! Polling and closing in asynchronous code. Committing is, wherever: [`CommitAck`](super::CommitAck) is a future.
 
-use std::future::poll_fn;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, Side};
-use super::local::LocalConsumer;
 use super::records::ConsumerRecords;
-use crate::config::{CloseOptions, GroupMembershipOperation};
 use crate::error::Result;
-use crate::sync::{Arc, Ordering};
 
 impl Consumer {
     /// As [`poll`](Consumer::poll), for asynchronous code: the task is not blocked while it waits. It needs no particular
@@ -78,50 +72,10 @@ impl Consumer {
     }
 }
 
-impl LocalConsumer {
-    async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
-        let deadline = self.begin_poll(timeout)?;
-        self.waiting.forget(); // that of a poll which was dropped
-        poll_fn(|context| self.go_on_as_task(context, deadline)).await
-    }
-
-    async fn close_async(&mut self) -> Result<()> {
-        self.is_closing.store(true, Ordering::Release);
-        let mut retries = self.retries(CloseOptions::new().timeout);
-        let committed = loop {
-            let committed = match self.auto_commit_async() {
-                Ok(Some(commit)) => commit.await,
-                Ok(None) => Ok(()),
-                Err(error) => Err(error),
-            };
-            match committed {
-                Err(error) if self.await_retry(&mut retries, &error).await => {}
-                committed => break committed,
-            }
-        };
-        if let Some(commit) = self.commits.last().map(Arc::clone) {
-            let _ = CommitAck::new(commit).await; // each is told its own outcome
-        }
-        committed.and(self.finish(GroupMembershipOperation::Default))
-    }
-
-    /// Goes on with a poll if there is a reason to, and has the task woken when there is the next one.
-    fn go_on_as_task(&mut self, context: &Context<'_>, deadline: Option<Instant>) -> Poll<Result<ConsumerRecords>> {
-        loop {
-            if self.waiting.is_pending(context) {
-                return Poll::Pending;
-            }
-            if let Some(polled) = self.go_on(deadline) {
-                return Poll::Ready(polled);
-            }
-            self.waiting.wake_in_time();
-        }
-    }
-}
-
 #[cfg(feature = "async")]
 mod polls {
     use std::pin::Pin;
+    use std::task::{Context, Poll};
 
     use futures_core::Stream;
 
@@ -150,26 +104,6 @@ mod polls {
                 Side::Local(consumer) => consumer.poll_next(context),
                 #[cfg(feature = "kafka")]
                 Side::Cluster(consumer) => consumer.poll_next(context),
-            }
-        }
-    }
-
-    impl LocalConsumer {
-        fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecords>>> {
-            loop {
-                if self.engine.check_open().is_err() {
-                    return Poll::Ready(None);
-                }
-                if !self.waiting.is_waiting()
-                    && let Err(error) = self.begin_poll(Duration::MAX)
-                {
-                    return Poll::Ready(Some(Err(error)));
-                }
-                match self.go_on_as_task(context, None) {
-                    Poll::Ready(Ok(records)) if records.is_empty() => {} // it has passed over the markers of transactions
-                    Poll::Ready(polled) => return Poll::Ready(Some(polled)),
-                    Poll::Pending => return Poll::Pending,
-                }
             }
         }
     }

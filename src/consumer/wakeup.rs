@@ -1,8 +1,6 @@
 //! Ending a call of a consumer from another thread.
 
 use super::consumer::{Consumer, on_side};
-use super::local::LocalConsumer;
-use crate::error::{Error, ErrorKind, Result};
 use crate::topic::Waker;
 
 impl Consumer {
@@ -35,20 +33,5 @@ impl Consumer {
     /// ```
     pub fn waker(&self) -> Waker {
         on_side!(&self.side, waker())
-    }
-}
-
-impl LocalConsumer {
-    pub(super) fn waker(&self) -> Waker {
-        Waker::new(self.waiting.waiter())
-    }
-
-    /// Fails if somebody has woken the consumer since this was asked last. Called before anything has changed.
-    pub(super) fn check_wakeup(&self) -> Result<()> {
-        if !self.is_closing() && self.waiting.waiter().take_interruption() {
-            Err(Error::new(ErrorKind::Wakeup))
-        } else {
-            Ok(())
-        }
     }
 }

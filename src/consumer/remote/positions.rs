@@ -5,7 +5,7 @@ use super::{Place, RemoteConsumer, Wanted, unless_passing};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::consumer::subscription::{Mode, not_assigned};
+use crate::consumer::mode::{Mode, not_assigned};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Offset, Timestamp, TopicPartition};
 

@@ -74,7 +74,7 @@ mod tests {
             let partition = TopicPartition::new(topic.as_str(), 0);
             consumer.assign(std::slice::from_ref(&partition))?;
             consumer.seek(&partition, 0)?;
-            assert!(consumer.local().subscription.left().places.len() <= 1);
+            assert!(consumer.local().positions().left.places.len() <= 1);
             if 0 < number {
                 broker.delete_topic(&format!("t{}", number - 1))?;
             }

@@ -4,25 +4,25 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::result;
 
 use super::leader::SharedOut;
-use super::local::LocalConsumer;
-use super::membership::Membership;
-use super::rebalance::Event;
+use super::refusals::error_of;
+use super::{Round, Step};
 use crate::assignor::client_assignor;
 use crate::client::{PartitionAssignor, RebalanceProtocol};
 use crate::config::{AssignmentStrategy, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Answer, Assignment, Call, Joined, Member, Protocol, Refusal, Subscription};
 use crate::sync::Arc;
+use crate::topic::Partition;
 use crate::types::TopicPartition;
 
 /// The consumer's place in a classic group.
 #[derive(Debug)]
 pub(super) struct ClassicMembership {
-    pub(super) member: Member,
+    member: Member,
     /// `client.rack`.
     rack: Option<String>,
     /// In the order of preference.
-    pub(super) assignors: Vec<Arc<dyn PartitionAssignor>>,
+    assignors: Vec<Arc<dyn PartitionAssignor>>,
     protocol: RebalanceProtocol,
     phase: Phase,
     /// Why to join anew, if there is a reason.
@@ -30,13 +30,23 @@ pub(super) struct ClassicMembership {
     /// The topics that the group was told of.
     joined_topics: Vec<Arc<str>>,
     /// The generation of the last assignment.
-    pub(super) generation: Option<i32>,
+    generation: Option<i32>,
     /// That assignment, also after it was given up: by it an assignor knows what to leave where it was.
     last_assignment: Vec<TopicPartition>,
     /// Those of its partitions that were not there when it was taken over: their topic had just been deleted.
     missing: Vec<TopicPartition>,
     /// What the consumer has shared out as the leader of the present generation.
     shared_out: Option<SharedOut>,
+}
+
+/// How an assignment changes the consumer's partitions.
+pub(crate) struct Handover {
+    /// Those that go.
+    pub(crate) revoked: Vec<TopicPartition>,
+    /// All that it has from now on.
+    pub(crate) there: Vec<Arc<Partition>>,
+    /// Those that are new.
+    pub(crate) added: Vec<TopicPartition>,
 }
 
 #[derive(Debug)]
@@ -70,6 +80,15 @@ impl ClassicMembership {
             missing: Vec::new(),
             shared_out: None,
         }
+    }
+
+    pub(super) fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// The generation of the last assignment.
+    pub(super) fn generation(&self) -> Option<i32> {
+        self.generation
     }
 
     /// Whether the group is between two generations, as far as the consumer takes part in it.
@@ -129,179 +148,151 @@ impl ClassicMembership {
     }
 }
 
-impl LocalConsumer {
+/// The steps of a rebalance.
+impl ClassicMembership {
     /// Goes on with the rebalance as far as that goes without waiting for others.
-    pub(super) fn advance_membership(&mut self) -> Result<()> {
+    pub(super) fn advance(&mut self, round: &mut Round<'_>) -> Result<Step> {
         loop {
-            let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(()) };
-            match &membership.phase {
+            match &self.phase {
                 Phase::Idle => {
-                    if !self.must_join()? {
-                        return Ok(());
+                    if !self.must_join(round)? {
+                        return Ok(Step::Wait);
                     }
-                    self.prepare_join()?;
+                    round.counters.begin_rebalance(round.setup.now());
+                    self.phase = Phase::Prepared;
+                    return Ok(Step::PrepareJoin { is_first: self.generation.is_none(), protocol: self.protocol });
                 }
-                Phase::Prepared => self.join()?,
+                Phase::Prepared => self.join(round)?,
                 Phase::Joining(call) => match call.take() {
-                    None => return Ok(()),
-                    Some(Answer::Joined(Ok(joined))) => self.joined(&joined)?,
-                    Some(answer) => self.join_again(answer.refusal())?,
+                    None => return Ok(Step::Wait),
+                    Some(Answer::Joined(Ok(joined))) => self.joined(round, &joined)?,
+                    Some(answer) => self.join_again(round, answer.refusal())?,
                 },
                 Phase::Syncing(call, generation) => match call.take() {
-                    None => return Ok(()),
+                    None => return Ok(Step::Wait),
                     Some(Answer::Synced(Ok(assignment))) => {
                         let generation = *generation;
-                        if let Err(refusal) = membership.check_place() {
-                            self.join_again(Some(refusal))?;
+                        if let Err(refusal) = self.check_place() {
+                            self.join_again(round, Some(refusal))?;
                             continue;
                         }
-                        self.counters.group.end_sync(self.engine.clock.instant());
+                        round.counters.end_sync(round.setup.now());
                         // Another round may follow, behind a look at whether the caller still has time for it.
-                        self.waiting.waiter().wake();
-                        let taken = self.take_over(generation, &assignment);
-                        self.counters.group.end_rebalance(self.engine.clock.instant());
-                        return taken;
+                        round.waiter.wake();
+                        let step = self.take_over(round, generation, &assignment);
+                        if !matches!(step, Ok(Step::TakeOver(_))) {
+                            round.counters.end_rebalance(round.setup.now());
+                        }
+                        return step;
                     }
-                    Some(answer) => self.join_again(answer.refusal())?,
+                    Some(answer) => self.join_again(round, answer.refusal())?,
                 },
             }
         }
     }
 
     /// Whether there is a reason to join, or to join anew.
-    fn must_join(&mut self) -> Result<bool> {
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(false) };
-        if membership.rejoin.is_none()
-            && membership.member.take_wish()
-            && let Err(refusal) = membership.member.heartbeat()
+    fn must_join(&mut self, round: &Round<'_>) -> Result<bool> {
+        if self.rejoin.is_none()
+            && self.member.take_wish()
+            && let Err(refusal) = self.member.heartbeat()
+            && !self.note_refusal(&refusal)
         {
-            self.note_refusal(&refusal)?;
+            return Err(error_of(round.setup, &refusal));
         }
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(false) };
-        if membership.member.identity().is_none() {
-            membership.rejoin.get_or_insert("the consumer is not in the group");
+        if self.member.identity().is_none() {
+            self.rejoin.get_or_insert("the consumer is not in the group");
         }
-        if membership.joined_topics != self.subscription.topics() {
-            membership.rejoin.get_or_insert("the subscription has changed");
+        if self.joined_topics != round.subscription.topics() {
+            self.rejoin.get_or_insert("the subscription has changed");
         }
-        if membership.shared_out.as_mut().is_some_and(|shared_out| shared_out.is_outdated(&self.engine.topics)) {
-            membership.rejoin.get_or_insert("partitions were added, or topics have come or gone");
+        if self.shared_out.as_mut().is_some_and(|shared_out| shared_out.is_outdated(&round.setup.engine().topics)) {
+            self.rejoin.get_or_insert("partitions were added, or topics have come or gone");
         }
-        if membership.missing.iter().any(|partition| self.engine.topics.partition(partition).is_ok()) {
-            membership.rejoin.get_or_insert("a topic is there again"); // to its leader, nothing may have changed
+        if self.missing.iter().any(|partition| round.setup.engine().topics.partition(partition).is_ok()) {
+            self.rejoin.get_or_insert("a topic is there again"); // to its leader, nothing may have changed
         }
-        Ok(membership.rejoin.is_some())
+        Ok(self.rejoin.is_some())
     }
 
-    /// Commits, and gives up what has to be given up before joining. Not done again if the listener fails.
-    fn prepare_join(&mut self) -> Result<()> {
-        self.counters.group.begin_rebalance(self.engine.clock.instant());
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(()) };
-        membership.phase = Phase::Prepared;
-        let (is_first, protocol) = (membership.generation.is_none(), membership.protocol);
-        let mut partitions = self.assignment();
-        if !self.is_lost() {
-            self.commit_before_rebalance();
-        }
-        // Asked after the commit: if that was refused, the group has gone on, and others have the partitions.
-        if self.is_lost() {
-            self.subscription.set_partitions(Vec::new());
-            return if partitions.is_empty() { Ok(()) } else { self.tell_listener(Event::Lost, &partitions) };
-        }
-        if protocol == RebalanceProtocol::Cooperative {
-            partitions
-                .retain(|partition| !self.subscription.topics().iter().any(|topic| **topic == *partition.topic()));
-        }
-        let is_told = !is_first && (protocol == RebalanceProtocol::Eager || !partitions.is_empty());
-        let told = if is_told { self.tell_listener(Event::Revoked, &partitions) } else { Ok(()) };
-        self.subscription.give_up(&partitions);
-        told
-    }
-
-    fn join(&mut self) -> Result<()> {
-        let (owned, topics) = (self.assignment(), self.subscription.topics().to_vec());
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(()) };
-        let reason = membership.rejoin.take().unwrap_or_default();
+    fn join(&mut self, round: &mut Round<'_>) -> Result<()> {
+        let (owned, topics) = (round.positions.names(), round.subscription.topics().to_vec());
+        let reason = self.rejoin.take().unwrap_or_default();
         tracing::debug!(topics = topics.len(), reason, "joining the group");
-        membership.joined_topics = topics;
-        let protocols = membership.protocols(&owned)?;
-        self.counters.group.begin_join(self.engine.clock.instant());
-        membership.phase = Phase::Joining(membership.member.join(protocols));
+        self.joined_topics = topics;
+        let protocols = self.protocols(&owned)?;
+        round.counters.begin_join(round.setup.now());
+        self.phase = Phase::Joining(self.member.join(protocols));
         Ok(())
     }
 
     /// The group has its members; its leader shares out.
-    fn joined(&mut self, joined: &Joined) -> Result<()> {
-        self.counters.group.end_join_and_begin_sync(self.engine.clock.instant());
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(()) };
-        membership.phase = Phase::Idle;
-        membership.shared_out = None;
+    fn joined(&mut self, round: &mut Round<'_>, joined: &Joined) -> Result<()> {
+        round.counters.end_join_and_begin_sync(round.setup.now());
+        self.phase = Phase::Idle;
+        self.shared_out = None;
         let mut assignments = Vec::new();
         if joined.leader == joined.member_id {
             // The others wait for it: after a failure of the assignor the next poll begins anew.
-            membership.rejoin = Some("the assignor failed");
-            membership.shared_out = Some(if joined.skip_assignment {
-                let group = self.engine.coordinator.describe(self.config.get_group_id().unwrap_or_default())?;
+            self.rejoin = Some("the assignor failed");
+            self.shared_out = Some(if joined.skip_assignment {
+                let group = round.setup.engine().coordinator.describe(round.setup.group_name())?;
                 SharedOut::inherited(joined, &group)?
             } else {
-                let (shared_out, shares) = SharedOut::new(&membership.assignors, joined, &self.engine.topics)?;
+                let (shared_out, shares) = SharedOut::new(&self.assignors, joined, &round.setup.engine().topics)?;
                 assignments = shares;
                 shared_out
             });
-            membership.rejoin = None;
+            self.rejoin = None;
         }
-        let call = membership.member.sync(joined, assignments);
-        membership.phase = Phase::Syncing(call, joined.generation);
+        let call = self.member.sync(joined, assignments);
+        self.phase = Phase::Syncing(call, joined.generation);
         Ok(())
     }
 
-    /// Takes the partitions that the group gives, and gives up those that it takes.
-    fn take_over(&mut self, generation: i32, assignment: &[u8]) -> Result<()> {
+    /// Finds out which partitions the group gives, and which it takes.
+    fn take_over(&mut self, round: &Round<'_>, generation: i32, assignment: &[u8]) -> Result<Step> {
         let assignment = Assignment::decode(assignment)
             .map_err(|malformed| Error::illegal_state(format!("the group's assignment has {malformed}")));
-        let owned = self.assignment();
-        let Some(Membership::Classic(membership)) = &mut self.membership else { return Ok(()) };
-        membership.phase = Phase::Idle;
-        membership.generation = Some(generation);
+        let owned = round.positions.names();
+        self.phase = Phase::Idle;
+        self.generation = Some(generation);
         let mut assigned = assignment?.partitions;
         assigned.sort();
         assigned.dedup(); // an application's assignor may name one twice, which would be read twice
-        membership.last_assignment.clone_from(&assigned);
+        self.last_assignment.clone_from(&assigned);
         let is_wanted =
-            |partition: &TopicPartition| membership.joined_topics.iter().any(|topic| **topic == *partition.topic());
+            |partition: &TopicPartition| self.joined_topics.iter().any(|topic| **topic == *partition.topic());
         if !assigned.iter().all(is_wanted) {
-            membership.rejoin = Some("the assignment is not what was subscribed to");
-            return Ok(());
+            self.rejoin = Some("the assignment is not what was subscribed to");
+            return Ok(Step::Wait);
         }
         let (mut there, mut missing) = (Vec::new(), Vec::new());
         for name in &assigned {
-            match self.engine.topics.partition(name) {
+            match round.setup.engine().topics.partition(name) {
                 Ok(partition) => there.push(partition),
                 Err(_) => missing.push(name.clone()),
             }
         }
-        membership.missing = missing;
+        self.missing = missing;
         let revoked: Vec<_> =
             owned.iter().filter(|partition| assigned.binary_search(partition).is_err()).cloned().collect();
-        let mut told = Ok(());
         if !revoked.is_empty() {
             // Who gets them has to wait for the next round.
-            membership.rejoin = Some("partitions were given up");
-            self.commit_before_rebalance();
-            told = self.tell_listener(Event::Revoked, &revoked);
+            self.rejoin = Some("partitions were given up");
         }
-        self.have(there);
-        let added: Vec<_> = assigned.into_iter().filter(|partition| owned.binary_search(partition).is_err()).collect();
-        told.and(self.tell_listener(Event::Assigned, &added))
+        let added = assigned.into_iter().filter(|partition| owned.binary_search(partition).is_err()).collect();
+        Ok(Step::TakeOver(Handover { revoked, there, added }))
     }
 
     /// The group refused to go on: joins anew, unless that is of no use.
-    fn join_again(&mut self, refusal: Option<Refusal>) -> Result<()> {
-        self.counters.group.fail_rebalance();
-        if let Some(Membership::Classic(membership)) = &mut self.membership {
-            membership.phase = Phase::Idle;
-            membership.rejoin = Some("the group has begun another generation");
+    fn join_again(&mut self, round: &mut Round<'_>, refusal: Option<Refusal>) -> Result<()> {
+        round.counters.fail_rebalance();
+        self.phase = Phase::Idle;
+        self.rejoin = Some("the group has begun another generation");
+        match refusal {
+            Some(refusal) if !self.note_refusal(&refusal) => Err(error_of(round.setup, &refusal)),
+            _ => Ok(()),
         }
-        refusal.map_or(Ok(()), |refusal| self.note_refusal(&refusal))
     }
 }

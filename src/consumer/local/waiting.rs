@@ -1,14 +1,21 @@
 //! How a consumer waits: on its thread or as a task, for what, and for how long.
 
-use std::task::Context;
-use std::time::Instant;
+mod watch;
 
-use super::watch::Watch;
+use std::task::Context;
+#[cfg(feature = "simulation")]
+use std::time::{Duration, Instant};
+
+pub(super) use self::watch::Watch;
+#[cfg(feature = "simulation")]
+use crate::consumer::script::Script;
+#[cfg(feature = "simulation")]
+use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::Waiter;
 
 /// What a consumer waits with, and what for.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Waiting {
     /// What ends its waits.
     waiter: Arc<Waiter>,
@@ -18,8 +25,9 @@ pub(super) struct Waiting {
     is_task: bool,
     /// Becomes true when the group can be joined without making files for it.
     prepared: Option<Arc<AtomicBool>>,
-    /// When a fetch that has found too little returns what there is.
-    fetch_until: Option<Instant>,
+    /// What a test double does in the place of other threads and of time.
+    #[cfg(feature = "simulation")]
+    script: Option<Arc<dyn Script>>,
 }
 
 impl Waiting {
@@ -87,26 +95,24 @@ impl Waiting {
     pub(super) fn is_preparing(&self) -> bool {
         self.prepared.is_some()
     }
+}
 
-    /// When records are returned that are held back because there are too few.
-    pub(super) fn fetch_until(&self) -> Option<Instant> {
-        self.fetch_until
+#[cfg(feature = "simulation")]
+impl Waiting {
+    pub(super) fn follow(&mut self, script: Arc<dyn Script>) {
+        self.script = Some(script);
     }
 
-    /// Whether the time is over for which they are held back.
-    pub(super) fn is_fetch_over(&self, now: Instant) -> bool {
-        self.fetch_until.is_some_and(|until| until <= now)
+    pub(super) fn begin_scripted_poll(&self, timeout: Duration) -> Result<Duration> {
+        self.script.as_ref().map_or(Ok(timeout), |script| script.begin_poll(timeout))
     }
 
-    /// Nothing is held back now; the time begins anew with the next fetch that finds too little.
-    pub(super) fn end_fetch(&mut self) {
-        self.fetch_until = None;
-    }
-
-    /// Holds back what there is until then, unless something is held back already.
-    pub(super) fn hold_fetch(&mut self, until: impl FnOnce() -> Option<Instant>) {
-        if self.fetch_until.is_none() {
-            self.fetch_until = until();
+    /// Waits as far as the script has something happen, or has the time pass. False without a script.
+    pub(super) fn wait_by_script(&self, until: Option<Instant>) -> bool {
+        let Some(script) = &self.script else { return false };
+        if !self.waiter.wait_until(until) {
+            script.pass_until(until);
         }
+        true
     }
 }

@@ -17,14 +17,14 @@ use crate::topic::{Parked, Partition, Waiter};
 use crate::types::TopicPartition;
 
 /// What a fetch found: by the partition's number, where anything can be read.
-pub(super) type Found = Vec<(u64, Arc<Partition>, Fetched)>;
+pub(crate) type Found = Vec<(u64, Arc<Partition>, Fetched)>;
 
 /// As many take part in each fetch: to look at them costs no more than to have them woken.
 const FEW: usize = 16;
 
 /// The partitions that a consumer reads, in the order in which they came.
 #[derive(Debug, Default)]
-pub(super) struct Partitions {
+pub(crate) struct Partitions {
     places: BTreeMap<u64, Place>,
     numbers: HashMap<TopicPartition, u64>,
     /// Those that take part in fetches, by their turn: one that yielded records goes to the end, so that none starves.
@@ -44,10 +44,6 @@ struct Place {
 }
 
 impl Partitions {
-    pub(super) fn len(&self) -> usize {
-        self.places.len()
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = &PartitionState> {
         self.places.values().map(|place| &place.state)
     }
@@ -97,12 +93,12 @@ impl Partitions {
     }
 
     /// Those that do not rest, in fetch order. All without a position are among them, and all with something fetched.
-    pub(super) fn awake(&self) -> impl Iterator<Item = &PartitionState> {
+    pub(crate) fn awake(&self) -> impl Iterator<Item = &PartitionState> {
         self.awake.values().filter_map(|number| self.places.get(number)).map(|place| &place.state)
     }
 
     /// The same with their numbers, to change what a fetch changes.
-    pub(super) fn visit_awake(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
+    pub(crate) fn visit_awake(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
         for number in self.awake.values() {
             if let Some(place) = self.places.get_mut(number) {
                 visit(*number, &mut place.state);
@@ -111,19 +107,19 @@ impl Partitions {
     }
 
     /// One that is awake, to change what a fetch changes.
-    pub(super) fn at(&mut self, number: u64) -> Option<&mut PartitionState> {
+    pub(crate) fn at(&mut self, number: u64) -> Option<&mut PartitionState> {
         self.places.get_mut(&number).map(|place| &mut place.state)
     }
 
     /// The first in fetch order that has something to return, with its number.
-    pub(super) fn next_ready(&mut self) -> Option<(u64, &mut PartitionState)> {
+    pub(crate) fn next_ready(&mut self) -> Option<(u64, &mut PartitionState)> {
         let is_ready = |number: &&u64| self.places.get(number).is_some_and(|place| place.state.is_ready());
         let number = *self.awake.values().find(is_ready)?;
         Some((number, self.at(number)?))
     }
 
     /// Has one that is awake take its turn after all others.
-    pub(super) fn move_to_end(&mut self, number: u64) {
+    pub(crate) fn move_to_end(&mut self, number: u64) {
         let Some(place) = self.places.get_mut(&number).filter(|place| place.turn < self.last) else { return };
         self.awake.remove(&place.turn);
         self.last += 1;
@@ -132,7 +128,7 @@ impl Partitions {
     }
 
     /// Has those take part again for which something has happened.
-    pub(super) fn wake_up(&mut self) {
+    pub(crate) fn wake_up(&mut self) {
         let woken = std::mem::take(&mut *self.woken.lock());
         woken.into_iter().for_each(|number| self.wake(number));
     }
@@ -146,7 +142,7 @@ impl Partitions {
 
     /// Lets those rest of `found` in which there is nothing, if many are awake, and takes them out of it: `consumer` is woken when
     /// one of them has to be looked at. Paused ones rest as well, until somebody asks for them.
-    pub(super) fn let_rest(&mut self, found: &mut Found, consumer: &Arc<Waiter>) {
+    pub(crate) fn let_rest(&mut self, found: &mut Found, consumer: &Arc<Waiter>) {
         if self.awake.len() <= FEW {
             return;
         }
@@ -219,7 +215,7 @@ mod tests {
     }
 
     fn awake(consumer: &Consumer) -> usize {
-        consumer.local().subscription.partitions.awake().count()
+        consumer.local().positions().partitions.awake().count()
     }
 
     #[test]

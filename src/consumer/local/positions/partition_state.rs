@@ -1,9 +1,9 @@
 //! A partition that a consumer reads: where it is read on, and what was fetched of it.
 
 use super::position::Position;
-use super::records::Origin;
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, IsolationLevel};
+use crate::consumer::records::Origin;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::has_yet_to_begin;
 use crate::log::{Fetched, OffsetSpec, ReadAhead, RecordQueue, Records};
@@ -13,7 +13,7 @@ use crate::types::{Offset, Timestamp};
 
 /// A partition that a consumer reads.
 #[derive(Debug)]
-pub(super) struct PartitionState {
+pub(crate) struct PartitionState {
     partition: Arc<Partition>,
     /// Says where it ends.
     level: IsolationLevel,
@@ -50,7 +50,7 @@ impl PartitionState {
         }
     }
 
-    pub(super) fn partition(&self) -> &Arc<Partition> {
+    pub(crate) fn partition(&self) -> &Arc<Partition> {
         &self.partition
     }
 
@@ -69,12 +69,12 @@ impl PartitionState {
 
     /// Whether the partition was deleted. A group takes it from its members, and until then their polls do not fail by
     /// it; who has chosen it learns that it is gone.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.partition.check_exists().is_err()
     }
 
     /// Whether records may be fetched and returned. Rule: Kafka's `SubscriptionState.isFetchable`.
-    pub(super) fn is_fetchable(&self) -> bool {
+    pub(crate) fn is_fetchable(&self) -> bool {
         !self.is_paused && self.position.offset().is_some()
     }
 
@@ -84,12 +84,12 @@ impl PartitionState {
     }
 
     /// Whether it has fetched records that may be returned.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.buffer.is_some() && self.is_fetchable()
     }
 
     /// Bytes of log that what was fetched keeps.
-    pub(super) fn fetched_bytes(&self) -> usize {
+    pub(crate) fn fetched_bytes(&self) -> usize {
         self.buffer.as_ref().map_or(0, |buffer| buffer.fetched_bytes())
     }
 
@@ -99,14 +99,14 @@ impl PartitionState {
     }
 
     /// Takes note of a fetch without records: it has passed over a hole that compaction left at the end.
-    pub(super) fn pass_over(&mut self, fetched: &Fetched) {
+    pub(crate) fn pass_over(&mut self, fetched: &Fetched) {
         if let Position::At(_, leader_epoch) = self.position {
             self.position = Position::At(fetched.next_offset(), leader_epoch);
         }
     }
 
     /// Keeps what was fetched at its position.
-    pub(super) fn keep(&mut self, fetched: Fetched, checks_crcs: bool) {
+    pub(crate) fn keep(&mut self, fetched: Fetched, checks_crcs: bool) {
         self.read_ahead.note(&fetched);
         self.mark_read(Some(fetched.next_offset()));
         self.buffer = Some(Box::new(RecordQueue::new(fetched, checks_crcs)));
@@ -114,7 +114,7 @@ impl PartitionState {
 
     /// Takes up to `count` records of those that were fetched, and moves behind them. What is damaged, and what is left when
     /// the last one was taken, is dropped.
-    pub(super) fn take(&mut self, count: usize) -> Result<Option<(Records, Origin)>> {
+    pub(crate) fn take(&mut self, count: usize) -> Result<Option<(Records, Origin)>> {
         let Some(buffer) = &mut self.buffer else { return Ok(None) };
         let taken = buffer.take(count);
         if taken.is_err() || buffer.is_empty() {
@@ -138,7 +138,7 @@ impl PartitionState {
 
 /// Where it is read on.
 impl PartitionState {
-    pub(super) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         self.position
     }
 
@@ -167,7 +167,7 @@ impl PartitionState {
     }
 
     /// Finds out the position, which may be nowhere: `committed` counts if nobody has said another, `policy` if there is
-    /// nothing committed or if what was read is gone. `is_new` says that the group had [subscribed before](super::since) the
+    /// nothing committed or if what was read is gone. `is_new` says that the group had subscribed before the
     /// partition came.
     ///
     /// Rule: Kafka's `ClassicKafkaConsumer.updateFetchPositions`.
@@ -209,7 +209,7 @@ impl PartitionState {
     /// # Errors
     ///
     /// `error` itself if it says something else, or if there is no policy.
-    pub(super) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
+    pub(crate) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
         self.partition.note_unread();
         let Some(to) = reset(&self.partition, self.level, policy)? else { return Err(error) };
@@ -226,7 +226,7 @@ impl PartitionState {
     }
 
     /// Number of records between the position and the end.
-    pub(super) fn lag(&self) -> Option<u64> {
+    pub(crate) fn lag(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         let end = self.partition.end_at(self.level).ok()?;
         Some(u64::try_from(end - position.max(start)).unwrap_or(0)) // what is deleted does not come any more

@@ -20,11 +20,6 @@ impl Failures {
         self.next.take()
     }
 
-    /// Drops the error that was kept if it `is_over`.
-    pub(super) fn drop_if(&mut self, is_over: impl FnOnce(&Error) -> bool) {
-        self.next.take_if(|error| is_over(error));
-    }
-
     /// Has every later poll and commit return this error.
     pub(super) fn end_with(&mut self, error: Error) {
         self.fatal = Some(error);

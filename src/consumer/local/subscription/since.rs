@@ -7,8 +7,8 @@
 //! Time is the version of the broker's topics, and begins anew with each open. The group remembers who was first, so that
 //! members which come later know it, too.
 
-use super::subscription::Mode;
 use crate::client::TopicPattern;
+use crate::consumer::mode::Mode;
 use crate::sync::Arc;
 use crate::topic::Partition;
 

@@ -1,0 +1,148 @@
+//! Asking for offsets and moving positions: in assigned partitions, and in any.
+
+use super::LocalConsumer;
+use crate::client::OffsetAndMetadata;
+use crate::config::AutoOffsetReset;
+use crate::consumer::local::positions::{Position, wait_until_stable};
+use crate::consumer::lookups::OffsetAndTimestamp;
+use crate::error::{ErrorKind, Result};
+use crate::log::OffsetSpec;
+use crate::sync::Arc;
+use crate::topic::{Partition, Topic, TopicDescription};
+use crate::types::{Offset, Timestamp, TopicPartition};
+
+/// Assigned partitions.
+impl LocalConsumer {
+    pub(crate) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
+        self.setup.engine().check_open()?;
+        self.positions.check_same_topic(&self.setup.engine().topics, partition)?;
+        let position = self.positions.get(partition)?.position();
+        if let Some(offset) = position.offset() {
+            return Ok(offset);
+        }
+        self.check_wakeup()?;
+        if position.is_up_to_the_group() {
+            wait_until_stable(&self.setup, std::slice::from_ref(partition), || self.begin_lookup())?;
+        }
+        self.positions.resolve(&self.setup, &self.subscription, partition)
+    }
+
+    pub(crate) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
+        self.setup.engine().check_open()?;
+        Ok(self.positions.get(partition)?.lag())
+    }
+
+    /// `to` is not negative.
+    pub(crate) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
+        self.setup.engine().check_open()?;
+        to.check_topic(partition, self.positions.get(partition)?.partition().topic_id())?;
+        self.move_positions(std::slice::from_ref(partition), to.into())
+    }
+
+    pub(crate) fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.reset_positions(partitions, AutoOffsetReset::Earliest)
+    }
+
+    pub(crate) fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.reset_positions(partitions, AutoOffsetReset::Latest)
+    }
+
+    fn reset_positions(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
+        match partitions {
+            [] => self.move_positions(&self.assignment(), Position::Reset(to)),
+            some => self.move_positions(some, Position::Reset(to)),
+        }
+    }
+
+    fn move_positions(&mut self, partitions: &[TopicPartition], to: Position) -> Result<()> {
+        self.setup.engine().check_open()?;
+        self.positions.move_to(&self.setup.engine().topics, partitions, to)?;
+        self.waiting.forget();
+        self.commits.note_moved();
+        self.fetcher.note_sought(partitions);
+        Ok(())
+    }
+
+    pub(crate) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.setup.engine().check_open()?;
+        self.positions.pause(&self.setup.engine().topics, partitions, true)
+    }
+
+    pub(crate) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.waiting.forget();
+        self.setup.engine().check_open()?;
+        self.positions.pause(&self.setup.engine().topics, partitions, false)
+    }
+
+    pub(crate) fn paused(&self) -> Vec<TopicPartition> {
+        self.positions.paused()
+    }
+}
+
+/// Any partitions.
+impl LocalConsumer {
+    pub(crate) fn committed(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
+        self.begin_lookup()?;
+        wait_until_stable(&self.setup, partitions, || self.begin_lookup())?;
+        let committed = self.setup.engine().coordinator.committed(self.group()?, partitions)?;
+        Ok(partitions.iter().cloned().zip(committed).collect())
+    }
+
+    pub(crate) fn offsets_for_times(
+        &self,
+        times: &[(TopicPartition, Timestamp)],
+    ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
+        self.begin_lookup()?;
+        let find = |(name, time): &(TopicPartition, Timestamp)| {
+            let partition = self.setup.engine().topics.partition(name)?;
+            let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
+            let end = partition.end_at(self.setup.config().get_isolation_level())?;
+            let found = found.filter(|found| found.offset < end).map(|found| {
+                OffsetAndTimestamp::new(found.offset, found.timestamp, partition.leader_epoch_at(found.offset))
+            });
+            Ok((name.clone(), found))
+        };
+        times.iter().map(find).collect()
+    }
+
+    pub(crate) fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.ask_each(partitions, Partition::log_start)
+    }
+
+    pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.ask_each(partitions, |partition| partition.end_at(self.setup.config().get_isolation_level()))
+    }
+
+    pub(crate) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
+        self.begin_lookup()?;
+        match self.setup.engine().topics.get(topic) {
+            Ok(topic) => Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
+        self.begin_lookup()?;
+        Ok(self.setup.engine().topics.all().iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
+    }
+
+    fn ask_each(
+        &self,
+        partitions: &[TopicPartition],
+        ask: impl Fn(&Partition) -> Result<Offset>,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.begin_lookup()?;
+        let answer = |name: &TopicPartition| Ok((name.clone(), ask(&*self.setup.engine().topics.partition(name)?)?));
+        partitions.iter().map(answer).collect()
+    }
+
+    /// What all lookups have in common: over a network each of them would wait.
+    fn begin_lookup(&self) -> Result<()> {
+        self.setup.engine().check_open()?;
+        self.check_wakeup()
+    }
+}
