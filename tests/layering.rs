@@ -35,6 +35,7 @@ const GROUND: &[(&str, &[&str])] = &[
 const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync_pool.rs"];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
+    "kafka/headers.rs",
     "record/crc.rs",
     "sys/unix/barrier.rs",
     "sys/unix/mapping.rs",

@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
 mod kafka;
+#[path = "mirror/on_server.rs"]
+mod on_server;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -66,9 +68,26 @@ fn kill_until_done(command: impl Fn() -> Command, mut killed: impl FnMut(u32)) -
     unreachable!("it runs for longer each time")
 }
 
+/// One Kafka serves all, as it takes long to start. Each has topics of its own there.
 #[test]
-fn records_are_handed_over_as_they_are_and_once_whatever_is_killed() {
+fn with_a_real_kafka() {
     let Some(kafka) = Kafka::start() else { return };
+    std::thread::scope(|scope| {
+        scope.spawn(|| what_the_cluster_refuses_is_told_or_put_aside(&kafka));
+        scope.spawn(|| other_records_are_not_taken_for_those_that_were_handed_over(&kafka));
+        scope.spawn(|| a_directory_moves_to_a_cluster_and_back_with_its_groups(&kafka));
+        scope.spawn(|| nothing_is_removed_here_that_is_gone_there(&kafka));
+    });
+    records_are_handed_over_as_they_are_and_once_whatever_is_killed(&kafka);
+
+    kafka.kill();
+    let dir = tempfile::tempdir().unwrap();
+    broker_with(&dir, "t", 1, 1).close().unwrap();
+    let output = mirror_output(&data(&dir), &kafka.address(), &["--patience", "1s"]);
+    assert!(output.contains("could not") && output.lines().count() == 1, "{output}");
+}
+
+fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("kinds", 1, TopicConfig::new()).unwrap();
@@ -107,7 +126,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed() {
     );
     assert!(2 < kills, "{kills}");
     assert_eq!(kafka.records("m.kinds", 0), expected);
-    assert_all_once(&kafka, "m.t", 100_000);
+    assert_all_once(kafka, "m.t", 100_000);
 
     // Space comes back, but not for those who have not read it.
     let broker = Broker::open(data(&dir)).unwrap();
@@ -120,12 +139,10 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed() {
     let mirror = broker.mirror(config).unwrap();
     mirror.run_once().unwrap();
     assert_eq!((mirror.stats().handed_over, mirror.stats().backlog, partition.log_start().unwrap()), (10, 0, 50_001));
-    assert_all_once(&kafka, "m.t", 100_010);
+    assert_all_once(kafka, "m.t", 100_010);
 }
 
-#[test]
-fn what_the_cluster_refuses_is_told_or_put_aside() {
-    let Some(kafka) = Kafka::start() else { return };
+fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("small", 1, TopicConfig::new()).unwrap();
@@ -157,19 +174,14 @@ fn what_the_cluster_refuses_is_told_or_put_aside() {
     assert_eq!((kafka.records("small", 0).len(), mirror.stats().put_aside), (3 + 4999, 2));
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 2);
 
-    a_record_stays_until_it_is_aside(&kafka);
-    records_without_keys_are_put_aside(&kafka);
-    records_of_a_wrong_clock_wait(&kafka);
+    a_record_stays_until_it_is_aside(kafka);
+    records_without_keys_are_put_aside(kafka);
+    records_of_a_wrong_clock_wait(kafka);
 
     broker.create_topic("wide", 3, TopicConfig::new()).unwrap();
     kafka.create("wide", 2, &[]);
     let error = mirror.run_once().unwrap_err().to_string();
     assert!(error.contains("topic wide has 2 partitions on the cluster and 3 here"), "{error}");
-    drop(mirror);
-    broker.close().unwrap();
-    kafka.kill();
-    let output = mirror_output(&data(&dir), &kafka.address(), &["--patience", "1s"]);
-    assert!(output.contains("could not") && output.lines().count() == 1, "{output}");
 }
 
 /// A broker that has `count` records of 3,000 bytes with this time in one topic.
@@ -264,9 +276,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-#[test]
-fn other_records_are_not_taken_for_those_that_were_handed_over() {
-    let Some(kafka) = Kafka::start() else { return };
+fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -274,12 +284,12 @@ fn other_records_are_not_taken_for_those_that_were_handed_over() {
     broker.close().unwrap();
     let older = dir.path().join("older");
     copy_directory(&data(&dir), &older);
-    let hand_over = |data: &Path| mirror(data, &kafka.address(), &["--keep"]).output().unwrap();
+    let hand_over = |data: &Path| mirror(data, &kafka.address(), &["--keep", "--prefix", "o."]).output().unwrap();
     let broker = Broker::open(data(&dir)).unwrap();
     send(&broker, 1000, 2000);
     broker.close().unwrap();
     assert!(hand_over(&data(&dir)).status.success());
-    assert_all_once(&kafka, "t", 2000);
+    assert_all_once(kafka, "o.t", 2000);
     // It is written to before the mirror sees it, and has more records than the cluster.
     let broker = Broker::open(&older).unwrap();
     send(&broker, 5000, 9000);
@@ -287,7 +297,7 @@ fn other_records_are_not_taken_for_those_that_were_handed_over() {
     let output = hand_over(&older);
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && text.contains("older copy"), "{text}");
-    assert_all_once(&kafka, "t", 2000);
+    assert_all_once(kafka, "o.t", 2000);
 
     // What lies before damage is handed over once, and the damage is told.
     let log = data(&dir).join("t-1/00000000000000000000.log");
@@ -302,15 +312,13 @@ fn other_records_are_not_taken_for_those_that_were_handed_over() {
     for _ in 0..2 {
         let output = hand_over(&data(&dir));
         assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stderr));
-        counts.push(kafka.records("t", 1).len());
+        counts.push(kafka.records("o.t", 1).len());
     }
     assert!(counts[0] == counts[1] && 1000 < counts[0] && counts[0] < 30_000, "{counts:?}");
-    assert_eq!(kafka.records("t", 0).len(), 30_000, "the other partition does not wait for it");
+    assert_eq!(kafka.records("o.t", 0).len(), 30_000, "the other partition does not wait for it");
 }
 
-#[test]
-fn a_directory_moves_to_a_cluster_and_back_with_its_groups() {
-    let Some(kafka) = Kafka::start() else { return };
+fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let broker = Broker::open(data(&here)).unwrap();
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -322,10 +330,10 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups() {
     broker.close().unwrap();
     assert!(mirror_output(&data(&here), &kafka.address(), &["--topics", "none"]).contains("no topic matches none"));
     assert!(mirror(&data(&here), &kafka.address(), &["--groups"]).status().unwrap().success());
-    assert_all_once(&kafka, "t", 100_000);
+    assert_all_once(kafka, "t", 100_000);
 
     let address = kafka.address();
-    let from = || command(&data(&there), &["--from", &address, "--groups"]);
+    let from = || command(&data(&there), &["--from", &address, "--topics", "t", "--groups"]);
     let kills = kill_until_done(from, |_| {});
     let broker = Broker::open(data(&there)).unwrap();
     for number in 0..2 {
@@ -344,9 +352,7 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups() {
 }
 
 /// Who deletes the topic there has the last copy here.
-#[test]
-fn nothing_is_removed_here_that_is_gone_there() {
-    let Some(kafka) = Kafka::start() else { return };
+fn nothing_is_removed_here_that_is_gone_there(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let count = || {
         let broker = Broker::open(data(&dir)).unwrap();
@@ -359,17 +365,17 @@ fn nothing_is_removed_here_that_is_gone_there() {
     broker.create_topic("t", 2, TopicConfig::new()).unwrap();
     send(&broker, 0, 100);
     broker.close().unwrap();
-    assert!(mirror(&data(&dir), &kafka.address(), &["--keep"]).status().unwrap().success());
+    assert!(mirror(&data(&dir), &kafka.address(), &["--prefix", "g.", "--keep"]).status().unwrap().success());
     let cluster = Cluster::connect(kafka.address()).unwrap();
-    cluster.delete_topic("t").unwrap();
-    while cluster.topic("t").is_ok() {
+    cluster.delete_topic("g.t").unwrap();
+    while cluster.topic("g.t").is_ok() {
         std::thread::sleep(Duration::from_millis(50));
     }
-    let refused = mirror(&data(&dir), &kafka.address(), &[]).output().unwrap();
+    let refused = mirror(&data(&dir), &kafka.address(), &["--prefix", "g."]).output().unwrap();
     let text = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && text.contains("it was deleted"), "{text}");
     assert_eq!(count(), 100);
-    assert!(mirror(&data(&dir), &kafka.address(), &["--id", "again"]).status().unwrap().success());
-    assert_all_once(&kafka, "t", 100);
+    assert!(mirror(&data(&dir), &kafka.address(), &["--prefix", "g.", "--id", "again"]).status().unwrap().success());
+    assert_all_once(kafka, "g.t", 100);
     assert_eq!(count(), 0);
 }

@@ -47,7 +47,7 @@ pub(crate) struct Engine {
 }
 
 /// A mirror in numbers.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct MirrorCounts {
     pub(crate) handed_over: u64,
     pub(crate) backlog: u64,
@@ -55,6 +55,8 @@ pub(crate) struct MirrorCounts {
     pub(crate) lost: u64,
     /// Whether nothing can be handed over at the moment.
     pub(crate) is_failing: bool,
+    /// With the last time at which it held.
+    pub(crate) last_error: Option<(Error, crate::types::Timestamp)>,
 }
 
 impl fmt::Debug for Engine {

@@ -253,6 +253,12 @@ impl Found {
         ] {
             self.add(name, kind, &["mirror"], help, samples);
         }
+        let errors = mirrors.iter().filter_map(|(id, counts)| {
+            let (error, time) = counts.last_error.as_ref()?;
+            Some((vec![id.clone(), error.to_string()], *time as f64 / 1000.0))
+        });
+        let help = "Unix time at which a mirror last had an error";
+        self.add("thalweg_mirror_last_error_seconds", Kind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
     fn add_queues(&mut self, engine: &Engine) {

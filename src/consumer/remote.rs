@@ -47,6 +47,9 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Time that the commits of a consumer have which is dropped.
 const DROP_MAX: Duration = Duration::from_millis(500);
 
+/// Time that commits have to go out before their partitions are given up.
+const COMMITS_MAX: Duration = Duration::from_secs(10);
+
 /// Most bytes of a poll, but for its last record: a batch has less than 2 GiB.
 const BYTES_MAX: usize = 1 << 30;
 
@@ -83,6 +86,8 @@ pub(super) struct RemoteConsumer {
     commits: SentCommits,
     /// The last one that was sent.
     last_commit: Option<Arc<Outcome<Result<()>>>>,
+    /// The last automatic one, until its outcome is known.
+    last_auto_commit: Option<Arc<Outcome<Result<()>>>>,
     interceptors: Interceptors,
     is_closing: Arc<AtomicBool>,
     closed: bool,
@@ -156,6 +161,7 @@ impl RemoteConsumer {
             auto_commit: AutoCommit::new(config.get_auto_commit(), OFFSETS_RETENTION, now()),
             commits: SentCommits::default(),
             last_commit: None,
+            last_auto_commit: None,
             interceptors: Interceptors::new(&config),
             is_closing: Arc::default(),
             closed: false,
@@ -206,13 +212,19 @@ impl RemoteConsumer {
         if !matches!(self.mode, Mode::None) && discriminant(&self.mode) != discriminant(&mode) {
             return Err(exclusive_modes());
         }
-        if topics.is_empty() {
-            self.reader.unsubscribe()?; // a pattern without a match
-        } else {
+        if !topics.is_empty() {
             self.reader.subscribe(&topics)?;
         }
         (self.mode, self.topics, self.listener) = (mode, topics, Some(listener));
-        Ok(())
+        if self.topics.is_empty() { self.leave_group() } else { Ok(()) }
+    }
+
+    /// Gives all partitions up while a pattern has no match: the cluster's client cannot subscribe to nothing.
+    fn leave_group(&mut self) -> Result<()> {
+        let told = if self.places.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
+        self.paused.clear();
+        (self.next, self.must_read) = (None, false);
+        self.reader.unsubscribe().and(told)
     }
 
     /// Follows topics that have come or gone since, if it is by a pattern.
@@ -226,10 +238,10 @@ impl RemoteConsumer {
         let Some(topics) = unless_passing(found)? else { return Ok(()) };
         if topics != self.topics {
             if topics.is_empty() {
-                self.reader.unsubscribe()?
-            } else {
-                self.reader.subscribe(&topics)?
+                self.topics.clear();
+                return self.leave_group();
             }
+            self.reader.subscribe(&topics)?;
             self.topics = topics;
         }
         Ok(())
@@ -251,9 +263,7 @@ impl RemoteConsumer {
             }
         }
         if self.auto_commit.has_moved() && self.auto_commit.interval().is_some() {
-            let consumed = self.consumed();
-            drop(self.commit_and_go_on(consumed)); // it is logged if it fails
-            self.auto_commit.note_committed(false);
+            self.auto_commit_and_go_on();
         }
         self.mode = Mode::Assigned;
         let wanted = partitions.iter().map(|name| (name.clone(), self.places.get(name).copied().unwrap_or(Place::NEW)));
@@ -267,19 +277,20 @@ impl RemoteConsumer {
     }
 
     pub(super) fn unsubscribe(&mut self) -> Result<()> {
-        let told = self.forget();
+        let told = self.forget(COMMITS_MAX);
         told.and(self.reader.unsubscribe())
     }
 
-    /// Wants nothing any more, and tells the listener.
-    fn forget(&mut self) -> Result<()> {
+    /// Wants nothing any more, and tells the listener. Commits get `time` to go out.
+    fn forget(&mut self, time: Duration) -> Result<()> {
         let mut told = Ok(());
         if !matches!(self.mode, Mode::None | Mode::Assigned) && !self.places.is_empty() {
             told = self.tell_listener(Event::Revoked, &self.assignment());
         }
         self.places.clear();
         self.paused.clear();
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.end_generation(time);
+        self.last_auto_commit = None;
         (self.mode, self.next, self.must_read, self.listener) = (Mode::None, None, false, None);
         self.topics.clear();
         self.failures.take();
@@ -436,12 +447,12 @@ impl RemoteConsumer {
 
     fn take_partitions(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.counters.group.begin_rebalance(now());
+        self.end_generation(if self.places.is_empty() { Duration::ZERO } else { COMMITS_MAX });
         for name in partitions {
             let is_paused = self.paused.remove(name);
             self.places.insert(name.clone(), Place { is_paused, ..Place::NEW });
         }
         self.paused.clear();
-        self.generation.fetch_add(1, Ordering::AcqRel);
         self.must_read = true;
         self.auto_commit.restart(now());
         let told = self.tell_listener(Event::Assigned, partitions);
@@ -450,6 +461,12 @@ impl RemoteConsumer {
     }
 
     fn give_back(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
+        let told = self.revoke(partitions, is_lost);
+        self.reader.give_back(partitions).and(told)
+    }
+
+    /// Commits, tells the listener, and forgets the partitions.
+    fn revoke(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
         self.counters.group.begin_rebalance(now());
         let told = if is_lost {
             self.places.retain(|name, _| !partitions.contains(name));
@@ -466,8 +483,8 @@ impl RemoteConsumer {
             self.places.retain(|name, _| !partitions.contains(name));
             told
         };
-        self.generation.fetch_add(1, Ordering::AcqRel);
-        self.reader.give_back(partitions).and(told)
+        self.end_generation(if is_lost { Duration::ZERO } else { COMMITS_MAX });
+        told
     }
 
     fn tell_listener(&mut self, event: Event, partitions: &[TopicPartition]) -> Result<()> {
@@ -538,7 +555,7 @@ impl RemoteConsumer {
             last.wait(Some(now() + DROP_MAX)); // they are sent one after the other
         }
         self.tell_commits();
-        let left = self.forget();
+        let left = self.forget(options.timeout.min(COMMITS_MAX));
         self.tell_commits(); // those of the listener
         self.reader.end();
         self.interceptors.close();

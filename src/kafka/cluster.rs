@@ -143,8 +143,9 @@ impl Cluster {
         Ok(Consumer::remote(config, Arc::new(reader), waiter))
     }
 
-    /// As [`Broker::create_topic`]: of the settings, `cleanup.policy`, `max.message.bytes` and `message.timestamp.type` are the
-    /// cluster's business. It decides on the number of replicas. The call waits for up to 10 seconds until a broker shows the topic.
+    /// As [`Broker::create_topic`]. The cluster gets `cleanup.policy`, `max.message.bytes`, `message.timestamp.type`, `retention.ms`
+    /// and `retention.bytes`; all other settings are dropped. It decides on the number of replicas. The call waits for up to 10
+    /// seconds until a broker shows the topic.
     ///
     /// # Errors
     ///
@@ -224,7 +225,8 @@ impl Schemas for NoSchemas {
         Err("a Kafka cluster keeps no schemas: give the deserializer the schema".into())
     }
 
+    /// Records name their schema all the same, and a deserializer that was given it finds it by that.
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {
-        Err("a Kafka cluster keeps no schemas".into())
+        Ok(())
     }
 }

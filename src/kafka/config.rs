@@ -9,6 +9,15 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
 
+/// Settings of librdkafka on which exactly-once delivery rests, with their values. It sees to `acks` and `enable.idempotence` itself.
+pub(super) const FIXED: [(&str, &str); 5] = [
+    ("auto.offset.reset", "error"),
+    ("enable.auto.commit", "false"),
+    ("enable.partition.eof", "true"),
+    ("group.id", "thalweg-mirror"),
+    ("isolation.level", "read_committed"),
+];
+
 type Rename = dyn Fn(&str) -> String + Send + Sync;
 
 /// Which topics a [`Mirror`](super::Mirror) hands over, and where to.
@@ -53,7 +62,7 @@ impl MirrorConfig {
 
     /// The other way: all topics but internal ones of the cluster with these `bootstrap.servers`, as copies in the directory.
     ///
-    /// A copy is a topic like others, made with the settings that it has on the cluster. Nobody else writes to it: what was written
+    /// A copy is a topic like others, made with the cleanup policy and the retention that it has on the cluster. Nobody else writes to it: what was written
     /// by others keeps the mirror from going on with it.
     pub fn from_cluster(bootstrap_servers: impl Into<String>) -> Self {
         MirrorConfig { is_from_cluster: true, ..MirrorConfig::new(bootstrap_servers) }
@@ -72,7 +81,8 @@ impl MirrorConfig {
     }
 
     /// A setting of librdkafka, which talks to the cluster: `compression.type`, `security.protocol`, `sasl.username` and the like.
-    /// `transactional.id` is the mirror's own.
+    /// The mirror refuses changes to what exactly-once delivery rests on: `transactional.id`, `enable.idempotence`,
+    /// `isolation.level`, `group.id`, `enable.auto.commit`, `auto.offset.reset` and `enable.partition.eof`.
     pub fn property(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.properties.push((key.into(), value.into()));
         self
@@ -91,8 +101,9 @@ impl MirrorConfig {
         self
     }
 
-    /// Whether topics keep every record until it is handed over, and give its space back after that, once all local groups that read
-    /// the topic have passed it. Default true: `retention.ms` and `retention.bytes` of the topics become -1.
+    /// Whether topics keep every record until it is handed over, and give its space back after that, once all local groups and other
+    /// mirrors that read the topic have passed it. Default true: `retention.ms` and `retention.bytes` of the topics become -1, also
+    /// of those that the mirror makes on the cluster. Compaction goes on.
     ///
     /// With false the topics stay as they are. Records that their retention deletes before they are handed over are lost, and
     /// counted.
@@ -101,9 +112,9 @@ impl MirrorConfig {
         self
     }
 
-    /// Whether [`run_once`](super::Mirror::run_once) has consumer groups go on, on the other side, where as many records are left for
-    /// them as here, and in compacted topics at the beginning. Default false. Groups that have members there are refused. With it
-    /// nothing is deleted here.
+    /// Whether [`run_once`](super::Mirror::run_once) has each consumer group resume on the other side with the same records left,
+    /// and in compacted topics at the beginning. Default false. It refuses a group that has members on the cluster, or whose unread
+    /// records differ on the two sides. With it nothing is deleted here.
     pub fn groups(mut self, translates: bool) -> Self {
         self.groups = translates;
         self
@@ -113,6 +124,10 @@ impl MirrorConfig {
     pub fn patience(mut self, time: Duration) -> Self {
         self.patience = time;
         self
+    }
+
+    pub(super) fn address(&self) -> &str {
+        self.properties.iter().rfind(|(key, _)| key == "bootstrap.servers").map_or("", |(_, address)| address)
     }
 
     pub(super) fn pattern(&self) -> Result<TopicPattern> {
@@ -139,6 +154,14 @@ impl MirrorConfig {
         let invalid = |reason: &str| Err(Error::new(ErrorKind::IllegalArgument { reason: reason.to_owned() }));
         if self.properties.iter().any(|(key, _)| key == "transactional.id") {
             return invalid("transactional.id is the mirror's own: use id");
+        }
+        for (key, value) in &self.properties {
+            let name = key.strip_prefix("topic.").unwrap_or(key); // librdkafka takes both
+            if FIXED.iter().any(|fixed| fixed.0 == name && fixed.1 != value) {
+                return invalid(&format!(
+                    "{key} is the mirror's own, as exactly-once delivery rests on it: leave it out"
+                ));
+            }
         }
         let is_good = |id: &str| (1..200).contains(&id.len()) && check_topic_name(id).is_ok();
         if self.id.as_deref().is_some_and(|id| !is_good(id)) {

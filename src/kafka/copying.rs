@@ -9,26 +9,33 @@ use std::time::Duration;
 
 use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
-use rdkafka::message::{BorrowedMessage, Headers, Message, OwnedMessage};
+use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
 
+use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
-use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error};
+use super::headers::headers_of;
+use super::link::{ANSWER_MAX, Admin, CATCH_UP, Failure, Outcome, cluster_error};
+use super::threads::ask_until;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
+use crate::clock::{Clock, SystemClock};
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
-use crate::types::{NO_TIMESTAMP, Offset, TopicPartition};
+use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// The header that says at which offset the cluster goes on.
 pub(super) const PLACE: &str = "thalweg.mirror.next";
 
 /// Bytes of records in a batch, unless there is a larger one.
 const BATCH: usize = 512 << 10;
+
+/// How long a record waits for others of its batch while the cluster keeps sending.
+const LINGER: Duration = Duration::from_millis(200);
 
 /// Topics of the cluster that are copied.
 pub(super) struct Copying<'a> {
@@ -48,27 +55,44 @@ struct Copy {
     /// The offset on the cluster at which it goes on.
     next: Offset,
     /// What has come and is not stored yet.
-    waiting: Vec<OwnedMessage>,
+    waiting: Vec<Waiting>,
     bytes: usize,
+    /// The end on the cluster when it was asked for last.
+    end: Offset,
+    /// The time of the last record that has come since then.
+    time: Option<Timestamp>,
     /// Whether its place is to be written down.
     has_moved: bool,
 }
 
+/// A record that has come.
+struct Waiting {
+    offset: Offset,
+    time: Timestamp,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
 impl<'a> Copying<'a> {
     pub(super) fn open(engine: &'a Engine, config: &'a MirrorConfig, id: &str) -> Outcome<Self> {
-        let (cluster, group) = (Admin::connect(&config.properties)?, format!("thalweg-mirror-{id}"));
+        let (cluster, group) = (Admin::connect(&config.properties)?, format!("{OWN_PREFIX}{id}"));
         Ok(Copying { engine, config, group, cluster, copies: HashMap::new(), lost: 0 })
     }
 
     /// Takes on topics and partitions that have come. Returns whether there were any.
     pub(super) fn follow_topics(&mut self) -> Outcome<bool> {
         let pattern = self.config.pattern().map_err(Failure::Lasting)?;
-        let found = self.cluster.reader.fetch_metadata(None, ANSWER_MAX);
-        let found = found.map_err(|error| self.cluster.failed("connect", &error))?;
+        let found: HashMap<_, _> = self.cluster.topics()?.into_iter().collect();
+        // A new session compares what comes back under the name with what was copied.
+        let is_gone = |name: &&TopicPartition| found.get(name.topic()).is_none_or(|count| *count <= name.partition());
+        if let Some(gone) = self.copies.keys().find(is_gone) {
+            return Err(Failure::Passing(cluster_error(format!("{gone} is not there any more"), true)));
+        }
         let mut has_new = false;
-        for topic in found.topics() {
-            let (name, count) = (topic.name(), i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX));
-            let is_internal = name.starts_with("__") || name.starts_with("thalweg-mirror-");
+        for (name, &count) in &found {
+            let name = name.as_str();
+            let is_internal = name.starts_with("__") || name.starts_with(OWN_PREFIX);
             let is_known = |number| self.copies.contains_key(&TopicPartition::new(name, number));
             if is_internal || !pattern.matches(name) || (0..count).all(is_known) {
                 continue;
@@ -79,7 +103,8 @@ impl<'a> Copying<'a> {
                 if !self.copies.contains_key(&there) {
                     let next = self.place(&there, partition)?;
                     let partition = Arc::clone(partition);
-                    let copy = Copy { partition, next, waiting: Vec::new(), bytes: 0, has_moved: true };
+                    let copy =
+                        Copy { partition, next, waiting: Vec::new(), bytes: 0, end: next, time: None, has_moved: true };
                     self.copies.insert(there, copy);
                     has_new = true;
                 }
@@ -88,7 +113,7 @@ impl<'a> Copying<'a> {
         Ok(has_new)
     }
 
-    /// The copy of a topic, made with the settings that it has on the cluster.
+    /// The copy of a topic, made if it is not there.
     fn local_topic(&self, name: &str, count: i32) -> Outcome<Arc<Topic>> {
         let (target, topics) = (self.config.target(name), &self.engine.topics);
         let mut topic = match topics.get(&target) {
@@ -119,16 +144,15 @@ impl<'a> Copying<'a> {
 
     /// Where the cluster goes on behind the end of a copy.
     fn place(&mut self, there: &TopicPartition, partition: &Arc<Partition>) -> Outcome<Offset> {
-        let ends = self.cluster.reader.fetch_watermarks(there.topic(), there.partition(), ANSWER_MAX);
-        let (start, end) = ends.map_err(|error| self.cluster.failed("ask for the ends of a partition", &error))?;
-        let (known, last) = self.known_place(partition).map_err(Failure::Lasting)?;
-        if end < known {
-            let text = format!(
-                "{there} ends at {end} there, and was copied to {known}: was the topic deleted and made again?"
-            );
-            return Err(Failure::Passing(cluster_error(text, true))); // a new leader can be behind for a moment
-        }
-        if start < known && !self.has(there, known - 1, last.as_ref())? {
+        let (Some(known), last) = self.known_place(partition).map_err(Failure::Lasting)? else {
+            return Ok(self.cluster.ends(there.topic(), there.partition())?.0);
+        };
+        let (start, end) = ask_until(
+            CATCH_UP, // a new leader can be behind for a moment
+            |_| self.cluster.ends(there.topic(), there.partition()),
+            |ends| !ends.as_ref().is_ok_and(|(_, end)| *end < known),
+        )?;
+        if end < known || (start < known && !self.has(there, known - 1, last.as_ref())?) {
             let text = "the cluster has other records there than were copied: was the topic deleted and made again? Delete the \
                         copy, or give it another name";
             return Err(Failure::Lasting(Error::illegal_state(text).in_partition(partition.name())));
@@ -137,13 +161,17 @@ impl<'a> Copying<'a> {
         Ok(known.max(start))
     }
 
-    /// The place by what is in the directory, and the last record that was copied, if it is still there.
-    fn known_place(&self, partition: &Arc<Partition>) -> Result<(Offset, Option<Records>)> {
+    /// The place by what is in the directory, unless the copy is new, and the last record that was copied, if it is still there.
+    fn known_place(&self, partition: &Arc<Partition>) -> Result<(Option<Offset>, Option<Records>)> {
         let end = partition.log_end()?;
-        if end == 0 {
-            return Ok((0, None));
-        }
         let name = partition.name();
+        let committed = self.engine.coordinator.describe(&self.group).ok().and_then(|group| {
+            let known = group.offsets.into_iter().find(|offset| offset.partition == *name)?.committed?;
+            (known.offset() == end).then(|| known.metadata().parse::<Offset>().ok())?
+        });
+        if end == 0 {
+            return Ok((committed, None));
+        }
         let last = partition.fetch(end - 1, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).ok();
         let last = last.filter(|records| records.len() == 1);
         let header = last.as_ref().and_then(|records| {
@@ -151,16 +179,12 @@ impl<'a> Copying<'a> {
             let place = last.headers().find(|header| header.key() == PLACE)?;
             std::str::from_utf8(place.value()?).ok()?.parse().ok()
         });
-        if let Some(place) = header {
-            return Ok((place, last));
+        if header.is_some() {
+            return Ok((header.max(committed), last)); // the committed one is behind gaps that are counted
         }
-        let committed = self.engine.coordinator.describe(&self.group).ok().and_then(|group| {
-            let known = group.offsets.into_iter().find(|offset| offset.partition == *name)?.committed?;
-            (known.offset() == end).then(|| known.metadata().parse().ok())?
-        });
         let text =
             "the topic has records that the mirror did not write: give the copy another name, or delete the topic";
-        committed.map(|place| (place, None)).ok_or_else(|| Error::illegal_state(text).in_partition(name))
+        committed.map(|place| (Some(place), None)).ok_or_else(|| Error::illegal_state(text).in_partition(name))
     }
 
     /// Whether the cluster has this record at this offset. What is compacted away, there or here, is not compared.
@@ -195,9 +219,35 @@ impl<'a> Copying<'a> {
         self.cluster.reader.assign(&all).map_err(failed)
     }
 
-    /// Copies all topics to their present ends, one after the other: the cluster's word for an end has no topic with it. `note` hears
-    /// how many records were stored, and says whether to go on.
-    pub(super) fn copy_to_end(&mut self, note: impl Fn(u64) -> bool) -> Outcome<()> {
+    /// Asks for the ends. Returns the number of offsets that are still to be copied, and the earliest time among the last records
+    /// that came from partitions which have some.
+    pub(super) fn measure(&mut self) -> Outcome<(u64, Option<Timestamp>)> {
+        if self.copies.is_empty() {
+            return Ok((0, None));
+        }
+        let (cluster, mut all) = (&self.cluster, TopicPartitionList::new());
+        let failed = |error: KafkaError| cluster.failed("ask for the ends of the partitions", &error);
+        for name in self.copies.keys() {
+            all.add_partition_offset(name.topic(), name.partition(), At::End).map_err(failed)?;
+        }
+        let ends = cluster.reader.offsets_for_times(all, ANSWER_MAX).map_err(failed)?.to_topic_map();
+        let positions = cluster.reader.position().map_err(failed)?.to_topic_map(); // behind markers, unlike `next`
+        let (mut count, mut oldest) = (0, None);
+        for (name, copy) in &mut self.copies {
+            let key = (name.topic().to_owned(), name.partition());
+            let offset = |list: &HashMap<_, At>| list.get(&key).and_then(|at| at.to_raw()).filter(|at| 0 <= *at);
+            copy.end = offset(&ends).unwrap_or(Offset::MAX);
+            let place = offset(&positions).unwrap_or(0).max(copy.next);
+            let left = offset(&ends).map_or(0, |end| (end - place).max(0).unsigned_abs());
+            count += left;
+            oldest = oldest.into_iter().chain(copy.time.take().filter(|_| 0 < left)).min();
+        }
+        Ok((count, oldest))
+    }
+
+    /// Copies all topics to the ends that were measured, one after the other: the cluster's word for an end has no topic with it.
+    /// `note` hears how many records were stored, and says whether to go on. False if it said no.
+    pub(super) fn copy_to_end(&mut self, note: impl Fn(u64) -> bool) -> Outcome<bool> {
         let mut topics: Vec<_> = self.copies.keys().map(|name| name.topic().to_owned()).collect();
         topics.sort();
         topics.dedup();
@@ -211,13 +261,13 @@ impl<'a> Copying<'a> {
                     open.remove(&end);
                 }
                 if !note(count) {
-                    return Ok(());
+                    return Ok(false);
                 }
             }
             note(self.store_all()?);
             self.cluster.leave()?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Has all partitions sent from now on, for [`copy_some`](Copying::copy_some).
@@ -227,19 +277,17 @@ impl<'a> Copying<'a> {
         self.assign(self.copies.keys())
     }
 
-    /// Copies what comes within `wait`, and returns the number of records that were stored.
+    /// Copies until nothing comes within `wait`, or for a short while, and returns the number of records that were stored.
     pub(super) fn copy_some(&mut self, wait: Duration) -> Outcome<u64> {
-        let mut stored = 0;
-        loop {
+        let (mut stored, until) = (0, SystemClock.instant() + LINGER);
+        while SystemClock.instant() < until {
             match self.take(wait)? {
-                Taken::Nothing => return Ok(stored + self.store_all()?),
+                Taken::Nothing => break,
                 Taken::End(_) => {}
-                Taken::Record(count) => stored += count,
-            }
-            if 0 < stored {
-                return Ok(stored);
+                Taken::Record(_, count) => stored += count,
             }
         }
+        Ok(stored + self.store_all()?)
     }
 
     /// The partition whose end has been reached, if one has, and the number of records that were stored.
@@ -247,7 +295,7 @@ impl<'a> Copying<'a> {
         match self.take(wait)? {
             Taken::Nothing => Err(Failure::Passing(cluster_error("no answer while it reads a topic", true))),
             Taken::End(partition) => Ok((Some(partition), 0)),
-            Taken::Record(stored) => Ok((None, stored)),
+            Taken::Record(end, stored) => Ok((end, stored)),
         }
     }
 
@@ -258,9 +306,10 @@ impl<'a> Copying<'a> {
             Some(message) => message.map_err(|error| self.cluster.failed("read", &error))?,
         };
         let name = TopicPartition::new(message.topic(), message.partition());
-        let Some(copy) = self.copies.get_mut(&name) else { return Ok(Taken::Record(0)) };
+        let Some(copy) = self.copies.get_mut(&name) else { return Ok(Taken::Record(None, 0)) };
         copy.take(&message);
-        Ok(Taken::Record(if BATCH <= copy.bytes { copy.store()? } else { 0 }))
+        let end = (copy.end - 1 <= message.offset()).then_some(message.partition());
+        Ok(Taken::Record(end, if BATCH <= copy.bytes { copy.store()? } else { 0 }))
     }
 
     fn store_all(&mut self) -> Outcome<u64> {
@@ -292,14 +341,21 @@ enum Taken {
     Nothing,
     /// The end of the partition with this number.
     End(i32),
-    /// A record, after which so many were stored.
-    Record(u64),
+    /// A record, with the number of its partition if it reaches the measured end, after which so many were stored.
+    Record(Option<i32>, u64),
 }
 
 impl Copy {
     fn take(&mut self, message: &BorrowedMessage<'_>) {
         self.bytes += message.payload_len() + message.key_len() + 64;
-        self.waiting.push(message.detach());
+        self.time = message.timestamp().to_millis();
+        self.waiting.push(Waiting {
+            offset: message.offset(),
+            time: self.time.unwrap_or(NO_TIMESTAMP),
+            key: message.key().map(<[u8]>::to_vec),
+            value: message.payload().map(<[u8]>::to_vec),
+            headers: headers_of(message),
+        });
     }
 
     /// Stores what has come as one batch, and returns the number of records.
@@ -307,15 +363,14 @@ impl Copy {
         let messages = std::mem::take(&mut self.waiting);
         self.bytes = 0;
         let Some(last) = messages.last() else { return Ok(0) };
-        let next = last.offset() + 1;
+        let next = last.offset + 1;
         let (place, mut batch) = (next.to_string(), BatchBuilder::new());
         for (at, message) in messages.iter().enumerate() {
-            let own = message.headers().into_iter().flat_map(|headers| headers.iter());
-            let own = own.filter(|header| header.key != PLACE).map(|header| (header.key, header.value));
+            let own = message.headers.iter().filter(|(name, _)| name != PLACE);
+            let own = own.map(|(name, value)| (name.as_str(), value.as_deref()));
             let is_last = at + 1 == messages.len();
             let headers: Vec<_> = own.chain(is_last.then_some((PLACE, Some(place.as_bytes())))).collect();
-            let time = message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
-            batch.push(time, message.key(), message.payload(), headers.iter().copied());
+            batch.push(message.time, message.key.as_deref(), message.value.as_deref(), headers.iter().copied());
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
             let reason = "the records of a batch cannot be stored together";

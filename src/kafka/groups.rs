@@ -1,13 +1,14 @@
 //! Committed offsets of consumer groups, translated between a directory and a cluster.
 //!
 //! Offsets differ on both sides, and records are the same in the same order. So a group goes on where as many records are left for it
-//! on the other side.
+//! on the other side. Those records are compared: anything else among them would make the group skip or repeat some.
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
 use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
 
+use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::copying::Copying;
 use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error, reading};
@@ -25,7 +26,7 @@ const LOOK_BACK: i64 = 10_000;
 /// Has the groups of the directory go on, on the cluster, where they are here. Returns how many that are.
 pub(super) fn to_cluster(engine: &Engine, config: &MirrorConfig, cluster: &Admin, source: &Source) -> Outcome<u64> {
     let mut count = 0;
-    for group in engine.coordinator.describe_all() {
+    for group in engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(OWN_PREFIX)) {
         let (name, mut places) = (&group.listing.group, TopicPartitionList::new());
         let refused = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => has_members(name),
@@ -39,8 +40,9 @@ pub(super) fn to_cluster(engine: &Engine, config: &MirrorConfig, cluster: &Admin
             let at = if is_compacted(engine, &offset.partition) {
                 At::Beginning
             } else {
-                let left = count_between(&part.partition, committed.offset(), part.handed_over);
-                At::Offset(offset_from_end(cluster, &part.target, number, left.map_err(Failure::Lasting)?)?)
+                let left = left_here(&part.partition, committed.offset(), part.handed_over);
+                let at = offset_from_end(cluster, &part.target, number, &left.map_err(Failure::Lasting)?)?;
+                At::Offset(at.ok_or_else(|| differs(name, &offset.partition))?)
             };
             places.add_partition_offset(&part.target, number, at).map_err(refused)?;
         }
@@ -65,6 +67,24 @@ fn has_members(group: &str) -> Failure {
     Failure::Lasting(cluster_error(text, false))
 }
 
+fn differs(group: &str, partition: &TopicPartition) -> Failure {
+    let text = format!(
+        "the records of {partition} that group {group} has not read differ on the two sides: somebody else has written there, or \
+         some were put aside or deleted. Let the group read to the end first, or set its offsets by hand"
+    );
+    Failure::Lasting(cluster_error(text, false))
+}
+
+/// What records are compared by. Not their times, which the cluster can set.
+fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    for part in [key, value] {
+        crc.update(&part.map_or(-1, |part| part.len() as i64).to_be_bytes());
+        crc.update(part.unwrap_or_default());
+    }
+    crc.finalize()
+}
+
 /// Compaction leaves other records on each side, so that counting them says nothing.
 fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
     engine.topics.get(partition.topic()).is_ok_and(|topic| topic.describe().config().get_cleanup_policy().compacts())
@@ -85,13 +105,23 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
         let committed = asking.committed_offsets(asked, ANSWER_MAX).map_err(failed)?;
         let mut places = Vec::new();
         for (there, here, next) in copying.places() {
-            let known = committed.find_partition(there.topic(), there.partition()).map(|found| found.offset());
-            let Some(At::Offset(at)) = known else { continue };
+            let Some(known) = committed.find_partition(there.topic(), there.partition()) else { continue };
+            known.error().map_err(failed)?;
+            let At::Offset(at) = known.offset() else { continue };
             let place = if is_compacted(engine, here.name()) {
                 here.log_start().map_err(Failure::Lasting)?
             } else {
-                let left = offsets(cluster, there, at)?.iter().filter(|offset| **offset < next).count();
-                (here.log_end().map_err(Failure::Lasting)? - left as i64).max(0)
+                let (start, end) = cluster.ends(there.topic(), there.partition())?;
+                let left = left_there(cluster, there, at.max(start).min(end))?;
+                let left: Vec<_> =
+                    left.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
+                let end = here.log_end().map_err(Failure::Lasting)?;
+                let place = end - left.len() as i64;
+                // The copy's own retention can have taken the first of them.
+                if place < 0 || !left.ends_with(&left_here(here, place, end).map_err(Failure::Lasting)?) {
+                    return Err(differs(group.name(), there));
+                }
+                place
             };
             places.push((here.name().clone(), OffsetAndMetadata::new(place)));
         }
@@ -107,41 +137,45 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
     Ok(count)
 }
 
-/// Records from one offset to another one.
-fn count_between(partition: &Partition, from: Offset, to: Offset) -> Result<u64> {
-    let (mut offset, mut count) = (from.max(partition.log_start()?), 0);
+/// The digests of the records from one offset to another one.
+fn left_here(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>> {
+    let (mut offset, mut found) = (from.max(partition.log_start()?), Vec::new());
     let options = FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
     while offset < to {
         let records = partition.fetch(offset, &options)?.decode(true)?;
-        count += records.iter().filter(|record| record.offset() < to).count() as u64;
+        let wanted = records.iter().filter(|record| record.offset() < to);
+        found.extend(wanted.map(|record| digest(record.key(), record.value())));
         if records.next_offset() <= offset {
             break;
         }
         offset = records.next_offset();
     }
-    Ok(count)
+    Ok(found)
 }
 
-/// The offset on the cluster behind which so many records are left.
-fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: u64) -> Outcome<Offset> {
-    let ends = cluster.reader.fetch_watermarks(topic, number, ANSWER_MAX);
-    let (start, end) = ends.map_err(|error| cluster.failed("ask for the end of a partition", &error))?;
-    let left = usize::try_from(left).unwrap_or(usize::MAX);
-    let mut back = LOOK_BACK.max(i64::try_from(left).unwrap_or(i64::MAX).saturating_mul(2));
+/// The offset on the cluster from which exactly these records are left, if there is one.
+fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> Outcome<Option<Offset>> {
+    let (start, end) = cluster.ends(topic, number)?;
+    if left.is_empty() {
+        return Ok(Some(end));
+    }
+    let mut back = LOOK_BACK.max(i64::try_from(left.len()).unwrap_or(i64::MAX).saturating_mul(2));
     loop {
         let from = end.saturating_sub(back).max(start);
-        let found = offsets(cluster, &TopicPartition::new(topic, number), from)?;
-        match found.len().checked_sub(left) {
-            Some(at) if at < found.len() => return Ok(found.get(at).copied().unwrap_or(end)),
-            Some(_) => return Ok(end),
-            None if from == start => return Ok(start),
+        let found = left_there(cluster, &TopicPartition::new(topic, number), from)?;
+        match found.len().checked_sub(left.len()).and_then(|at| found.get(at..)) {
+            Some(last) => {
+                let is_same = last.iter().map(|(_, digest)| digest).eq(left);
+                return Ok(last.first().map(|(offset, _)| *offset).filter(|_| is_same));
+            }
+            None if from == start => return Ok(None),
             None => back = back.saturating_mul(4),
         }
     }
 }
 
-/// The offsets of all records of a partition on the cluster from one on.
-fn offsets(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome<Vec<Offset>> {
+/// The offsets and digests of all records of a partition on the cluster from one on.
+fn left_there(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome<Vec<(Offset, u32)>> {
     let failed = |error: KafkaError| cluster.failed("read a partition", &error);
     let mut wanted = TopicPartitionList::new();
     wanted.add_partition_offset(partition.topic(), partition.partition(), At::Offset(from)).map_err(failed)?;
@@ -150,7 +184,10 @@ fn offsets(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome
     loop {
         match cluster.reader.poll(ANSWER_MAX) {
             Some(Err(KafkaError::PartitionEOF(_))) => break,
-            Some(message) => found.push(message.map_err(failed)?.offset()),
+            Some(message) => {
+                let message = message.map_err(failed)?;
+                found.push((message.offset(), digest(message.key(), message.payload())));
+            }
             None => return Err(Failure::Passing(cluster_error("no answer while it reads a partition", true))),
         }
     }

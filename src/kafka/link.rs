@@ -9,12 +9,13 @@ use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
-use rdkafka::metadata::MetadataTopic;
+use rdkafka::metadata::{Metadata, MetadataTopic};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
 use uuid::Uuid;
 
-use super::config::MirrorConfig;
+use super::backlog::OWN_PREFIX;
+use super::config::{FIXED, MirrorConfig};
 use super::copying::PLACE;
 use super::flush::flush;
 use super::refusal::is_moving;
@@ -23,12 +24,15 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind};
 use crate::record::Record;
-use crate::sync::Mutex;
+use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// How long one question to the cluster may take. Who waits for longer asks again.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// For how long an answer is asked for again that a broker gives while it is behind the others.
+pub(super) const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// Time between two looks at whether somebody wants an end.
 const STEP: Duration = Duration::from_millis(100);
@@ -88,8 +92,16 @@ pub(super) struct Refused {
     /// Its number in the transaction.
     pub(super) number: usize,
     pub(super) why: String,
-    /// Whether it was called invalid, and has no key.
-    pub(super) lacks_key: bool,
+    pub(super) fault: Fault,
+}
+
+/// What was wrong with a record, as far as that changes what is done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// It was called invalid, and has no key.
+    NoKey,
+    Time,
+    Other,
 }
 
 pub(super) type Outcome<T> = Result<T, Failure>;
@@ -99,8 +111,10 @@ pub(super) type Outcome<T> = Result<T, Failure>;
 pub(super) struct Reports {
     /// The number of each record that failed, why, and whether it has a key.
     refused: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
-    /// The last thing that went wrong with a connection.
+    /// The last thing that went wrong with a connection, until something works.
     said: Mutex<Option<String>>,
+    /// Lines of the log. Each ends a poll as if there were nothing more.
+    lines: AtomicU64,
 }
 
 impl ClientContext for Reports {
@@ -108,6 +122,7 @@ impl ClientContext for Reports {
     /// what went wrong with a connection is told here in full.
     fn log(&self, level: RDKafkaLogLevel, kind: &str, text: &str) {
         tracing::debug!(?level, "librdkafka: {text}");
+        self.lines.fetch_add(1, Ordering::Relaxed);
         if kind == "FAIL" {
             let text = text.split_once("]: ").map_or(text, |(_, text)| text);
             let text = text.split(" (after ").next().unwrap_or(text);
@@ -151,15 +166,21 @@ pub(super) fn is_silence(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason == SILENCE)
 }
 
+/// Whether a connection has failed because the cluster refuses the login. librdkafka has the same error code, and the word
+/// "authentication", for a connection that breaks before or during a login.
+fn is_login_refused(said: &str) -> bool {
+    let is_answer = said.contains("SASL authentication error: ") && !said.contains("SaslAuthenticateRequest failed");
+    is_answer || said.contains("SASL SCRAM authentication failed") || said.contains("Unsupported SASL mechanism")
+}
+
 /// What a failed call means, with what the connections have said. What the cluster refuses for good it refuses again.
 pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Failure {
     use RDKafkaErrorCode::{
-        Authentication, ClusterAuthorizationFailed, GroupAuthorizationFailed, InvalidConfig, InvalidPartitions,
+        ClusterAuthorizationFailed, GroupAuthorizationFailed, InvalidConfig, InvalidPartitions,
         InvalidReplicationFactor, InvalidTopic, PolicyViolation, SaslAuthenticationFailed, TopicAuthorizationFailed,
         TransactionalIdAuthorizationFailed, UnsupportedFeature,
     };
     let lasting = [
-        Authentication,
         ClusterAuthorizationFailed,
         GroupAuthorizationFailed,
         InvalidConfig,
@@ -174,7 +195,7 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
     ];
     let code = if let KafkaError::AdminOp(code) = error { Some(*code) } else { error.rdkafka_error_code() };
     let is_fatal = matches!(error, KafkaError::Transaction(error) if error.is_fatal());
-    let is_refused = said.as_deref().is_some_and(|said| said.to_ascii_lowercase().contains("authentication"));
+    let is_refused = said.as_deref().is_some_and(is_login_refused);
     let is_lasting = is_fatal || is_refused || code.is_some_and(|code| lasting.contains(&code));
     let text = match (code, said) {
         (Some(RDKafkaErrorCode::Fenced), _) => "another mirror with the same id has taken over".to_owned(),
@@ -188,10 +209,9 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
 /// The settings of a client that reads what is committed.
 pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
-    client.set("group.id", "thalweg-mirror").set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
-    client.set("enable.partition.eof", "true").set("isolation.level", "read_committed");
     client.set("fetch.wait.max.ms", "10"); // who asks wants to know what is there
     properties.iter().for_each(|(key, value)| _ = client.set(key, value));
+    FIXED.iter().for_each(|(key, value)| _ = client.set(*key, *value)); // the others may be meant for an application's clients
     client
 }
 
@@ -211,8 +231,22 @@ impl Admin {
     }
 
     pub(super) fn failed(&self, what: &str, error: &KafkaError) -> Failure {
-        while let Some(Err(_)) = self.reader.poll(Duration::ZERO) {} // what was said comes with a poll
+        // What was said comes with polls, and the last word counts.
+        let lines = || self.reader.context().lines.load(Ordering::Relaxed);
+        loop {
+            let before = lines();
+            if !matches!(self.reader.poll(Duration::ZERO), Some(Err(_))) && before == lines() {
+                break;
+            }
+        }
         judge(what, error, self.reader.context().said())
+    }
+
+    /// Asks for one topic, or for all.
+    fn metadata(&self, topic: Option<&str>) -> Outcome<Metadata> {
+        let found = self.reader.fetch_metadata(topic, ANSWER_MAX).map_err(|error| self.failed("connect", &error))?;
+        *self.reader.context().said.lock() = None;
+        Ok(found)
     }
 
     /// Ends an assignment of the reader, with what is still on its way.
@@ -228,28 +262,26 @@ impl Admin {
         if check_topic_name(name).is_err() {
             return Ok(None); // the binding panics of some
         }
-        let found = self.reader.fetch_metadata(Some(name), ANSWER_MAX);
-        let found = found.map_err(|error| self.failed("connect", &error))?;
+        let found = self.metadata(Some(name))?;
         let topic = found.topics().iter().find(|topic| topic.name() == name && topic.error().is_none());
         Ok(topic.map(|topic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX)))
     }
 
     /// All topics, with their numbers of partitions.
     pub(super) fn topics(&self) -> Outcome<Vec<(String, i32)>> {
-        let found = self.reader.fetch_metadata(None, ANSWER_MAX);
-        let found = found.map_err(|error| self.failed("connect", &error))?;
+        let found = self.metadata(None)?;
         let count = |topic: &MetadataTopic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX);
         Ok(found.topics().iter().map(|topic| (topic.name().to_owned(), count(topic))).collect())
     }
 
-    /// The end of a partition.
-    pub(super) fn end(&self, topic: &str, partition: i32) -> Outcome<Offset> {
+    /// The start and the end of a partition.
+    pub(super) fn ends(&self, topic: &str, partition: i32) -> Outcome<(Offset, Offset)> {
         let ends = ask_until(
             ANSWER_MAX,
             |left| self.reader.fetch_watermarks(topic, partition, left),
             |ends| !ends.as_ref().is_err_and(is_moving),
         );
-        ends.map(|(_, end)| end).map_err(|error| self.failed("look for the end of a topic", &error))
+        ends.map_err(|error| self.failed("look for the end of a topic", &error))
     }
 
     /// The settings of a topic that it would have here, too.
@@ -297,8 +329,9 @@ impl Admin {
 
     /// Makes a topic. False if there is one.
     pub(super) fn create(&self, name: &str, partitions: i32, config: &TopicConfig) -> Outcome<bool> {
-        // What the cluster would not know, and retention, which is its own, stays here.
-        let is_kept = |key: &str| ["cleanup.policy", "max.message.bytes", "message.timestamp.type"].contains(&key);
+        // Not what a cluster may not know. Records keep their times: a shorter retention there would delete them on arrival.
+        let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
+        let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| is_kept(key) && !value.is_empty());
         let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(-1));
@@ -334,6 +367,17 @@ impl Admin {
 
     /// The settings of a topic.
     pub(super) fn settings(&self, name: &str) -> Outcome<HashMap<String, String>> {
+        let found = ask_until(CATCH_UP, |_| self.describe(name), |found| !found.as_ref().is_ok_and(HashMap::is_empty))?;
+        if found.is_empty() {
+            let text =
+                format!("could not read the settings of topic {name}: it is gone, or DescribeConfigs is not allowed");
+            return Err(Failure::Passing(cluster_error(text, true)));
+        }
+        Ok(found)
+    }
+
+    /// Empty if the cluster refuses: the binding drops that error.
+    fn describe(&self, name: &str) -> Outcome<HashMap<String, String>> {
         let (topic, options) = (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(ANSWER_MAX)));
         let described = pollster::block_on(self.admin.describe_configs([&topic], &options));
         let described = described.map_err(|error| self.failed("read the settings of a topic", &error))?;
@@ -353,7 +397,7 @@ impl Link {
         goes_on: impl FnMut(Option<String>) -> bool,
     ) -> Outcome<(Self, HashMap<String, String>)> {
         let cluster = Admin::connect(&config.properties)?;
-        let name = format!("thalweg-mirror-{id}");
+        let name = format!("{OWN_PREFIX}{id}");
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
         if cluster.settings(&name)?.get("cleanup.policy").is_some_and(|policy| policy != "compact") {
             let text =
@@ -438,8 +482,12 @@ impl Link {
     /// Takes back what was sent since [`begin`](Link::begin).
     pub(super) fn abort(&self) -> Outcome<()> {
         // What became of its records has to be told first: the next ones must not be taken for them.
-        self.producer.purge(PurgeConfig::default().queue());
-        self.producer.flush(ANSWER_MAX).map_err(|error| self.failed("abort", &error))?;
+        // A batch that was in flight behind a refused one comes back into the queue, and stays there: one purge is not enough.
+        let empty = |_| {
+            self.producer.purge(PurgeConfig::default().queue());
+            self.producer.flush(STEP)
+        };
+        ask_until(ANSWER_MAX, empty, Result::is_ok).map_err(|error| self.failed("abort", &error))?;
         self.producer.abort_transaction(ANSWER_MAX).map_err(|error| self.failed("abort", &error))
     }
 
@@ -464,15 +512,27 @@ impl Link {
     }
 
     fn enqueue(&self, mut record: BaseRecord<'_, [u8], [u8], usize>) -> Outcome<()> {
+        let mut was_empty = false;
         loop {
             let (error, again) = match self.producer.send(record) {
                 Ok(()) => return Ok(()),
                 Err(refused) => refused,
             };
+            let too_large = |setting: &str| {
+                let why = format!("it is larger than the mirror's {setting}");
+                Err(Failure::Refused(vec![Refused { number: again.delivery_opaque, why, fault: Fault::Other }]))
+            };
             match error {
+                KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge) => {
+                    return too_large("message.max.bytes");
+                }
+                KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) if was_empty => {
+                    return too_large("queue.buffering.max.kbytes");
+                }
                 KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) => {
                     self.producer.poll(STEP);
                     self.check_refused()?;
+                    was_empty = self.producer.in_flight_count() == 0;
                 }
                 error => {
                     // The transaction has failed. Why comes with what is told of its records.
@@ -498,27 +558,29 @@ impl Link {
         let why = |code: &RDKafkaErrorCode| match code {
             MessageSizeTooLarge | InvalidMessageSize => Some("it is larger than the topic's max.message.bytes there"),
             InvalidRecord => Some("the topic does not take such a record; one that is compacted needs a key"),
+            InvalidTimestamp => {
+                Some("its time is outside of the topic's message.timestamp.before.max.ms and after.max.ms")
+            }
             InvalidMessage | PolicyViolation => Some("the cluster does not take such a record"),
             _ => None,
         };
         let records = refused.iter().filter_map(|(number, code, has_key)| {
             let why = format!("{} ({code})", why(code)?);
-            Some(Refused { number: *number, why, lacks_key: *code == InvalidRecord && !has_key })
+            let fault = match code {
+                InvalidRecord if !has_key => Fault::NoKey,
+                InvalidTimestamp => Fault::Time,
+                _ => Fault::Other,
+            };
+            Some(Refused { number: *number, why, fault })
         });
         let records: Vec<_> = records.collect();
         if !records.is_empty() {
             return Err(Failure::Refused(records));
         }
         // Records are purged because of another one, which can be told after them.
-        let causes = refused.iter().map(|(_, code, _)| code).filter(|code| !matches!(code, PurgeQueue | PurgeInflight));
-        match causes.min_by_key(|code| **code != InvalidTimestamp) {
+        match refused.iter().map(|(_, code, _)| code).find(|code| !matches!(code, PurgeQueue | PurgeInflight)) {
             None if refused.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
             None => Err(Failure::Refused(Vec::new())),
-            Some(InvalidTimestamp) => Err(Failure::Passing(cluster_error(
-                "it refuses the time of a record: is a clock off? A topic takes times up to message.timestamp.after.max.ms from \
-                 the cluster's own",
-                true,
-            ))),
             Some(code) => Err(judge("send", &KafkaError::MessageProduction(*code), self.producer.context().said())),
         }
     }
@@ -551,5 +613,21 @@ impl Link {
         }
         // Whether it was committed is known when this returns, or else to the next session.
         self.producer.commit_transaction(ANSWER_MAX).map_err(|error| self.failed("commit", &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_login_lasts() {
+        let error = KafkaError::MessageConsumption(RDKafkaErrorCode::Authentication);
+        let lasts = |said: &str| matches!(judge("connect", &error, Some(said.to_owned())), Failure::Lasting(_));
+        assert!(lasts("h:1: SASL authentication error: Authentication failed: Invalid username or password"));
+        assert!(lasts("h:1: SASL PLAIN mechanism handshake failed: Broker: Unsupported SASL mechanism"));
+        assert!(!lasts("h:1: Disconnected: verify security.protocol, broker might require SASL authentication"));
+        assert!(!lasts("h:1: SASL authentication error: SaslAuthenticateRequest failed: Local: Timed out"));
+        assert!(!lasts("h:1: SASL PLAIN mechanism handshake failed: Local: Broker transport failure"));
     }
 }

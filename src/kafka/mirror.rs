@@ -3,31 +3,27 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, time_at};
 use super::config::MirrorConfig;
 use super::copying::Copying;
 use super::groups;
-use super::link::{Failure, Link, Outcome, Refused, cluster_error, is_silence};
+use super::link::{Failure, Fault, Link, Outcome, Refused, cluster_error, is_silence};
 use super::refused::{Refusals, put_aside};
-use super::source::{Mark, Source, WAIT};
+use super::source::{Mark, Part, Source, WAIT};
 use super::space;
 use crate::broker::{Broker, Engine, MirrorCounts};
-use crate::config::ProducerConfig;
-#[cfg(doc)]
-use crate::error::ErrorKind;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::Fetched;
-use crate::producer::Producer;
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::topic::Waker;
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Bytes of a transaction, and its longest time: each costs the cluster some writes.
 const TRANSACTION: usize = 32 << 20;
 const TRANSACTION_TIME: Duration = Duration::from_millis(500);
 
-/// Time between two looks for new topics, and at what can be deleted.
+/// Time between two looks for new topics, at what can be deleted, and at partitions that are left out.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// Time between two times at which places are written down that have not moved: what is not used is forgotten after a week.
@@ -47,8 +43,6 @@ pub struct Mirror {
     engine: Arc<Engine>,
     config: MirrorConfig,
     id: String,
-    /// For what is put aside.
-    producer: Producer,
     stats: Mutex<MirrorStats>,
     /// Empty between runs, so that it keeps no deleted topic.
     backlog: Mutex<Backlog>,
@@ -69,10 +63,11 @@ pub struct Mirror {
 pub struct MirrorStats {
     /// Records that were handed over by this [`Mirror`].
     pub handed_over: u64,
-    /// Offsets that are still to be handed over; 0 for copies from a cluster. Until a run has reached the cluster, all offsets
-    /// of its topics count. While the cluster is away it is counted again with each try.
+    /// Offsets that are still to be handed over. While the cluster is unreachable they are counted again with each try. For copies
+    /// from a cluster they are counted every 5 seconds, while it answers.
     pub backlog: u64,
-    /// The age of the oldest of them when they were counted, by the time that the record has.
+    /// The age of the oldest of them when they were counted, by the time that the record has. For copies it is the age of the last
+    /// record that came from a partition with a backlog.
     pub lag: Duration,
     /// Records that the cluster refused and that were put aside.
     pub put_aside: u64,
@@ -82,7 +77,7 @@ pub struct MirrorStats {
     pub topics: u64,
     /// Consumer groups whose committed offsets were translated.
     pub groups: u64,
-    /// Why nothing is handed over at the moment, if that is so.
+    /// Why nothing is handed over at the moment, or a partition is left out, if that is so.
     pub failure: Option<Error>,
 }
 
@@ -95,7 +90,8 @@ enum End {
 }
 
 impl Broker {
-    /// Makes a mirror, which hands records over while one of its runs is called.
+    /// Makes a mirror, which hands records over while one of its runs is called. From now on other mirrors of the same topics
+    /// leave the records alone that this one has still to hand over.
     ///
     /// ```no_run
     /// use thalweg::Broker;
@@ -125,13 +121,19 @@ impl Broker {
                 Error::illegal_argument("meta.properties has no directory.id: give the mirror an id of its own")
             })?,
         };
+        self.engine().check_open()?;
+        let mut backlog = Backlog::new(&config, &id);
+        if !config.is_from_cluster {
+            backlog.follow_topics(self.engine(), &config)?;
+            backlog.commit(self.engine(), &config);
+            backlog.clear();
+        }
         Ok(Mirror {
             engine: Arc::clone(self.engine()),
             config,
             id,
-            producer: self.producer(ProducerConfig::new().max_request_size(i32::MAX as usize))?,
             stats: Mutex::default(),
-            backlog: Mutex::default(),
+            backlog: Mutex::new(backlog),
             succeeded: Mutex::new(self.engine().clock.instant()),
             running: Mutex::default(),
             stopped: AtomicBool::new(false),
@@ -154,7 +156,8 @@ impl Mirror {
         self.run_until(End::Never)
     }
 
-    /// Hands over what there is, and returns.
+    /// Hands over what there is when it reaches the cluster, and returns. What lies in or behind an open local transaction stays for
+    /// a later run.
     ///
     /// # Errors
     ///
@@ -183,14 +186,17 @@ impl Mirror {
     fn note(&self, change: impl FnOnce(&mut MirrorStats)) {
         let mut stats = self.stats.lock();
         change(&mut stats);
+        let mut mirrors = self.engine.mirrors.lock();
+        let former = mirrors.remove(&self.id).and_then(|counts| counts.last_error);
         let counts = MirrorCounts {
             handed_over: stats.handed_over,
             backlog: stats.backlog,
             lag: stats.lag,
             lost: stats.lost,
             is_failing: stats.failure.is_some(),
+            last_error: stats.failure.clone().map(|error| (error, self.engine.clock.now())).or(former),
         };
-        self.engine.mirrors.lock().insert(self.id.clone(), counts);
+        mirrors.insert(self.id.clone(), counts);
     }
 
     fn goes_on(&self) -> bool {
@@ -204,7 +210,9 @@ impl Mirror {
         self.note_success(); // patience begins here
         let outcome = self.run_sessions(end, &mut refusals);
         *self.waker.lock() = None;
-        *self.backlog.lock() = Backlog::default();
+        let mut backlog = self.backlog.lock();
+        backlog.commit(&self.engine, &self.config);
+        backlog.clear();
         self.stopped.store(false, Ordering::SeqCst); // at the end: a stop may come before the run
         outcome
     }
@@ -270,11 +278,7 @@ impl Mirror {
 
     /// One session in which records are handed over.
     fn hand_over(&self, end: End, refusals: &mut Refusals) -> Outcome<()> {
-        let holds = self.config.holds && !self.config.groups;
-        if holds {
-            space::hold(&self.engine, &self.config).map_err(Failure::Lasting)?;
-        }
-        self.backlog.lock().follow_topics(&self.engine, &self.config).map_err(Failure::Lasting)?;
+        self.follow_topics()?;
         self.note_backlog();
         let goes_on = |_| self.goes_on();
         let (mut link, places) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
@@ -283,48 +287,77 @@ impl Mirror {
         let mut next_look = self.now();
         while self.goes_on() {
             if next_look <= self.now() {
-                source.follow_topics(&self.engine, &self.config, link.cluster())?;
-                if source.batch_bytes < refusals.batch_bytes {
-                    refusals.batch_bytes = source.batch_bytes;
-                    return Err(Failure::Refused(Vec::new())); // the next session sends smaller ones
-                }
-                if holds {
-                    let seen_to =
-                        space::hold(&self.engine, &self.config).and_then(|()| space::free(&self.engine, &source));
-                    seen_to.unwrap_or_else(|error| tracing::warn!("the mirror could not free space: {error}"));
-                }
+                self.look(&link, &mut source, refusals)?;
                 next_look = self.now() + LOOK;
-                self.note_state(&mut source);
             }
-            if source.parts.is_empty() {
-                if end == End::Done {
-                    return Ok(());
-                }
+            if end == End::Done && source.is_done() {
+                break;
+            }
+            if source.is_idle() {
                 self.pause(WAIT);
-                continue;
-            }
-            if source.backlog() != 0 || end == End::Never {
+            } else {
                 self.hand_over_some(end, &mut link, &mut source, refusals)?;
                 self.note_state(&mut source);
-            }
-            if end == End::Done && source.backlog() == 0 {
-                break;
             }
         }
         if end == End::Never || !self.goes_on() {
             return Ok(());
         }
+        self.free(&source).map_err(Failure::Lasting)?;
         if let Some(error) = source.blocked() {
-            return Err(Failure::Lasting(error));
+            let may_pass = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
+            return Err(if may_pass { Failure::Passing(error) } else { Failure::Lasting(error) });
         }
-        if self.config.groups {
+        if self.config.groups && !source.parts.is_empty() {
             // The cluster shows a transaction a moment after it is committed. The next session begins after that.
             drop(link);
             let (settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
             let groups = groups::to_cluster(&self.engine, &self.config, settled.cluster(), &source)?;
             self.note(|stats| stats.groups = groups);
         }
-        if holds { space::free(&self.engine, &source).map_err(Failure::Lasting) } else { Ok(()) }
+        Ok(())
+    }
+
+    fn holds(&self) -> bool {
+        self.config.holds && !self.config.groups
+    }
+
+    /// Keeps the records of all its topics from retention and from other mirrors. That needs no cluster.
+    fn follow_topics(&self) -> Outcome<()> {
+        if self.holds() {
+            // A topic can be deleted meanwhile, and a full disk gets room only if the mirror goes on.
+            let held = space::hold(&self.engine, &self.config);
+            held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
+        }
+        let mut backlog = self.backlog.lock();
+        backlog.follow_topics(&self.engine, &self.config).map_err(Failure::Lasting)?;
+        backlog.commit(&self.engine, &self.config);
+        Ok(())
+    }
+
+    fn free(&self, source: &Source) -> Result<()> {
+        if self.holds() { space::free(&self.engine, source, self.backlog.lock().group()) } else { Ok(()) }
+    }
+
+    /// What a session does from time to time, between two transactions.
+    fn look(&self, link: &Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
+        self.follow_topics()?;
+        let followed = source.follow_topics(&self.engine, &self.config, link.cluster(), &self.backlog.lock());
+        if source.needs_new_id {
+            self.backlog.lock().give_up(&self.engine);
+        }
+        followed?;
+        if source.batch_bytes < refusals.batch_bytes {
+            refusals.batch_bytes = source.batch_bytes;
+            return Err(Failure::Refused(Vec::new())); // the next session sends smaller ones
+        }
+        self.free(source).unwrap_or_else(|error| tracing::warn!("the mirror could not free space: {error}"));
+        self.note_state(source);
+        if let Some(error) = source.blocked() {
+            tracing::warn!("the mirror tries a partition again that it has left out: {error}");
+        }
+        source.retry();
+        Ok(())
     }
 
     fn note_state(&self, source: &mut Source) {
@@ -335,12 +368,16 @@ impl Mirror {
             (stats.topics, stats.failure) = (topics, failure);
             stats.lost += lost;
         });
-        *self.backlog.lock() = Backlog::of(source);
+        self.backlog.lock().follow(source);
         self.note_backlog();
     }
 
     fn note_backlog(&self) {
-        let (count, oldest) = self.backlog.lock().measure();
+        let measured = self.backlog.lock().measure();
+        self.note_measured(measured);
+    }
+
+    fn note_measured(&self, (count, oldest): (u64, Option<Timestamp>)) {
         let age_ms = oldest.map_or(0, |time| self.engine.clock.now().saturating_sub(time).max(0));
         self.note(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
@@ -351,7 +388,10 @@ impl Mirror {
         let stored = |count| {
             if 0 < count {
                 self.note_success();
-                self.note(|stats| (stats.handed_over, stats.failure) = (stats.handed_over + count, None));
+                self.note(|stats| {
+                    (stats.handed_over, stats.failure) = (stats.handed_over + count, None);
+                    stats.backlog = stats.backlog.saturating_sub(count);
+                });
             }
             self.goes_on()
         };
@@ -367,11 +407,18 @@ impl Mirror {
                 }
                 let is_refresh = next_refresh <= self.now();
                 copying.write_places(is_refresh).map_err(Failure::Passing)?;
+                let measured = copying.measure()?;
+                self.note_measured(measured);
+                if measured.0 == 0 {
+                    self.note(|stats| stats.failure = None);
+                }
                 next_refresh = if is_refresh { self.now() + REFRESH } else { next_refresh };
                 next_look = self.now() + LOOK;
             }
             if end == End::Done {
-                copying.copy_to_end(stored)?;
+                if copying.copy_to_end(stored)? {
+                    self.note_measured((0, None));
+                }
                 break;
             }
             stored(copying.copy_some(STEP)?);
@@ -417,18 +464,19 @@ impl Mirror {
             })
         })();
         if let Err(Failure::Refused(records)) = &outcome {
-            transaction.note_refused(source, refusals, records);
-            link.abort()?;
             source.rewind();
+            transaction.note_refused(source, refusals, records, self.engine.clock.now());
+            link.abort()?;
             if records.is_empty() {
                 self.pause(STEP); // taking back the one before has taken this one with it
             }
             return Ok(());
         }
         outcome?;
-        source.note_committed();
-        source.parts.values().for_each(|part| refusals.note_committed(part.partition.name(), part.handed_over));
-        self.note_success();
+        source.note_committed(|name, place| {
+            refusals.note_committed(name, place);
+            self.note_success();
+        });
         self.note(|stats| stats.handed_over += transaction.sent.len() as u64);
         Ok(())
     }
@@ -444,45 +492,59 @@ impl Mirror {
     ) -> Outcome<()> {
         let name = fetched.partition();
         let Some(target) = source.parts.get(name).map(|part| part.target.clone()) else { return Ok(()) };
-        let (mut next, mut last) = (fetched.next_offset(), None);
+        let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut room) = (fetched.batches(true), transaction.room(refusals, name));
-        while next == fetched.next_offset() {
+        let mut is_full = false;
+        while !is_full && blocked.is_none() {
             let records = match batches.next_batch() {
-                Ok(None) => break,
                 Ok(Some(records)) => records,
-                Err(error) => {
-                    // What lies before the damage is handed over.
-                    source.note_sent(name, last.map_or(fetched.offset(), |mark: Mark| mark.offset() + 1), last);
-                    source.block(name, error.in_partition(name));
-                    return Ok(());
-                }
-            };
-            let mut done = None;
-            for record in records {
-                let offset = record.offset();
-                if TRANSACTION <= transaction.bytes || room == 0 {
-                    next = offset;
+                Ok(None) => {
+                    next = fetched.next_offset();
                     break;
                 }
-                if let Some((count, why)) = refusals.given_up(&self.config, name, offset) {
-                    let why = why.to_owned();
-                    if !refusals.is_aside(name, offset) {
-                        let put = put_aside(&self.engine, &self.producer, name, &record, (count, &why));
-                        put.map_err(Failure::Passing)?;
-                        refusals.note_aside(name, offset);
-                        self.note(|stats| stats.put_aside += 1);
-                    }
-                } else {
-                    link.send(&target, name.partition(), &record)?;
-                    transaction.note_sent(name, &record);
-                    room -= 1;
+                Err(error) => {
+                    blocked = Some(error.in_partition(name)); // what lies before the damage is handed over
+                    break;
                 }
-                done = Some(record);
+            };
+            let mut sent = None;
+            for record in records {
+                is_full = TRANSACTION <= transaction.bytes || room == 0;
+                if is_full {
+                    break;
+                }
+                match self.set_aside(refusals, name, &record) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        transaction.note_sent(name, &record);
+                        link.send(&target, name.partition(), &record)?;
+                        (sent, room) = (Some(record), room - 1);
+                    }
+                    Err(error) => {
+                        blocked = Some(error);
+                        break;
+                    }
+                }
+                next = record.offset() + 1;
             }
-            last = done.as_ref().map(Mark::of).or(last);
+            last = sent.as_ref().map(Mark::of).or(last);
         }
         source.note_sent(name, next, last);
+        if let Some(error) = blocked {
+            source.block(name, error);
+        }
         Ok(())
+    }
+
+    /// Whether a record is given up. If so, it is in the dead-letter topic by now.
+    fn set_aside(&self, refusals: &mut Refusals, name: &TopicPartition, record: &Record<'_>) -> Result<bool> {
+        let Some(tried) = refusals.given_up(&self.config, name, record.offset()) else { return Ok(false) };
+        if !refusals.is_aside(name, record.offset()) {
+            put_aside(&self.engine, name, record, tried)?;
+            refusals.note_aside(name, record.offset());
+            self.note(|stats| stats.put_aside += 1);
+        }
+        Ok(true)
     }
 }
 
@@ -514,21 +576,36 @@ impl Transaction {
         }
     }
 
-    /// Notes which records it were, or of which there have to be fewer to find that out.
-    fn note_refused(&self, source: &Source, refusals: &mut Refusals, records: &[Refused]) {
-        let mut among: HashMap<&TopicPartition, Vec<(Offset, &str)>> = HashMap::new();
-        for Refused { number, why, lacks_key } in records {
-            let Some((partition, offset)) = self.sent.get(*number) else { continue };
-            match *lacks_key && source.parts.get(partition).is_some_and(|part| part.needs_keys) {
-                true => refusals.note(partition, *offset, why),
-                false => among.entry(partition).or_default().push((*offset, why)),
+    /// Notes which records it were, or of which there have to be fewer to find that out. `source` is rewound.
+    fn note_refused(&self, source: &mut Source, refusals: &mut Refusals, records: &[Refused], now: Timestamp) {
+        let mut among: HashMap<&TopicPartition, Vec<(Offset, &Refused)>> = HashMap::new();
+        for refused in records {
+            let Some((partition, offset)) = self.sent.get(refused.number) else { continue };
+            match refused.fault == Fault::NoKey && source.parts.get(partition).is_some_and(|part| part.rules.needs_keys)
+            {
+                true => refusals.note(partition, *offset, &refused.why),
+                false => among.entry(partition).or_default().push((*offset, refused)),
             }
         }
         // Only a record that is refused alone comes with its own reason: of several with a wrong time, librdkafka says "invalid".
         for (partition, records) in among {
-            match records[..] {
-                [(offset, why)] => refusals.note(partition, offset, why),
-                _ => refusals.note_among(partition, records.len()),
+            let [(offset, refused)] = records[..] else {
+                refusals.note_among(partition, records.len());
+                continue;
+            };
+            let may_wait =
+                |part: &Part| part.rules.may_take_later(time_at(&part.partition, offset).unwrap_or(now), now);
+            if refused.fault != Fault::Time || !source.parts.get(partition).is_some_and(may_wait) {
+                refusals.note(partition, offset, &refused.why);
+                continue;
+            }
+            match self.sent.iter().filter(|(of, at)| of == partition && *at < offset).count() {
+                0 => {
+                    let text = "it refuses the time of a record: is a clock off? A topic takes times up to \
+                                message.timestamp.after.max.ms from the cluster's own";
+                    source.block(partition, cluster_error(text, true).in_partition(partition));
+                }
+                before => refusals.note_among(partition, 2 * before), // those go first
             }
         }
     }

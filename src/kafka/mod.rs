@@ -16,6 +16,8 @@ mod copying;
 #[allow(unsafe_code, reason = "one call of librdkafka, with the proof beside it")]
 mod flush;
 mod groups;
+#[allow(unsafe_code, reason = "two calls of librdkafka, with the proof beside them")]
+mod headers;
 mod link;
 mod mirror;
 mod reader;

@@ -371,6 +371,14 @@ impl Reader for KafkaReader {
         let wanted = list(partitions)?;
         let found = ask_until(ANSWER_MAX, |left| self.client.committed_offsets(wanted.clone(), left), is_final);
         let found = found.map_err(|error| self.failed("read what is committed", &error))?;
+        for part in found.elements() {
+            if let Err(error) = part.error()
+                && !error.rdkafka_error_code().is_some_and(is_missing)
+            {
+                let name = TopicPartition::new(part.topic(), part.partition());
+                return Err(self.failed("read what is committed", &error).in_partition(&name));
+            }
+        }
         let answer = |name: &TopicPartition| {
             let part = found.find_partition(name.topic(), name.partition())?;
             match part.offset() {
@@ -444,11 +452,12 @@ impl Reader for KafkaReader {
 
     fn topics(&self) -> Result<Vec<TopicDescription>> {
         let admin = &self.connection.admin;
-        let describe = |(name, partitions): (String, i32)| {
-            let config = admin.topic_config(&name)?;
-            Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
+        let describe = |(name, partitions): (String, i32)| match admin.topic_config(&name) {
+            Ok(config) => Some(Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))),
+            Err(_) if matches!(admin.partitions(&name), Ok(None)) => None, // deleted meanwhile
+            Err(failure) => Some(Err(failure)),
         };
-        let topics = admin.topics().and_then(|topics| topics.into_iter().map(describe).collect());
+        let topics = admin.topics().and_then(|topics| topics.into_iter().filter_map(describe).collect());
         topics.map_err(Failure::into_error)
     }
 

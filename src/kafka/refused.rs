@@ -4,11 +4,9 @@ use std::collections::{HashMap, HashSet};
 
 use super::config::MirrorConfig;
 use crate::broker::Engine;
-use crate::client::ProducerRecord;
 use crate::config::TopicConfig;
-use crate::error::{ErrorKind, Result};
-use crate::producer::Producer;
-use crate::record::Record;
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::types::{Durability, Offset, TopicPartition};
 
@@ -102,9 +100,10 @@ impl Refusals {
 }
 
 /// Puts a record aside, durably, as share groups do: `dead_letters` and `redrive` work on it. A crash right after it can do so twice.
+///
+/// It does not heed `store.max.bytes`: in a full store no space comes back before the mirror has passed this record.
 pub(super) fn put_aside(
     engine: &Engine,
-    producer: &Producer,
     partition: &TopicPartition,
     record: &Record<'_>,
     (count, why): (u32, &str),
@@ -125,15 +124,21 @@ pub(super) fn put_aside(
     ];
     let own = own.map(|(name, value)| (format!("{DEAD_LETTER_PREFIX}errors.{name}"), value));
     let kept: Vec<_> = record.headers().map(|header| (header.key().into_owned(), header.value())).collect();
-    let mut letter = match (record.key(), record.value()) {
-        (Some(key), Some(value)) => ProducerRecord::new(&topic, value).key(key),
-        (Some(key), None) => ProducerRecord::tombstone(&topic, key),
-        (None, value) => ProducerRecord::new(&topic, value.unwrap_or_default()),
-    };
-    letter = letter.durability(Durability::Fsync);
-    letter = kept.iter().fold(letter, |letter, (name, value)| letter.header(name, *value));
-    letter = own.iter().fold(letter, |letter, (name, value)| letter.header(name, Some(value)));
-    producer.send(letter)?.wait().map(drop)
+    let own = own.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes())));
+    let headers = kept.iter().map(|(name, value)| (name.as_str(), *value)).chain(own);
+    let mut builder = BatchBuilder::new();
+    builder.push(engine.clock.now(), record.key(), record.value(), headers);
+    let batch = builder.finish(Compression::None, None).map_err(|malformed| {
+        Error::new(ErrorKind::InvalidRecord { reason: "it does not fit into a dead letter" }).caused_by(malformed)
+    })?;
+    let letters = engine.topics.partition(&TopicPartition::new(topic.as_str(), 0))?;
+    let (size, limit) = (batch.len(), letters.log()?.config().get_max_message_bytes());
+    if limit < size {
+        return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(letters.name()));
+    }
+    let appended = letters.append(batch, Durability::Fsync, true);
+    letters.wake_waiters();
+    letters.sync_to(appended?.end)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use super::backlog::{Backlog, time_at};
 use super::config::MirrorConfig;
 use super::link::{Admin, Failure, Outcome, cluster_error};
 use super::refused::BATCH_BYTES;
@@ -13,7 +14,7 @@ use crate::log::Fetched;
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Fetcher, Partition, Waker};
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Bytes that are read at a time, and of one partition.
 const FETCH: usize = 8 << 20;
@@ -22,14 +23,48 @@ const FETCH_PARTITION: usize = 2 << 20;
 /// How long it waits for something to hand over, before it looks for new topics and whether somebody wants an end.
 pub(super) const WAIT: Duration = Duration::from_millis(500);
 
+/// Milliseconds that a record waits at most until the cluster takes its time.
+const EARLY_MAX_MS: i64 = 24 * 3600 * 1000;
+
+/// What a topic of the cluster takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    /// Whether it is compacted.
+    pub(super) needs_keys: bool,
+    batch_bytes: i64,
+    /// By how much the time of a record may lie before the present, and after it.
+    before_ms: i64,
+    after_ms: i64,
+    retention_ms: i64,
+}
+
+impl Rules {
+    fn of(settings: &HashMap<String, String>) -> Self {
+        let limit = |key: &str| settings.get(key)?.parse::<i64>().ok().filter(|limit| 0 <= *limit);
+        let time = |key| limit(key).or_else(|| limit("message.timestamp.difference.max.ms")).unwrap_or(i64::MAX);
+        Rules {
+            needs_keys: settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
+            batch_bytes: limit("max.message.bytes").unwrap_or(BATCH_BYTES),
+            before_ms: time("message.timestamp.before.max.ms"),
+            after_ms: time("message.timestamp.after.max.ms"),
+            retention_ms: limit("retention.ms").unwrap_or(i64::MAX),
+        }
+    }
+
+    /// Whether waiting can help a record whose time was refused. If this machine finds the time in order, one of the clocks is off.
+    pub(super) fn may_take_later(self, time: Timestamp, now: Timestamp) -> bool {
+        let latest = now.saturating_add(self.after_ms).saturating_add(EARLY_MAX_MS);
+        (now.saturating_sub(self.before_ms)..=latest).contains(&time)
+    }
+}
+
 /// A partition that is handed over.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) partition: Arc<Partition>,
     /// The topic on the cluster.
     pub(super) target: String,
-    /// Whether that topic is compacted.
-    pub(super) needs_keys: bool,
+    pub(super) rules: Rules,
     /// Under which its place is written down there.
     key: String,
     /// Everything before is on the cluster.
@@ -38,7 +73,11 @@ pub(super) struct Part {
     sent: Offset,
     /// The last record that was sent.
     last: Option<Mark>,
-    /// Why no more of it can be read.
+    /// The last record that is on the cluster.
+    last_handed_over: Option<Mark>,
+    /// The end of what was committed here when the session took it on: where a run stops that is to end.
+    goal: Offset,
+    /// Why it does not go on, until the next try.
     blocked: Option<Error>,
 }
 
@@ -50,10 +89,6 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub(super) fn offset(self) -> Offset {
-        self.offset
-    }
-
     pub(super) fn of(record: &Record<'_>) -> Self {
         let mut crc = crc32fast::Hasher::new();
         crc.update(&record.timestamp().to_be_bytes());
@@ -77,6 +112,8 @@ pub(super) struct Source {
     pub(super) lost: u64,
     /// The least that a topic of the cluster takes as a batch.
     pub(super) batch_bytes: i64,
+    /// Whether the two sides have turned out not to fit, so that only another id helps.
+    pub(super) needs_new_id: bool,
 }
 
 impl Source {
@@ -84,7 +121,15 @@ impl Source {
         let options = FetchOptions::new().max_bytes(FETCH).max_partition_bytes(FETCH_PARTITION);
         let at_once = options.isolation_level(IsolationLevel::ReadCommitted);
         let fetcher = Fetcher::new(at_once.clone().max_wait(WAIT));
-        Source { parts: HashMap::new(), fetcher, at_once, places, lost: 0, batch_bytes: BATCH_BYTES }
+        Source {
+            parts: HashMap::new(),
+            fetcher,
+            at_once,
+            places,
+            lost: 0,
+            batch_bytes: BATCH_BYTES,
+            needs_new_id: false,
+        }
     }
 
     pub(super) fn waker(&self) -> Waker {
@@ -92,7 +137,13 @@ impl Source {
     }
 
     /// Takes on topics that have come, and drops those that are gone.
-    pub(super) fn follow_topics(&mut self, engine: &Engine, config: &MirrorConfig, cluster: &Admin) -> Outcome<()> {
+    pub(super) fn follow_topics(
+        &mut self,
+        engine: &Engine,
+        config: &MirrorConfig,
+        cluster: &Admin,
+        backlog: &Backlog,
+    ) -> Outcome<()> {
         let topics = config.local_topics(engine).map_err(Failure::Lasting)?;
         let there: Vec<_> = topics.iter().flat_map(|topic| topic.partitions()).map(Arc::as_ptr).collect();
         let gone = self.parts.iter().filter(|(_, part)| !there.contains(&Arc::as_ptr(&part.partition)));
@@ -107,10 +158,8 @@ impl Source {
             }
             let (target, described, count) = (config.target(topic.name()), topic.describe(), topic.partition_count());
             let there = cluster.ensure_topic(&target, count, described.config())?;
-            let settings = cluster.settings(&target)?;
-            let needs_keys = settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
-            let limit = settings.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
-            self.batch_bytes = self.batch_bytes.min(limit.unwrap_or(BATCH_BYTES)).max(1);
+            let rules = Rules::of(&cluster.settings(&target)?);
+            self.batch_bytes = self.batch_bytes.min(rules.batch_bytes).max(1);
             if there < count {
                 let text = format!(
                     "topic {target} has {there} partitions on the cluster and {count} here: add partitions there"
@@ -120,9 +169,16 @@ impl Source {
             for partition in topic.partitions() {
                 if !self.parts.contains_key(partition.name()) {
                     let name = partition.name();
-                    self.add(partition, target.clone(), needs_keys, described.id()).map_err(Failure::Lasting)?;
-                    let was_handed_over = self.parts.get(name).is_some_and(|part| 0 < part.handed_over);
-                    if was_handed_over && cluster.end(&target, name.partition())? == 0 {
+                    self.add(partition, target.clone(), rules, described.id(), backlog).map_err(Failure::Lasting)?;
+                    let Some(part) = self.parts.get(name) else { continue };
+                    let age = time_at(partition, part.sent).map(|time| engine.clock.now().saturating_sub(time));
+                    if age.is_some_and(|age| rules.retention_ms < age) {
+                        tracing::warn!(
+                            "{name} has records older than retention.ms of {target}: the cluster will delete them soon"
+                        );
+                    }
+                    if part.last_handed_over.is_some() && cluster.ends(&target, name.partition())?.1 == 0 {
+                        self.needs_new_id = true;
                         // Nothing may be deleted here that is not there.
                         let text = format!(
                             "topic {target} has had records of {name} on the cluster, and is empty: it was deleted, and made again. \
@@ -136,7 +192,14 @@ impl Source {
         Ok(())
     }
 
-    fn add(&mut self, partition: &Arc<Partition>, target: String, needs_keys: bool, topic_id: [u8; 16]) -> Result<()> {
+    fn add(
+        &mut self,
+        partition: &Arc<Partition>,
+        target: String,
+        rules: Rules,
+        topic_id: [u8; 16],
+        backlog: &Backlog,
+    ) -> Result<()> {
         let topic: String = topic_id.iter().map(|byte| format!("{byte:02x}")).collect();
         let key = format!("{topic}-{}", partition.name().partition());
         let (place, last) = self.places.get(&key).map_or((0, None), |text| read_place(text));
@@ -144,20 +207,34 @@ impl Source {
         let is_other =
             end < place || last.is_some_and(|last| mark_at(partition, last.offset).is_some_and(|here| here != last));
         if is_other {
+            self.needs_new_id = true;
             let text = format!(
                 "the cluster has other records below {place} than the log: the directory is an older copy, or a power cut took \
                  the end of the log. Give the mirror another id to hand its records over once more"
             );
             return Err(Error::illegal_state(text).in_partition(partition.name()));
         }
-        self.lost += (start - place).max(0).unsigned_abs();
+        let accounted = backlog.place(partition.name()).unwrap_or(start).max(place);
+        self.lost += (start - accounted).max(0).unsigned_abs();
+        let goal = partition.last_stable_offset()?;
         let place = place.max(start);
         self.fetcher.add(Arc::clone(partition), place)?;
         let partition = Arc::clone(partition);
         let name = partition.name().clone();
         self.parts.insert(
             name,
-            Part { partition, target, needs_keys, key, handed_over: place, sent: place, last: None, blocked: None },
+            Part {
+                partition,
+                target,
+                rules,
+                key,
+                handed_over: place,
+                sent: place,
+                last,
+                last_handed_over: last,
+                goal,
+                blocked: None,
+            },
         );
         Ok(())
     }
@@ -188,29 +265,45 @@ impl Source {
         let Some(part) = self.parts.get_mut(&name) else { return };
         let start = part.partition.log_start().unwrap_or(0);
         if part.sent < start && matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) {
-            self.lost += (start - part.sent).unsigned_abs();
-            part.sent = start;
-            let _ = self.fetcher.seek(&name, start); // it is there
+            // Not behind records of an open transaction: an abort would count the gap again.
+            if part.sent == part.handed_over {
+                self.lost += (start - part.sent).unsigned_abs();
+                (part.sent, part.handed_over) = (start, start);
+                let _ = self.fetcher.seek(&name, start); // it is there
+            }
             return;
         }
         self.block(&name, error);
     }
 
-    /// Reads no more of a partition. What was sent of it stays sent.
+    /// Reads no more of a partition until the next [`retry`](Source::retry). What was sent of it stays sent.
     pub(super) fn block(&mut self, name: &TopicPartition, error: Error) {
-        tracing::error!("the mirror leaves a partition out: {error}");
         self.fetcher.remove(name);
         if let Some(part) = self.parts.get_mut(name) {
             part.blocked = Some(error);
         }
     }
 
+    /// Tries the partitions again that are left out.
+    pub(super) fn retry(&mut self) {
+        for part in self.parts.values_mut() {
+            if part.blocked.take().is_some() {
+                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // it was removed
+            }
+        }
+    }
+
+    /// Whether there is no partition to read.
+    pub(super) fn is_idle(&self) -> bool {
+        self.parts.values().all(|part| part.blocked.is_some())
+    }
+
     /// Why a partition is left out.
     pub(super) fn blocked(&self) -> Option<Error> {
-        let blocked = self.parts.values().filter_map(|part| part.blocked.clone());
-        blocked.min_by_key(|error| error.partition().cloned()).filter(|error| {
-            !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) // deleted: the next look drops it
-        })
+        let is_deleted = |error: &&Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+        let blocked = self.parts.values().filter_map(|part| part.blocked.as_ref());
+        // The next look drops what is deleted.
+        blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition().cloned()).cloned()
     }
 
     /// Says that everything before `offset` is in the transaction, and which record was the last.
@@ -233,15 +326,18 @@ impl Source {
         moved.map(place).collect()
     }
 
-    /// The transaction is committed.
-    pub(super) fn note_committed(&mut self) {
-        self.parts.values_mut().for_each(|part| part.handed_over = part.sent);
+    /// The transaction is committed. `moved` hears of each partition that was in it, and its new place.
+    pub(super) fn note_committed(&mut self, mut moved: impl FnMut(&TopicPartition, Offset)) {
+        for (name, part) in self.parts.iter_mut().filter(|(_, part)| part.handed_over < part.sent) {
+            (part.handed_over, part.last_handed_over) = (part.sent, part.last);
+            moved(name, part.sent);
+        }
     }
 
     /// The transaction is aborted: everything in it comes again.
     pub(super) fn rewind(&mut self) {
-        for (name, part) in &mut self.parts {
-            part.sent = part.handed_over;
+        for (name, part) in self.parts.iter_mut().filter(|(_, part)| part.handed_over < part.sent) {
+            (part.sent, part.last) = (part.handed_over, part.last_handed_over);
             if part.blocked.take().is_some() {
                 let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // it was removed
             } else {
@@ -250,10 +346,9 @@ impl Source {
         }
     }
 
-    /// Offsets that are still to be handed over, of partitions that can be read.
-    pub(super) fn backlog(&self) -> u64 {
-        let open = self.parts.values().filter(|part| part.blocked.is_none());
-        open.map(|part| (part.partition.high_watermark().unwrap_or(0) - part.handed_over).max(0).unsigned_abs()).sum()
+    /// Whether each partition has reached its goal, or is left out.
+    pub(super) fn is_done(&self) -> bool {
+        self.parts.values().all(|part| part.blocked.is_some() || part.goal <= part.handed_over)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::backlog::pattern_of;
 use super::config::MirrorConfig;
 use super::source::Source;
 use crate::broker::Engine;
@@ -21,9 +22,10 @@ pub(super) fn hold(engine: &Engine, config: &MirrorConfig) -> Result<()> {
     Ok(())
 }
 
-/// Deletes what is on the cluster and what every local group that reads the topic has passed.
-pub(super) fn free(engine: &Engine, source: &Source) -> Result<()> {
-    let readers = readers(engine)?;
+/// Deletes what is on the cluster and what every local group that reads the topic has passed. Other mirrors are such groups; `own`
+/// is that of this one.
+pub(super) fn free(engine: &Engine, source: &Source, own: &str) -> Result<()> {
+    let readers = readers(engine, own)?;
     for (name, part) in &source.parts {
         // A group that has read any partition of a topic has the others still to read, unless it says otherwise.
         let places = readers.get(name.topic()).into_iter().flatten();
@@ -39,14 +41,20 @@ pub(super) fn free(engine: &Engine, source: &Source) -> Result<()> {
 }
 
 /// Of each topic that groups read how far each of them has come, by the numbers of the partitions.
-fn readers(engine: &Engine) -> Result<HashMap<String, Vec<BTreeMap<i32, Offset>>>> {
+fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<BTreeMap<i32, Offset>>>> {
     let mut groups: Vec<Vec<(TopicPartition, Offset)>> = Vec::new();
-    for group in engine.coordinator.describe_all() {
+    for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != own) {
+        // A mirror also needs the topics that it has not seen yet. Its places come behind these, and replace them.
+        let mut wanted = Vec::new();
+        if let Some(pattern) = pattern_of(&group) {
+            let topics = engine.topics.all().into_iter().filter(|topic| pattern.matches(topic.name()));
+            wanted.extend(topics.map(|topic| (TopicPartition::new(&**topic.name(), 0), 0)));
+        }
         let committed = |offset: crate::group::GroupOffset| {
             let place = offset.committed.as_ref().map_or(0, |place| place.offset());
             (offset.partition, place)
         };
-        groups.push(group.offsets.into_iter().map(committed).collect());
+        groups.push(wanted.into_iter().chain(group.offsets.into_iter().map(committed)).collect());
     }
     for listing in engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
         let group = engine.shares.describe(&listing.group)?;

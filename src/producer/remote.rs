@@ -248,10 +248,10 @@ impl RemoteProducer {
     async fn send_now_or_later(&self, record: ProducerRecord<'_>, waits: bool) -> Result<Ack> {
         self.check_open()?;
         if self.interceptors.is_empty() {
-            return self.acknowledge(self.place(&record, waits).await);
+            return self.acknowledge(self.place(&record, waits).await, waits);
         }
         let owned = self.interceptors.on_send(&record);
-        let sent = self.acknowledge(self.place(&owned.as_record(), waits).await);
+        let sent = self.acknowledge(self.place(&owned.as_record(), waits).await, waits);
         match &sent {
             Ok(ack) => {
                 let (interceptors, headers) = (self.interceptors.clone(), owned.headers);
@@ -263,8 +263,10 @@ impl RemoteProducer {
     }
 
     /// What `send` returns, and what comes with the acknowledgement.
-    fn acknowledge(&self, sent: Result<Ack>) -> Result<Ack> {
+    fn acknowledge(&self, sent: Result<Ack>, waits: bool) -> Result<Ack> {
+        let fits_later = |error: &Error| matches!(error.kind(), ErrorKind::BufferExhausted { requested, limit } if requested <= limit);
         match sent {
+            Err(error) if !waits && fits_later(&error) => Err(error), // `try_send` gives the record back: nothing has failed
             Err(error)
                 if !matches!(
                     error.kind(),

@@ -3,11 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use thalweg::serialization::{StringDeserializer, StringSerializer};
+use thalweg::serialization::{
+    AddedHeaders, Schemas, Serializer, SerializerError, StringDeserializer, StringSerializer,
+};
 use thalweg::{
     AssignmentStrategy, AsyncCommitter, AutoOffsetReset, Consumer, ConsumerConfig, ErrorKind, IsolationLevel,
     ListenerResult, OffsetAndMetadata, Producer, ProducerConfig, ProducerRecord, Rebalance, RebalanceListener,
-    TopicPartition, typed,
+    RecordPart, TopicPartition, typed,
 };
 
 use crate::store::{Store, group};
@@ -30,13 +32,17 @@ pub(crate) const PROMISES: &[Promise] = &[
     ("a subscription can end at any moment", subscriptions_can_end),
     ("a subscription can end before the group's answer is polled", an_unpolled_subscription_ends),
     ("a flush ends lingering", a_flush_ends_lingering),
+    ("try_send gives a record back for which there is no memory", try_send_gives_back),
     ("a listener can seek and commit", a_listener_can_seek),
     ("commits can be left to themselves", commits_in_the_background),
+    ("commits are made before the subscription ends", commits_come_before_the_end),
+    ("a pattern without a match has no partitions", a_pattern_can_lose_its_topics),
     ("another thread can end a poll", a_poll_can_be_ended),
     ("mistakes are told", mistakes_are_told),
     ("policies say where to begin", policies_say_where_to_begin),
     ("positions outside of the log follow the policy", lost_positions_are_reset),
     ("records have types", records_have_types),
+    ("a serializer can have a schema", a_serializer_can_have_a_schema),
     ("tasks can wait", tasks_can_wait),
     ("a transaction counts as a whole or not at all", transactions_are_whole),
     ("a transactional id belongs to its newest producer", zombies_are_fenced),
@@ -361,6 +367,66 @@ fn a_flush_ends_lingering(store: &Store) {
     let small = store.try_producer(ProducerConfig::new().buffer_memory(20_000)).unwrap();
     let large = small.send(ProducerRecord::new(&topic, &vec![7; 30_000])).unwrap().wait().unwrap_err();
     assert!(matches!(large.kind(), ErrorKind::BufferExhausted { .. } | ErrorKind::RecordTooLarge { .. }), "{large}");
+}
+
+fn try_send_gives_back(store: &Store) {
+    let (topic, value) = (store.topic(1), [7; 1000]);
+    let config = ProducerConfig::new().buffer_memory(40_000).linger(Duration::from_secs(20));
+    let producer = store.try_producer(config.transactional_id(&topic)).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    let mut taken = Vec::new();
+    for _ in 0..200 {
+        match producer.try_send(ProducerRecord::new(&topic, &value)) {
+            Ok(ack) => taken.push(ack),
+            Err(full) => {
+                assert!(matches!(full.error.kind(), ErrorKind::BufferExhausted { .. }), "{}", full.error);
+                assert_eq!(full.record.get_value(), Some(&value[..]));
+            }
+        }
+    }
+    producer.commit_transaction().unwrap();
+    assert!(!taken.is_empty() && taken.into_iter().all(|ack| ack.wait().is_ok()));
+}
+
+fn commits_come_before_the_end(store: &Store) {
+    let topic = store.topic_with(&["a"]);
+    let (mut consumer, partition) = assigned(store, &topic);
+    assert_eq!(values(&mut consumer, 1), ["a"]);
+    let commits: Vec<_> = (0..5).map(|_| consumer.commit_async()).collect();
+    consumer.unsubscribe().unwrap();
+    assert!(commits.into_iter().all(|commit| commit.wait().is_ok()));
+    assert_eq!(consumer.committed(&[partition]).unwrap()[0].1.as_ref().map(OffsetAndMetadata::offset), Some(1));
+}
+
+fn a_pattern_can_lose_its_topics(store: &Store) {
+    let topic = store.topic_with(&["a", "b"]);
+    let (mut consumer, positions) = (store.consumer(group(&topic)), Arc::default());
+    consumer.subscribe_pattern(&topic, Own(Arc::clone(&positions))).unwrap();
+    assert_eq!(values(&mut consumer, 1), ["b"]);
+    consumer.subscribe_pattern("no-such-topic", Own(Arc::clone(&positions))).unwrap();
+    poll_until(&mut [consumer], |members| members[0].assignment().is_empty());
+    assert_eq!(positions.lock().unwrap().first(), Some(&2));
+}
+
+/// Has its schema kept, as the Avro serializer does.
+struct WithSchema;
+
+impl Serializer<str> for WithSchema {
+    fn serialize(&self, _: &str, _: &mut AddedHeaders, value: &str, out: &mut Vec<u8>) -> Result<(), SerializerError> {
+        out.extend_from_slice(value.as_bytes());
+        Ok(())
+    }
+
+    fn use_schemas(&mut self, _: RecordPart, schemas: &Arc<dyn Schemas>) -> Result<(), SerializerError> {
+        schemas.add(b"id", "\"string\"", &|_| Ok(()))
+    }
+}
+
+fn a_serializer_can_have_a_schema(store: &Store) {
+    let topic = store.topic(1);
+    let producer = typed::Producer::<str, str>::checked(store.producer(), StringSerializer, WithSchema).unwrap();
+    producer.send(typed::Record::new(&topic, "figs")).unwrap().wait().unwrap();
 }
 
 /// Begins at the second record, and commits when it has to go.

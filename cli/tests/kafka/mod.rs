@@ -68,10 +68,11 @@ impl Kafka {
         let advertised = format!("advertised.listeners=PLAINTEXT://{}", self.address());
         let settings = [
             "auto.create.topics.enable=true",
+            "offsets.topic.num.partitions=1", // the default 50 slow down each start
             "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
             &advertised,
         ];
-        let started = script(&[["start", &self.data(), &self.port.to_string()], settings].concat());
+        let started = script(&[&["start", &self.data(), &self.port.to_string()][..], &settings].concat());
         if started.status.code() == Some(SKIPPED) {
             println!("{}", String::from_utf8_lossy(&started.stderr).trim());
             return false;

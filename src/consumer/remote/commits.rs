@@ -12,6 +12,9 @@ use crate::sync::{Arc, Ordering};
 use crate::topic::Outcome;
 use crate::types::TopicPartition;
 
+/// What will tell the outcome of a commit, if there was something to send.
+type Sent = Result<Option<Arc<Outcome<Result<()>>>>>;
+
 impl RemoteConsumer {
     pub(in crate::consumer) fn moment(&self) -> (Option<i32>, u64) {
         (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.count())
@@ -116,13 +119,18 @@ impl RemoteConsumer {
 
     pub(super) fn commit_and_go_on(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>) -> CommitAck {
         self.tell_commits();
-        let sent = self.send(&offsets).map(|sent| sent.map_or(Underway::Nothing, Underway::Cluster));
+        let sent = self.send(&offsets);
+        self.follow_commit(offsets, sent)
+    }
+
+    fn follow_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>, sent: Sent) -> CommitAck {
+        let sent = sent.map(|sent| sent.map_or(Underway::Nothing, Underway::Cluster));
         let commit = Commit::new(offsets, sent, &self.is_closing);
         self.commits.push(&commit);
         CommitAck::new(commit)
     }
 
-    fn send(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Option<Arc<Outcome<Result<()>>>>> {
+    fn send(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Sent {
         self.reader.check_open()?;
         self.failures.check_fatal()?;
         self.group()?;
@@ -142,15 +150,38 @@ impl RemoteConsumer {
 
     pub(super) fn auto_commit_if_due(&mut self) {
         let Some(interval) = self.auto_commit.interval() else { return };
+        if let Some(committed) = self.last_auto_commit.as_ref().and_then(|commit| commit.look()) {
+            self.last_auto_commit = None;
+            if committed.is_err() {
+                self.auto_commit.note_moved(); // or it would be repeated only with the next record
+            }
+        }
         let now = now();
         if self.auto_commit.next_due().is_none_or(|due| now < due) {
             return;
         }
-        let offsets = self.consumed();
-        if !offsets.is_empty() {
-            drop(self.commit_and_go_on(offsets)); // it is logged if it fails
-        }
-        self.auto_commit.note_committed(false);
+        self.auto_commit_and_go_on();
         self.auto_commit.set_due(now + interval);
+    }
+
+    pub(super) fn auto_commit_and_go_on(&mut self) {
+        let offsets = self.consumed();
+        self.auto_commit.note_committed(false);
+        if !offsets.is_empty() {
+            self.tell_commits();
+            let sent = self.send(&offsets);
+            self.auto_commit.note_committed(sent.is_err());
+            self.last_auto_commit = sent.clone().ok().flatten();
+            drop(self.follow_commit(offsets, sent)); // it is logged if it fails
+        }
+    }
+
+    /// Has commits fail that are not sent yet: their partitions may be somebody else's from now on. Those that the application has
+    /// made while it had the partitions get `time` to go out first.
+    pub(super) fn end_generation(&self, time: Duration) {
+        if let Some(last) = &self.last_commit {
+            last.wait(Some(now() + time)); // they are sent one after the other
+        }
+        self.generation.fetch_add(1, Ordering::AcqRel);
     }
 }

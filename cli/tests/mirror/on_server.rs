@@ -1,0 +1,410 @@
+//! The mirror with thalweg's own server as the cluster, which starts at once.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use thalweg::kafka::{Mirror, MirrorConfig};
+use thalweg::server::{ServerConfig, set_password};
+use thalweg::testing::{TestServer, server, server_with};
+use thalweg::{
+    Acks, Broker, BrokerConfig, ErrorKind, IsolationLevel, ProducerConfig, ProducerRecord, StoreFullPolicy,
+    TopicConfig, TopicPartition,
+};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A broker with the topic `t`, of one partition.
+fn local_with(config: BrokerConfig, topic: TopicConfig) -> (TempDir, Broker) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open_with(dir.path(), config.store_reserve_bytes(0)).unwrap();
+    broker.create_topic("t", 1, topic).unwrap();
+    (dir, broker)
+}
+
+fn local() -> (TempDir, Broker) {
+    local_with(BrokerConfig::new(), TopicConfig::new())
+}
+
+fn first(topic: &str) -> TopicPartition {
+    TopicPartition::new(topic, 0)
+}
+
+fn put(broker: &Broker, topic: &str, values: &[&str]) {
+    let records = values.iter().map(|value| ProducerRecord::new(topic, *value));
+    broker.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
+}
+
+fn put_at(broker: &Broker, topic: &str, value: &str, time: i64) {
+    let record = ProducerRecord::new(topic, value).timestamp(time);
+    broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
+}
+
+/// The committed values of a topic's first partition; none if there is no such topic.
+fn values(broker: &Broker, topic: &str) -> Vec<String> {
+    let Ok(partition) = broker.partition(&first(topic)) else { return Vec::new() };
+    let options = thalweg::fetch::FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
+    let (mut offset, mut found) = (partition.log_start().unwrap(), Vec::new());
+    while offset < partition.last_stable_offset().unwrap() {
+        let records = partition.fetch(offset, &options).unwrap().decode(true).unwrap();
+        found.extend(records.iter().map(|record| String::from_utf8(record.value().unwrap().to_vec()).unwrap()));
+        offset = records.next_offset();
+    }
+    found
+}
+
+fn to(cluster: &TestServer) -> MirrorConfig {
+    MirrorConfig::new(cluster.bootstrap_servers()).tries(1).property("compression.type", "none")
+}
+
+fn once(broker: &Broker, config: MirrorConfig) -> Mirror {
+    let mirror = broker.mirror(config).unwrap();
+    mirror.run_once().unwrap();
+    mirror
+}
+
+#[track_caller]
+fn eventually(mut is_so: impl FnMut() -> bool) {
+    let until = Instant::now() + Duration::from_secs(90);
+    while !is_so() {
+        assert!(Instant::now() < until, "it never came about");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Runs a mirror while `work` is done, and returns how the run ended.
+fn running(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
+    struct Stops<'a>(&'a Mirror);
+    impl Drop for Stops<'_> {
+        fn drop(&mut self) {
+            eprintln!("{:?}", self.0.stats()); // shown if the test fails
+            self.0.stop();
+        }
+    }
+    std::thread::scope(|scope| {
+        let (run, stops) = (scope.spawn(|| mirror.run()), Stops(mirror));
+        work(&|| run.is_finished());
+        drop(stops);
+        run.join().unwrap()
+    })
+}
+
+fn now() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+#[test]
+fn a_log_need_not_start_at_0_and_a_gap_is_counted_once() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    let partition = broker.partition(&first("t")).unwrap();
+    put(&broker, "t", &["a", "b", "c"]);
+    partition.delete_records(2).unwrap();
+    assert_eq!(once(&broker, to(&cluster)).stats().lost, 0, "they are older than the mirror");
+    put(&broker, "t", &["d", "e"]);
+    partition.delete_records(5).unwrap();
+    assert_eq!(once(&broker, to(&cluster)).stats().lost, 2);
+    assert_eq!(once(&broker, to(&cluster)).stats().lost, 0);
+    assert_eq!(values(cluster.broker(), "t"), ["c"]);
+}
+
+#[test]
+fn only_committed_local_transactions_are_handed_over() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    let producer = broker.producer(ProducerConfig::new().transactional_id("app")).unwrap();
+    producer.init_transactions().unwrap();
+    let begin = |value| {
+        producer.begin_transaction().unwrap();
+        producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
+    };
+    begin("aborted");
+    producer.abort_transaction().unwrap();
+    once(&broker, to(&cluster));
+    begin("open");
+    assert_eq!(once(&broker, to(&cluster)).stats().backlog, 1, "the run does not wait for it");
+    assert!(values(cluster.broker(), "t").is_empty());
+    producer.commit_transaction().unwrap();
+    once(&broker, to(&cluster));
+    eventually(|| values(cluster.broker(), "t") == ["open"]);
+}
+
+#[test]
+fn a_run_that_is_to_end_does_not_chase_the_application() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    let (mirror, producer) = (broker.mirror(to(&cluster)).unwrap(), broker.producer(ProducerConfig::new()).unwrap());
+    put(&broker, "t", &["a"]);
+    std::thread::scope(|scope| {
+        let run = scope.spawn(|| mirror.run_once());
+        for _ in 0..60_000 {
+            if run.is_finished() {
+                return run.join().unwrap().unwrap();
+            }
+            producer.send(ProducerRecord::new("t", "more")).unwrap().wait().unwrap();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        panic!("it goes on as long as the application does");
+    });
+    eventually(|| values(cluster.broker(), "t").first().is_some_and(|value| value == "a"));
+}
+
+#[test]
+fn a_topic_that_is_made_there_keeps_old_records() {
+    let cluster = server().unwrap();
+    let (_dir, broker) = local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(30 * DAY)));
+    let retention = |topic| {
+        let settings = cluster.broker().topic(topic).unwrap().config().to_properties();
+        settings.into_iter().find(|(key, _)| *key == "retention.ms").unwrap().1
+    };
+    once(&broker, to(&cluster).holds_records(false).rename(|_| "kept".to_owned()));
+    once(&broker, to(&cluster).id("holds"));
+    assert_eq!([retention("kept"), retention("t")], ["2592000000", "-1"]);
+}
+
+#[test]
+fn mirrors_to_two_clusters_leave_each_other_their_records() {
+    let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
+    put(&broker, "t", &["a"]);
+    drop(broker.mirror(to(&other)).unwrap());
+    broker.create_topic("later", 1, TopicConfig::new()).unwrap();
+    put(&broker, "later", &["b"]);
+    once(&broker, to(&one));
+    assert_eq!([values(&broker, "t"), values(&broker, "later")], [["a"], ["b"]]);
+    once(&broker, to(&other));
+    eventually(|| values(other.broker(), "t") == ["a"] && values(other.broker(), "later") == ["b"]);
+    assert!(values(&broker, "t").is_empty() && values(&broker, "later").is_empty());
+}
+
+#[test]
+fn the_later_of_two_mirrors_with_one_id_goes_on() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    let earlier = broker.mirror(to(&cluster)).unwrap();
+    put(&broker, "t", &["a"]);
+    let ended = running(&earlier, |has_ended| {
+        eventually(|| earlier.stats().handed_over == 1);
+        once(&broker, to(&cluster));
+        put(&broker, "t", &["b"]);
+        eventually(has_ended);
+    });
+    assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("another mirror")), "{ended:?}");
+    once(&broker, to(&cluster));
+    eventually(|| values(cluster.broker(), "t") == ["a", "b"]);
+}
+
+#[test]
+fn settings_that_would_break_exactly_once_are_refused() {
+    let (_dir, broker) = local();
+    let with = |key, value| broker.mirror(MirrorConfig::new("127.0.0.1:1").property(key, value)).map(drop);
+    assert!(with("isolation.level", "read_uncommitted").unwrap_err().to_string().contains("isolation.level"));
+    assert!(with("topic.auto.offset.reset", "latest").is_err() && with("isolation.level", "read_committed").is_ok());
+}
+
+/// Sends records of 10,000 bytes until one is refused or there are `count`, and returns their number.
+fn fill(broker: &Broker, count: usize) -> usize {
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    (0..count).take_while(|_| producer.send(ProducerRecord::new("t", &[b'x'; 10_000])).unwrap().wait().is_ok()).count()
+}
+
+#[test]
+fn a_refused_record_does_not_keep_a_full_store_full_and_can_be_sent_again() {
+    let cluster = server().unwrap();
+    let (_dir, broker) = local_with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), TopicConfig::new());
+    cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(50_000)).unwrap();
+    let large = "y".repeat(60_000);
+    put(&broker, "t", &[&large]);
+    let count = fill(&broker, 1000);
+    assert!(count < 1000);
+    let mirror = once(&broker, to(&cluster));
+    assert_eq!((mirror.stats().handed_over, mirror.stats().put_aside), (count as u64, 1));
+
+    cluster.broker().alter_topic("t", TopicConfig::new()).unwrap();
+    assert_eq!(broker.redrive("mirror", |_| true, None).unwrap().sent, 1);
+    mirror.run_once().unwrap();
+    eventually(|| values(cluster.broker(), "t").get(count) == Some(&large));
+}
+
+#[test]
+fn what_a_full_store_drops_is_counted_in_the_metrics() {
+    let cluster = server().unwrap();
+    let config = BrokerConfig::new().store_max_bytes(Some(3 << 20)).store_full_policy(StoreFullPolicy::DropOldest);
+    let config = config.metrics_file(true).metrics_interval(Duration::from_millis(100));
+    let (dir, broker) = local_with(config, TopicConfig::new().segment_bytes(1 << 20));
+    let mirror = broker.mirror(to(&cluster).id("m")).unwrap();
+    assert_eq!(fill(&broker, 400), 400);
+    cluster.broker().create_topic("wide", 1, TopicConfig::new()).unwrap();
+    broker.create_topic("wide", 2, TopicConfig::new()).unwrap();
+    mirror.run_once().unwrap_err();
+    broker.delete_topic("wide").unwrap();
+    mirror.run_once().unwrap();
+    let stats = mirror.stats();
+    assert!(0 < stats.lost && stats.lost + stats.handed_over == 400, "{stats:?}");
+    let numbers = [("backlog", 0), ("failing", 0), ("lag_seconds", 0), ("lost_total", stats.lost)];
+    let numbers = numbers.into_iter().chain([("handed_over_total", stats.handed_over)]);
+    let lines: Vec<_> =
+        numbers.map(|(name, number)| format!("thalweg_mirror_{name}{{mirror=\"m\"}} {number}")).collect();
+    eventually(|| {
+        let text = std::fs::read_to_string(dir.path().join("thalweg.prom")).unwrap_or_default();
+        let is_error =
+            |line: &str| line.starts_with("thalweg_mirror_last_error_seconds") && line.contains("topic wide");
+        lines.iter().all(|wanted| text.lines().any(|line| line == wanted)) && text.lines().any(is_error)
+    });
+}
+
+#[test]
+fn a_record_above_the_clients_own_limits_is_put_aside() {
+    for (key, value) in [("message.max.bytes", "2000"), ("queue.buffering.max.kbytes", "2")] {
+        let (cluster, (_dir, broker)) = (server().unwrap(), local());
+        put(&broker, "t", &["a", &"x".repeat(3000), "b"]);
+        once(&broker, to(&cluster).property(key, value));
+        eventually(|| values(cluster.broker(), "t") == ["a", "b"]);
+        assert!(broker.dead_letters("mirror").unwrap()[0].message.contains(key));
+    }
+}
+
+#[test]
+fn a_wrong_time_holds_up_only_its_partition_and_only_if_waiting_helps() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    let strict =
+        TopicConfig::new().message_timestamp_before_max(DAY).message_timestamp_after_max(Duration::from_secs(60));
+    cluster.broker().create_topic("t", 1, strict).unwrap();
+    broker.create_topic("other", 1, TopicConfig::new()).unwrap();
+    for (value, time) in [("ancient", 1), ("a", now()), ("early", now() + 3_000_000), ("b", now())] {
+        put_at(&broker, "t", value, time);
+    }
+    let mirror = broker.mirror(to(&cluster)).unwrap();
+    let ended = running(&mirror, |_| {
+        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("is a clock off?")));
+        put(&broker, "other", &["c"]);
+        eventually(|| values(cluster.broker(), "other") == ["c"] && values(cluster.broker(), "t") == ["a"]);
+        cluster.broker().alter_topic("t", TopicConfig::new().message_timestamp_after_max(DAY)).unwrap();
+        eventually(|| values(cluster.broker(), "t") == ["a", "early", "b"]);
+    });
+    assert_eq!((ended.is_ok(), mirror.stats().put_aside), (true, 1));
+}
+
+/// A cluster on which alice, with the password `right`, may do all but what is denied.
+fn guarded(files: &Path, denied: &str) -> TestServer {
+    set_password(files.join("users"), "alice", "right").unwrap();
+    let all = ["topic *", "group *", "transactional-id *", "cluster"].map(|what| format!("allow * all {what}\n"));
+    std::fs::write(files.join("rules"), all.concat() + denied).unwrap();
+    let config = ServerConfig::new().credentials_file(files.join("users")).sasl_plain_without_tls(true);
+    server_with(BrokerConfig::new().store_reserve_bytes(0), config.acl_file(files.join("rules"))).unwrap()
+}
+
+/// Why a run with this password ends by itself, or what it waits for.
+fn refusal(denied: &str, password: &str, ends: bool) -> String {
+    let (files, (_dir, broker)) = (tempfile::tempdir().unwrap(), local());
+    let cluster = guarded(files.path(), denied);
+    put(&broker, "t", &["a"]);
+    let login = [("security.protocol", "SASL_PLAINTEXT"), ("sasl.mechanism", "PLAIN"), ("sasl.username", "alice")];
+    let config = login.into_iter().fold(to(&cluster), |config, (key, value)| config.property(key, value));
+    let mirror = broker.mirror(config.property("sasl.password", password)).unwrap();
+    let ended =
+        running(&mirror, |has_ended| eventually(|| if ends { has_ended() } else { mirror.stats().failure.is_some() }));
+    assert_eq!((ended.is_err(), values(&broker, "t").len()), (ends, 1), "{ended:?}");
+    mirror.stats().failure.unwrap().to_string()
+}
+
+#[test]
+fn refused_credentials_end_a_run() {
+    let text = refusal("", "wrong", true);
+    assert!(text.contains("SASL authentication error"), "{text}");
+}
+
+#[test]
+fn a_cluster_that_allows_no_transactions_ends_a_run() {
+    let text = refusal("deny alice all transactional-id *", "right", true);
+    assert!(text.to_lowercase().contains("transactional id"), "{text}");
+}
+
+#[test]
+fn settings_that_cannot_be_read_are_not_taken_for_none() {
+    let text = refusal("deny alice describe-configs topic t", "right", false);
+    assert!(text.contains("settings of topic t"), "{text}");
+}
+
+#[test]
+fn groups_are_not_translated_across_other_records() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    put(&broker, "t", &["a", "b", "c"]);
+    broker.alter_group_offsets("g", &[(first("t"), 1.into())]).unwrap();
+    assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups, 1);
+    put(cluster.broker(), "t", &["somebody else's"]);
+    let error = broker.mirror(to(&cluster).groups(true)).unwrap().run_once().unwrap_err();
+    assert!(error.to_string().contains("differ on the two sides"), "{error}");
+    assert_eq!(cluster.broker().group("g").unwrap().offsets[0].committed.as_ref().unwrap().offset(), 1);
+}
+
+/// A broker without topics, and a mirror that copies into it.
+fn copy_from(cluster: &TestServer) -> (TempDir, Broker, Mirror) {
+    let (dir, broker) = local();
+    broker.delete_topic("t").unwrap();
+    let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.bootstrap_servers())).unwrap();
+    (dir, broker, mirror)
+}
+
+#[test]
+fn a_copy_follows_a_quiet_topic_beside_a_busy_one_and_ends_when_a_topic_is_made_again() {
+    let cluster = server().unwrap();
+    let there = cluster.broker();
+    for topic in ["quiet", "busy"] {
+        there.create_topic(topic, 1, TopicConfig::new()).unwrap();
+    }
+    let (_dir, broker, mirror) = copy_from(&cluster);
+    let ended = running(&mirror, |has_ended| {
+        put(there, "quiet", &["a", "b"]);
+        let (producer, until) =
+            (there.producer(ProducerConfig::new()).unwrap(), Instant::now() + Duration::from_secs(90));
+        while values(&broker, "quiet") != ["a", "b"] {
+            assert!(Instant::now() < until);
+            producer.send(ProducerRecord::new("busy", "x")).unwrap().wait().unwrap();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        there.delete_topic("quiet").unwrap();
+        there.create_topic("quiet", 1, TopicConfig::new()).unwrap();
+        put(there, "quiet", &["c"]);
+        eventually(has_ended);
+    });
+    assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("made again")), "{ended:?}");
+    assert_eq!(values(&broker, "quiet"), ["a", "b"]);
+}
+
+#[test]
+fn a_copy_counts_its_backlog_and_once_what_the_cluster_has_deleted() {
+    let cluster = server().unwrap();
+    let there = cluster.broker();
+    there.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let (_dir, broker, mirror) = copy_from(&cluster);
+    put(there, "t", &["a"]);
+    mirror.run_once().unwrap();
+    put(there, "t", &["b", "c"]);
+    there.partition(&first("t")).unwrap().delete_records(3).unwrap();
+    for _ in 0..2 {
+        mirror.run_once().unwrap();
+        assert_eq!((mirror.stats().lost, mirror.stats().backlog), (2, 0));
+    }
+    // The copy takes no more records, so that they stay in the backlog.
+    broker.alter_topic("t", TopicConfig::new().max_message_bytes(1)).unwrap();
+    put(there, "t", &["d", "e", "f"]);
+    assert!(matches!(mirror.run_once().unwrap_err().kind(), ErrorKind::RecordTooLarge { .. }));
+    assert_eq!(mirror.stats().backlog, 3);
+}
+
+#[test]
+fn a_header_whose_name_is_not_utf_8_is_copied() {
+    let cluster = server().unwrap();
+    cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+    // From the attributes on: one record, without a producer, with the value `v` and the header 0xff = `w`.
+    let record = [22, 0, 0, 0, 1, 2, b'v', 2, 2, 0xff, 2, b'w'];
+    let time = now().to_be_bytes();
+    let checked = [&[0; 6][..], &time, &time, &[0xff; 14], &1_i32.to_be_bytes(), &record].concat();
+    let step = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
+    let crc = !checked.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step));
+    let len = (checked.len() as i32 + 9).to_be_bytes();
+    let batch = [&[0; 8][..], &len, &[0, 0, 0, 0, 2], &crc.to_be_bytes(), &checked].concat();
+    cluster.broker().partition(&first("t")).unwrap().append_batch(&batch, Acks::Leader).unwrap();
+    let (_dir, broker, mirror) = copy_from(&cluster);
+    mirror.run_once().unwrap();
+    let fetched = broker.partition(&first("t")).unwrap().fetch(0, &thalweg::fetch::FetchOptions::new()).unwrap();
+    let records = fetched.decode(true).unwrap();
+    let header = records.iter().next().unwrap().headers().next().unwrap();
+    assert_eq!((&*header.key(), header.value()), ("\u{fffd}", Some(&b"w"[..])));
+}
