@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::config::{ShareConsumerConfig, ShareOrder};
+use crate::share::rules::Rules;
+use crate::share::state_record::StateRange;
+use crate::types::Timestamp;
 
 /// Where a record is that is not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
