@@ -1,4 +1,8 @@
 //! What is due, and when.
+//!
+//! An agenda is a heap: an entry cannot be moved or taken back. The [`Timer`](super::Timer), the groups and the locks of share
+//! groups move their times again and again, so each of them has an ordered set. The waits of share groups and scheduled records
+//! are no `Instant`s, and their heaps are built in one go from what a log says.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
