@@ -21,7 +21,7 @@ use thalweg::{
 const MANUAL: &str = include_str!("../src/manual/promises.md");
 
 /// Tests in here cover so many promises at once that they need not name them.
-const NAME_NO_NUMBER: &[&str] = &["tests/power_cut/", "tests/failing_disk/", "src/sys/simulated/"];
+const NAME_NO_NUMBER: &[&str] = &["tests/long/power_cut/", "tests/long/failing_disk/", "src/sys/simulated/"];
 
 /// Which promises each test defends, by `path::function`.
 type Defended = BTreeMap<String, BTreeSet<String>>;

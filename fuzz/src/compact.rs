@@ -1,4 +1,4 @@
-//! Records, compactions and power cuts, compared with a model that holds every record: see `tests/model/runner/compact`.
+//! Records, compactions and power cuts, compared with a model that holds every record: see `tests/long/model/runner/compact`.
 
 use crate::runner::compact::{run, script::decode};
 

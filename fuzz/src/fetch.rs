@@ -1,4 +1,4 @@
-//! A script of fetches, at once and waiting, compared with a model made of vectors: see `tests/model/runner/fetches`.
+//! A script of fetches, at once and waiting, compared with a model made of vectors: see `tests/long/model/runner/fetches`.
 
 use crate::runner::fetches::{run, script::decode};
 

@@ -16,7 +16,7 @@ mod ops;
 pub mod place;
 mod recover;
 /// Shared with the tests of the crate.
-#[path = "../../tests/model/runner/mod.rs"]
+#[path = "../../tests/long/model/runner/mod.rs"]
 pub mod runner;
 
 pub use {

@@ -1,4 +1,4 @@
-//! A script of calls, compared with a model made of vectors: see `tests/model`.
+//! A script of calls, compared with a model made of vectors: see `tests/long/model`.
 
 use crate::runner::{decode::decode, run};
 

@@ -1,6 +1,6 @@
 //! How far a segment goes, published without a lock.
 //!
-//! `tests/loom` runs this file in every interleaving.
+//! `tests/long/loom` runs this file in every interleaving.
 
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::{FilePos, Offset};

@@ -4,7 +4,7 @@
 //! then [`wake`](Waiters::wake). A fence on each side puts the two stores before the two loads, so at least one side
 //! sees the other. While nobody waits for what was reached, `wake` is one load.
 //!
-//! `tests/loom` runs this file in every interleaving.
+//! `tests/long/loom` runs this file in every interleaving.
 //!
 //! No lock is held while somebody is woken: a waker is the application's code, and may come back here.
 

@@ -7,12 +7,12 @@
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once and say where")]
 
 #[expect(dead_code, reason = "what the writer uses and no scenario does")]
-#[path = "../../src/segment/end.rs"]
+#[path = "../../../src/segment/end.rs"]
 mod end;
 mod error;
 mod hand_over;
 #[expect(dead_code, reason = "what the producer uses and no scenario does")]
-#[path = "../../src/producer/memory.rs"]
+#[path = "../../../src/producer/memory.rs"]
 mod memory;
 mod memory_waits;
 mod parts;
@@ -22,7 +22,7 @@ mod sync;
 mod topic;
 mod types;
 #[expect(dead_code, reason = "what the broker uses and no scenario does")]
-#[path = "../../src/topic/waiters.rs"]
+#[path = "../../../src/topic/waiters.rs"]
 mod waiters;
 mod waiting;
 

@@ -148,7 +148,7 @@ pub(crate) fn own() -> Vec<Content> {
 /// Partitions that Kafka wrote. What is in them is what is read before anything happens to them; that this is right,
 /// other tests say.
 pub(crate) fn kafkas() -> Content {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/kafka-4.2.1");
     let mut files = Files::default();
     files.0.insert("meta.properties".into(), b"version=1\nnode.id=1\n".to_vec());
     for partition in ["txns-0", "shapes-0", "rolled-0", "orders-gzip-0"] {
