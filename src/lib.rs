@@ -1,9 +1,10 @@
-//! An embedded, durable log with Kafka's semantics. Topics, partitions, consumer groups and committed offsets live in your
-//! process and in one directory, in Kafka's file format.
+//! An embedded, durable log with Kafka's semantics and file format. Topics, partitions, consumer groups and job queues run in your
+//! process and live in one directory.
 //!
 //! ```
 //! use std::time::Duration;
-//! use thalweg::*;
+//! use thalweg::{AutoOffsetReset, Broker, ConsumerConfig};
+//! use thalweg::{ProducerConfig, ProducerRecord, TopicConfig};
 //!
 //! # fn main() -> thalweg::Result<()> {
 //! # let dir = tempfile::tempdir().unwrap();
@@ -13,7 +14,7 @@
 //!
 //! let producer = broker.producer(ProducerConfig::new())?;
 //! let ack = producer.send(ProducerRecord::new("orders", "two pears").key("alice"))?;
-//! ack.wait()?; // the record is on the disk
+//! ack.wait()?; // the record is on disk
 //!
 //! let config = ConsumerConfig::new().group_id("billing");
 //! let mut consumer = broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest))?;
@@ -21,59 +22,58 @@
 //! for record in consumer.poll(Duration::from_secs(1))?.iter() {
 //!     assert_eq!(record.value(), Some(&b"two pears"[..]));
 //! }
-//! consumer.commit_sync()?; // the group continues from here, also after a restart
+//! consumer.commit_sync()?; // the group resumes here, also after a restart
 //! consumer.close()?;
 //! broker.close()
 //! # }
 //! ```
 //!
-//! # Types
+//! The [`manual`] has one page for each question. Start with [concepts](manual::concepts), [producing](manual::producer) and
+//! [consuming](manual::consumer).
+//!
+//! # Main types
 //!
 //! | type | task |
 //! |---|---|
 //! | [`Broker`] | opens a data directory, manages topics and groups, and creates producers and consumers |
-//! | [`Producer`] | sends [`ProducerRecord`]s; each returns an [`Ack`]. It has [transactions](manual::transactions), too |
-//! | [`Consumer`] | reads as a member of a group, and commits |
-//! | [`queue::Queue`] | gives jobs to workers, and tries them again when they fail |
-//! | [`Partition`], [`Fetcher`] | read by offset, without a group |
-//! | [`typed::Producer`], [`typed::Consumer`] | the same for your own types instead of bytes |
-//! | [`server::Server`](manual::server) | lets Kafka's clients connect |
+//! | [`Producer`] | sends [`ProducerRecord`]s and returns an [`Ack`] for each; supports [transactions](manual::transactions) |
+//! | [`Consumer`] | reads as a member of a group, and commits offsets |
+//! | [`queue::Queue`] | gives jobs to workers, and retries failed jobs |
+//! | [`Partition`], [`fetch::Fetcher`] | read by offset, without a group |
+//! | [`typed::Producer`], [`typed::Consumer`] | send and read your own types instead of bytes |
+//! | [`server::Server`](manual::server) | lets Kafka's clients connect (feature `server`) |
 //! | [`ReadOnlyBroker`] | reads a directory that another process has open |
-//! | [`verify`], [`repair`], [`dump()`] | check, repair and print a directory that is closed |
+//! | [`admin::verify`], [`admin::repair`], [`admin::dump`] | check, repair and print a closed directory |
 //!
-//! # Manual
+//! # What survives a crash
 //!
-//! The [`manual`] has one page for each question. [`manual::concepts`] explains the words.
-//!
-//! # What survives
-//!
-//! A topic's [`Durability`] decides when a record is acknowledged, and what it survives then. By default it survives a power loss,
-//! and consumers see no record before that. Every batch has a checksum, which is compared before its records are returned.
-//! Clients of the server compare it themselves.
-//! [`manual::promises`] lists all promises with their tests.
+//! A topic's [`Durability`] determines when a record is acknowledged, and what it survives from then on. By default an
+//! acknowledged record survives a power loss, and consumers see only such records. Every batch has a checksum, which is verified
+//! before its records are returned. Clients of the server verify it themselves. The manual lists
+//! [every promise with its tests](manual::promises).
 //!
 //! # Limits
 //!
-//! - One process writes to a directory at a time.
-//! - It is made for Linux and local file systems. macOS and Windows are for development: see [`manual::systems`].
+//! - Only one process can write to a directory at a time.
+//! - Records are not replicated.
+//! - The crate is made for Linux and local file systems. It supports [macOS and Windows](manual::systems) for development.
 //!
 //! # Features
 //!
 //! | feature | default | adds |
 //! |---|---|---|
-//! | `gzip`, `lz4`, `snappy` | on | compression; without a codec, its batches are stored but cannot be decoded |
-//! | `zstd` | off | the same; needs a C compiler |
-//! | `serde` | off | values as JSON: `serialization::JsonSerializer`, `JsonDeserializer` |
-//! | `avro` | off | values as Avro: `AvroSerializer`, `AvroDeserializer`; needs some fifty more crates |
-//! | `async` | off | [`Consumer`] as a `Stream`; futures need no feature |
-//! | `kafka` | off | the same program on a Kafka [cluster](crate::manual::cluster), or a mirror to one; needs a C compiler |
+//! | `gzip`, `lz4`, `snappy` | on | compression; batches in a disabled codec can be stored but not decoded |
+//! | `zstd` | off | zstd compression; needs a C compiler |
+//! | `serde` | off | JSON values: `serialization::JsonSerializer` and `JsonDeserializer` |
+//! | `avro` | off | [Avro values](manual::avro): `AvroSerializer` and `AvroDeserializer`; adds about fifty dependencies |
+//! | `async` | off | [`Consumer`] as a `Stream`; futures work without this feature |
+//! | `kafka` | off | clients for a Kafka [cluster](manual::cluster), and a mirror to one; needs a C compiler |
 //! | `kafka-ssl` | off | TLS and SCRAM for `kafka`; needs OpenSSL |
-//! | `server` | off | a [server](crate::manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
-//! | `metrics` | off | numbers for the recorder of the `metrics` crate: see [`manual::metrics`] |
-//! | `simulation` | off | for tests: a disk with power cuts and faults, and a `MockConsumer` |
+//! | `server` | off | a [server](manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
+//! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
+//! | `simulation` | off | a disk with simulated power cuts and faults, and a `MockConsumer`, for tests |
 
-// The layers: bytes at the bottom, promises at the top, and arrows point down only, which `tests/layering.rs` checks.
-// CONTRIBUTING.md has the map. Each folder's page says what it stores, what holds in it, and what a crash leaves.
+// Each module uses only the layers below it, which `tests/layering.rs` checks. CONTRIBUTING.md has the map.
 
 pub mod admin;
 mod assignor;

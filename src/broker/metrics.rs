@@ -299,7 +299,7 @@ mod tests {
     use crate::broker::Broker;
 
     const PAGE: &str = "src/manual/metrics.md";
-    const HEAD: &str = "| name | kind | labels | what it is |\n|---|---|---|---|\n";
+    const HEAD: &str = "| name, kind and labels | meaning |\n|---|---|\n";
 
     #[test]
     fn the_manual_has_every_metric() {
@@ -309,8 +309,8 @@ mod tests {
         let names: HashSet<_> = metrics.iter().map(|metric| metric.name).collect();
         assert_eq!(names.len(), metrics.len());
         let row = |metric: &Metric| {
-            let labels: Vec<_> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-            format!("| `{}` | {} | {} | {} |\n", metric.name, metric.kind, labels.join(", "), metric.help)
+            let labels: String = metric.labels.iter().flat_map(|label| [", `", label, "`"]).collect();
+            format!("| `{}`<br>{}{labels} | {} |\n", metric.name, metric.kind, metric.help)
         };
         let table = HEAD.to_owned() + &metrics.iter().map(row).collect::<String>();
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);

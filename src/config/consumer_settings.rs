@@ -18,7 +18,7 @@ settings! {
     /// Settings of a consumer, with Kafka's names and defaults. Checked by [`Broker::consumer`].
     ///
     /// Setters are named after their keys with `_` for `.`; where the argument is a [`Duration`], the key's unit is left out.
-    /// Times have a resolution of one millisecond: parts of one are rounded up. Setters accept everything; a value out of range
+    /// Times are rounded up to whole milliseconds. Setters accept everything; a value out of range
     /// is reported with [`InvalidConfig`](ErrorKind::InvalidConfig) by the call that uses the configuration.
     ///
     /// [`Broker::consumer`]: crate::Broker::consumer
@@ -40,95 +40,96 @@ settings! {
 
         /// `group.instance.id`: the name of a static member. No default; 1 to 249 letters, digits, `.`, `_` and `-`.
         ///
-        /// With one, a consumer that is closed and comes back within [`session_timeout`](Self::session_timeout) goes on with its
-        /// partitions, and the others notice nothing. For as long nobody reads them, also if it does not come back.
+        /// A static member that closes and returns within [`session_timeout`](Self::session_timeout) keeps its partitions,
+        /// without a rebalance. Its partitions stay unread until it returns or the timeout expires.
         "group.instance.id" in "1 to 249 letters, digits, \".\", \"_\" and \"-\", and not \".\" or \"..\""
             if |id| id.as_deref().is_none_or(is_instance_id);
         group_instance_id: Option<String> = None;
         fn group_instance_id(id: impl Into<String>) = Some(id.into());
 
-        /// `client.id`: the name of the consumer in logs, and the beginning of its member id. Default
-        /// `consumer-<group.id>-<group.instance.id>`, or with a number in place of the latter.
+        /// `client.id`: the name of the consumer in log messages, and the prefix of its member id. Default
+        /// `consumer-<group.id>-<group.instance.id>`, with a number if there is no instance id.
         "client.id" in "at most 32700 bytes" if |id| is_name(id);
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
-        /// `client.rack`: where the consumer runs, for assignors that look at it. Default empty. Those that are built in have no
-        /// use for it: all partitions are in this process.
+        /// `client.rack`: the location of the consumer, for assignors that use it. Default empty. The built-in assignors ignore
+        /// it, because all partitions are in this process.
         "client.rack" in "at most 32700 bytes" if |rack| is_name(rack);
         client_rack: String = String::new();
         fn client_rack(rack: impl Into<String>) = rack.into();
 
-        /// `group.protocol`: how the members of the group come to their partitions. Default
+        /// `group.protocol`: how partitions are assigned to the members of the group. Default
         /// [`Classic`](GroupProtocol::Classic).
         "group.protocol" in "classic or consumer";
         group_protocol: GroupProtocol = GroupProtocol::Classic;
         fn group_protocol(protocol: GroupProtocol) = protocol, get_group_protocol;
 
-        /// `group.remote.assignor`: by which of the names in `group.consumer.assignors` the coordinator shares partitions out.
-        /// Default the first of them. Only with [`GroupProtocol::Consumer`].
+        /// `group.remote.assignor`: which of the broker's `group.consumer.assignors` assigns the partitions. The default is the
+        /// first of them. Only with [`GroupProtocol::Consumer`].
         "group.remote.assignor" in "any text";
         group_remote_assignor: Option<String> = None;
         fn group_remote_assignor(name: impl Into<String>) = Some(name.into());
 
-        /// `partition.assignment.strategy`: how the group's partitions are shared out, in order of preference: the group uses one
-        /// that all members have. Default `range`, then `cooperative-sticky`. Only with [`GroupProtocol::Classic`].
+        /// `partition.assignment.strategy`: the strategies for assigning partitions, in order of preference. The group uses one
+        /// that all members support. Default `range`, then `cooperative-sticky`. Only with [`GroupProtocol::Classic`].
         ///
-        /// An empty list is for consumers that never subscribe. Strategies that have no [`RebalanceProtocol`] in common are an
-        /// error.
-        ///
-        /// [`RebalanceProtocol`]: crate::RebalanceProtocol
+        /// The list may be empty if the consumer never subscribes. The strategies must have a
+        /// [`RebalanceProtocol`](crate::consumer::RebalanceProtocol) in common.
         "partition.assignment.strategy" in "names out of range, roundrobin, sticky and cooperative-sticky; others are given to \
             ConsumerConfig::partition_assignment_strategy"
            ;
         partition_assignment_strategy: Option<Vec<AssignmentStrategy>> = None;
         fn partition_assignment_strategy(list: impl IntoIterator<Item = AssignmentStrategy>) = Some(list.into_iter().collect());
 
-        /// `session.timeout.ms`: silence after which the coordinator takes a member for dead and gives its partitions to others.
-        /// Default 45000 (45 s), range 0 to 2147483647, of which the broker takes 6000 to 1800000 unless its settings say
-        /// otherwise. Only with [`GroupProtocol::Classic`].
+        /// `session.timeout.ms`: how long a member may send no heartbeat before it is removed and its partitions are
+        /// reassigned. Default 45000 (45 s), range 0 to 2147483647. By default, a broker accepts 6000 to 1800000. Only with
+        /// [`GroupProtocol::Classic`].
         ///
-        /// Shorter: a member that died is noticed earlier, and one that was only held up is thrown out. Longer: the partitions of
-        /// a dead one stand still for longer.
+        /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
+        /// partitions of a dead member stay unread for longer.
         "session.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
         session_timeout: Option<Duration> = None;
         fn session_timeout(time: Duration) = Some(in_whole_millis(time));
 
-        /// `heartbeat.interval.ms`: time between two signs of life. Default 3000, range 0 to 2147483647, and less than
-        /// [`session_timeout`](Self::session_timeout); a third of it is good. Only with [`GroupProtocol::Classic`].
+        /// `heartbeat.interval.ms`: the time between two heartbeats. It must be less than
+        /// [`session_timeout`](Self::session_timeout), and should be at most a third of it. Default 3000, range 0 to
+        /// 2147483647. Only with [`GroupProtocol::Classic`].
         ///
-        /// Shorter: members learn earlier that the group changes. Longer: fewer lost signs make a member count as dead.
+        /// Shorter: members learn of rebalances sooner. Longer: it takes fewer missed heartbeats to remove a member.
         "heartbeat.interval.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
         heartbeat_interval: Option<Duration> = None;
         fn heartbeat_interval(time: Duration) = Some(in_whole_millis(time));
 
-        /// `max.poll.interval.ms`: longest time between two polls. After it the consumer has to give its partitions up, and what
-        /// it commits then is refused. Default 300000 (5 minutes), range 1 to 2147483647. It is also how long a rebalance waits
-        /// for the consumer.
+        /// `max.poll.interval.ms`: the maximum time between two polls. A consumer that exceeds it loses its partitions, and its
+        /// commits fail. A rebalance also waits this long for the consumer. Default 300000 (5 minutes), range 1 to 2147483647.
         ///
-        /// Shorter: a consumer that is stuck is noticed earlier, and one that is slow with its records is taken for stuck. Longer:
-        /// the other way round, and one slow member holds up a rebalance for longer.
+        /// Shorter: a stuck consumer is detected sooner, but a slow one can be removed too. Longer: one slow member can delay a
+        /// rebalance for longer.
         "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         max_poll_interval: Duration = Duration::from_secs(5 * 60);
         fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
 
-        /// `max.poll.records`: most records that one `poll` returns. Default 500, range 1 to 2147483647. It does not change what
-        /// is fetched; more records a poll mean fewer calls, fewer mean a shorter time between polls.
+        /// `max.poll.records`: the maximum number of records that one `poll` returns. It does not affect how much is fetched.
+        /// Default 500, range 1 to 2147483647.
+        ///
+        /// Larger: fewer calls. Smaller: less time between two polls.
         "max.poll.records" in "1 to 2147483647" if is_count;
         max_poll_records: usize = 500;
         fn max_poll_records(count: usize) = count, get_max_poll_records;
 
-        /// `enable.auto.commit`: whether `poll` commits, every [`auto_commit_interval`](Self::auto_commit_interval), what
-        /// earlier polls returned, and `close` commits everything. Default true with a `group.id`, else false.
+        /// `enable.auto.commit`: whether offsets are committed automatically. Every
+        /// [`auto_commit_interval`](Self::auto_commit_interval), `poll` then commits what earlier polls returned, and `close`
+        /// commits the rest. Default true with a `group.id`, otherwise false.
         ///
-        /// Returned counts as processed. Turn it off to commit after processing.
+        /// A returned record counts as processed. Turn this off to [commit after processing](crate::manual::delivery).
         "enable.auto.commit" in "true or false";
         enable_auto_commit: Option<bool> = None;
         fn enable_auto_commit(enable: bool) = Some(enable);
 
-        /// `auto.commit.interval.ms`: least time between two automatic commits. Default 5000, range 0 to 2147483647.
+        /// `auto.commit.interval.ms`: the minimum time between two automatic commits. Default 5000, range 0 to 2147483647.
         ///
-        /// Shorter repeats less after a crash and costs a durable write each time.
+        /// Shorter: fewer records are redelivered after a crash, but each commit is a durable write.
         "auto.commit.interval.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         auto_commit_interval: Duration = Duration::from_secs(5);
         fn auto_commit_interval(interval: Duration) = in_whole_millis(interval);
@@ -138,33 +139,33 @@ settings! {
         auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Latest;
         fn auto_offset_reset(policy: AutoOffsetReset) = policy, get_auto_offset_reset;
 
-        /// `fetch.min.bytes`: how many bytes of batches there have to be, in all partitions together, before `poll` returns
-        /// records, unless [`fetch_max_wait`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
+        /// `fetch.min.bytes`: `poll` waits until this many bytes are available in all partitions together, or until
+        /// [`fetch_max_wait`](Self::fetch_max_wait) has passed. Default 1, range 0 to 2147483647.
         ///
-        /// Larger: fewer and larger polls, records come later.
+        /// Larger: fewer and larger polls, but records arrive later.
         "fetch.min.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
         fetch_min_bytes: usize = 1;
         fn fetch_min_bytes(bytes: usize) = bytes, get_fetch_min_bytes;
 
-        /// `fetch.max.wait.ms`: how long `poll` holds back records that are fewer than
-        /// [`fetch_min_bytes`](Self::fetch_min_bytes), counted from the first time that it finds too few, over several polls if
-        /// need be. Default 500, range 0 to 2147483647.
+        /// `fetch.max.wait.ms`: how long `poll` holds records back while less than [`fetch_min_bytes`](Self::fetch_min_bytes)
+        /// is available. The wait starts when a poll first finds too little, and can span several polls. Default 500, range 0
+        /// to 2147483647.
         ///
-        /// Shorter: records come earlier and in smaller polls. Longer: the other way round.
+        /// Shorter: records arrive sooner, in smaller polls.
         "fetch.max.wait.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         fetch_max_wait: Duration = Duration::from_millis(500);
         fn fetch_max_wait(time: Duration) = in_whole_millis(time), get_fetch_max_wait;
 
-        /// `fetch.max.bytes`: most bytes that one fetch takes from all partitions together. Default 52428800 (50 MiB), range 0
-        /// to 2147483647. The first batch comes whole whatever its size.
+        /// `fetch.max.bytes`: the maximum size of one fetch from all partitions together. The first batch is always returned
+        /// whole. Default 52428800 (50 MiB), range 0 to 2147483647.
         ///
-        /// Smaller: more fetches for the same records. Larger: a consumer that does not poll holds more of the log.
+        /// Smaller: more fetches for the same records. Larger: a consumer that stops polling pins more of the log.
         "fetch.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
         fetch_max_bytes: usize = 52_428_800;
         fn fetch_max_bytes(bytes: usize) = bytes, get_fetch_max_bytes;
 
-        /// `max.partition.fetch.bytes`: most bytes that one fetch takes from one partition. Default 1048576 (1 MiB), range 0 to
-        /// 2147483647. The first batch comes whole whatever its size.
+        /// `max.partition.fetch.bytes`: the maximum size of one fetch from one partition. The first batch is always returned
+        /// whole. Default 1048576 (1 MiB), range 0 to 2147483647.
         ///
         /// Smaller: partitions take turns more often. Larger: fewer fetches for a partition with many records.
         "max.partition.fetch.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
@@ -177,28 +178,28 @@ settings! {
         isolation_level: IsolationLevel = IsolationLevel::ReadUncommitted;
         fn isolation_level(level: IsolationLevel) = level, get_isolation_level;
 
-        /// `check.crcs`: whether checksums are compared before records are returned. Default true. Off saves a few percent
-        /// and returns damaged records.
+        /// `check.crcs`: whether checksums are verified before records are returned. Default true. Turning it off saves a
+        /// little time, but corrupt records can then be returned.
         "check.crcs" in "true or false";
         check_crcs: bool = true;
         fn check_crcs(check: bool) = check, get_check_crcs;
 
-        /// `exclude.internal.topics`: whether a pattern leaves out the engine's own topics, such as `__consumer_offsets`. Default
-        /// true. They can be subscribed to by name in any case.
+        /// `exclude.internal.topics`: whether patterns skip internal topics, such as `__consumer_offsets`. Default true. You
+        /// can always subscribe to them by name.
         "exclude.internal.topics" in "true or false";
         exclude_internal_topics: bool = true;
         fn exclude_internal_topics(exclude: bool) = exclude, get_exclude_internal_topics;
 
-        /// `allow.auto.create.topics`: default true. No effect: a topic is there when somebody has created it.
+        /// `allow.auto.create.topics`: default true. No effect: consumers never create topics.
         "allow.auto.create.topics" in "true or false";
         allow_auto_create_topics: bool = true;
         fn allow_auto_create_topics(allow: bool) = allow;
 
-        /// `default.api.timeout.ms`: for how long [`commit_sync`](crate::Consumer::commit_sync) tries again while the disk
-        /// refuses for a reason that can pass. Default 60000 (1 minute), range 0 to 2147483647. `position` and
-        /// `committed` wait as long for a transaction that has offsets of the group.
+        /// `default.api.timeout.ms`: how long [`commit_sync`](crate::Consumer::commit_sync) retries after transient disk
+        /// errors. It also limits how long `position` and `committed` wait for a transaction that holds offsets of the group.
+        /// Default 60000 (1 minute), range 0 to 2147483647.
         ///
-        /// Shorter: a full disk is told of earlier. Longer: more of them are over before the application notices.
+        /// Shorter: a full disk is reported sooner. Longer: the application sees fewer transient errors.
         "default.api.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         default_api_timeout: Duration = Duration::from_secs(60);
         fn default_api_timeout(time: Duration) = in_whole_millis(time), get_default_api_timeout;
@@ -208,16 +209,16 @@ settings! {
         request_timeout: Duration = Duration::from_secs(30);
         fn request_timeout(time: Duration) = in_whole_millis(time);
 
-        /// `retry.backoff.ms`: time before a request that failed is tried again, which doubles from one time to the next. Default
-        /// 100, range 0 to 9223372036854775807.
+        /// `retry.backoff.ms`: the wait before the first retry of a failed request. It doubles with each retry. Default 100,
+        /// range 0 to 9223372036854775807.
         ///
-        /// Shorter: a disk that is in trouble is asked more often. Longer: the consumer goes on later once it is well again.
+        /// Shorter: more load on a failing disk. Longer: the consumer resumes later after the disk has recovered.
         "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
         retry_backoff: Duration = Duration::from_millis(100);
         fn retry_backoff(time: Duration) = in_whole_millis(time);
 
-        /// `retry.backoff.max.ms`: longest time before a request is tried again. Default 1000 (1 s), range 0 to
-        /// 9223372036854775807. Where it is less than [`retry_backoff`](Self::retry_backoff) it is what counts from the beginning.
+        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry_backoff`](Self::retry_backoff) is higher.
+        /// Default 1000 (1 s), range 0 to 9223372036854775807.
         "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
         retry_backoff_max: Duration = Duration::from_secs(1);
         fn retry_backoff_max(time: Duration) = in_whole_millis(time);

@@ -31,13 +31,13 @@ settings! {
         listeners: String = "127.0.0.1:9092".to_owned();
         fn listeners(addresses: impl Into<String>) = addresses.into();
 
-        /// `advertised.listeners`: the addresses under which clients reach the listeners, by their names or in their order. A
-        /// client connects to the first address that it knows, is told this one, and uses it from then on.
+        /// `advertised.listeners`: the addresses at which clients reach the listeners, matched by name or by order. A client
+        /// bootstraps from any address, and then uses the advertised one.
         "advertised.listeners" in "as listeners";
         advertised_listeners: Option<String> = None;
         fn advertised_listeners(addresses: impl Into<String>) = Some(addresses.into());
 
-        /// `listener.security.protocol.map`: what names of listeners stand for, such as `INSIDE:PLAINTEXT,OUTSIDE:SASL_SSL`.
+        /// `listener.security.protocol.map`: the protocol of each listener name, such as `INSIDE:PLAINTEXT,OUTSIDE:SASL_SSL`.
         "listener.security.protocol.map" in "NAME:PROTOCOL, with commas in between";
         listener_security_protocol_map: String = String::new();
         fn listener_security_protocol_map(map: impl Into<String>) = map.into();
@@ -47,8 +47,8 @@ settings! {
         num_network_threads: Option<usize> = None;
         fn num_network_threads(count: usize) = Some(count), get_num_network_threads;
 
-        /// `any.replication.factor` (not a key of Kafka's): whether a topic that is to have several copies is created all the same, with
-        /// one copy and a warning in the log. Default false: it is refused.
+        /// `any.replication.factor` (not a Kafka key): whether a request for a topic with several replicas creates it with one,
+        /// and logs a warning. Default false: such a request is rejected.
         "any.replication.factor" in "true or false";
         any_replication_factor: bool = false;
         fn any_replication_factor(is_accepted: bool) = is_accepted, get_any_replication_factor;
@@ -58,7 +58,8 @@ settings! {
         auto_create_topics_enable: bool = true;
         fn auto_create_topics_enable(enable: bool) = enable, get_auto_create_topics_enable;
 
-        /// `num.partitions`: partitions of topics whose creator does not say how many. Default 1, range 1 to 10000.
+        /// `num.partitions`: the number of partitions of a new topic if the client does not specify it. Default 1, range 1 to
+        /// 10000.
         "num.partitions" in "1 to 10000" if |count| (1..=10_000).contains(count);
         num_partitions: i32 = 1;
         fn num_partitions(count: i32) = count, get_num_partitions;
@@ -98,7 +99,8 @@ settings! {
         max_connections: usize = 1024;
         fn max_connections(count: usize) = count, get_max_connections;
 
-        /// `max.connections.per.ip`: the same for one address that is not this machine's own. Default 256, range 1 to 2147483647.
+        /// `max.connections.per.ip`: the maximum number of connections from one remote address. Default 256, range 1 to
+        /// 2147483647.
         "max.connections.per.ip" in "1 to 2147483647" if is_count;
         max_connections_per_ip: usize = 256;
         fn max_connections_per_ip(count: usize) = count, get_max_connections_per_ip;
@@ -109,32 +111,32 @@ settings! {
         max_connection_creation_rate: usize = 100;
         fn max_connection_creation_rate(count: usize) = count, get_max_connection_creation_rate;
 
-        /// `socket.transfer.timeout.ms` (not a key of Kafka's): how long a client may take to send the rest of a request, or to read an
+        /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or to read an
         /// answer. Then its connection is closed. Default 60000, range 1 to 2147483647.
         "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         socket_transfer_timeout: Duration = Duration::from_secs(60);
         fn socket_transfer_timeout(time: Duration) = in_whole_millis(time), get_socket_transfer_timeout;
 
-        /// `connections.max.idle.ms`: how long a connection stays open on which nothing is asked. Default 600000 (10 minutes), range 1 to
-        /// 2147483647.
+        /// `connections.max.idle.ms`: how long a connection without requests stays open. Default 600000 (10 minutes), range 1
+        /// to 2147483647.
         "connections.max.idle.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         connections_max_idle: Duration = Duration::from_secs(600);
         fn connections_max_idle(time: Duration) = in_whole_millis(time), get_connections_max_idle;
 
-        /// `connection.failed.authentication.delay.ms`: how long a client waits for the news that it did not get in. Default 100, range
-        /// 0 to 2147483647.
+        /// `connection.failed.authentication.delay.ms`: the delay before a failed authentication is answered. Default 100,
+        /// range 0 to 2147483647.
         "connection.failed.authentication.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         connection_failed_authentication_delay: Duration = Duration::from_millis(100);
         fn connection_failed_authentication_delay(time: Duration) = in_whole_millis(time), get_connection_failed_authentication_delay;
 
-        /// `authentication.timeout.ms` (not a key of Kafka's): how long a new connection may take for TLS and SASL together. Default
+        /// `authentication.timeout.ms` (not a Kafka key): how long a new connection may take for TLS and SASL together. Default
         /// 10000, range 1 to 2147483647.
         "authentication.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         authentication_timeout: Duration = Duration::from_secs(10);
         fn authentication_timeout(time: Duration) = in_whole_millis(time), get_authentication_timeout;
 
-        /// `connections.max.reauth.ms`: the time after which a client has to prove its password again. Default 0: never. Range 0 to
-        /// 2147483647.
+        /// `connections.max.reauth.ms`: the time after which a client must authenticate again. Default 0, which means never.
+        /// Range 0 to 2147483647.
         "connections.max.reauth.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         connections_max_reauth: Duration = Duration::ZERO;
         fn connections_max_reauth(time: Duration) = in_whole_millis(time), get_connections_max_reauth;
@@ -155,31 +157,31 @@ settings! {
         ssl_ca_location: Option<PathBuf> = None;
         fn ssl_ca_location(file: impl Into<PathBuf>) = Some(file.into());
 
-        /// `ssl.client.auth`: whether clients show a certificate. Default `none`.
+        /// `ssl.client.auth`: whether clients present a certificate. Default `none`.
         "ssl.client.auth" in "none, requested or required";
         ssl_client_auth: ClientAuth = ClientAuth::None;
         fn ssl_client_auth(auth: ClientAuth) = auth, get_ssl_client_auth;
 
-        /// `credentials.file` (not a key of Kafka's): the users for SASL, as [`set_password`](crate::server::set_password) writes them.
+        /// `credentials.file` (not a Kafka key): the users for SASL, as [`set_password`](crate::server::set_password) writes them.
         /// Nobody but its owner must be able to read it.
         "credentials.file" in "a file";
         credentials_file: Option<PathBuf> = None;
         fn credentials_file(file: impl Into<PathBuf>) = Some(file.into());
 
-        /// `sasl.plain.without.tls` (not a key of Kafka's): whether PLAIN, which sends the password itself, is offered on connections
+        /// `sasl.plain.without.tls` (not a Kafka key): whether PLAIN, which sends the password itself, is offered on connections
         /// that are not encrypted. Default false.
         "sasl.plain.without.tls" in "true or false";
         sasl_plain_without_tls: bool = false;
         fn sasl_plain_without_tls(is_offered: bool) = is_offered, get_sasl_plain_without_tls;
 
-        /// `acl.file` (not a key of Kafka's): [rules](crate::manual::server) for what each principal may do. Without them every client
-        /// that gets in may do everything.
+        /// `acl.file` (not a Kafka key): a file of [rules](crate::manual::server) for what each principal may do. Without it,
+        /// every authenticated client may do everything.
         "acl.file" in "a file";
         acl_file: Option<PathBuf> = None;
         fn acl_file(file: impl Into<PathBuf>) = Some(file.into());
 
-        /// `open.to.everyone` (not a key of Kafka's): whether other machines may connect without encryption and without telling who
-        /// they are. Default false: then an address that other machines reach is refused unless it has both.
+        /// `open.to.everyone` (not a Kafka key): whether other machines may connect without encryption or authentication.
+        /// Default false: a listener that other machines can reach must have both.
         "open.to.everyone" in "true or false";
         open_to_everyone: bool = false;
         fn open_to_everyone(is_open: bool) = is_open, get_open_to_everyone;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use super::broker_settings::BROKER_KEYS;
 use super::consumer_settings::CONSUMER_KEYS;
@@ -14,40 +15,107 @@ use super::{BrokerConfig, ConsumerConfig, ProducerConfig, ShareConsumerConfig, T
 
 const RENEW: &str = "THALWEG_RENEW";
 
-fn page() -> String {
-    let mut page = "\
+const INTRODUCTION: &str = "\
 # Settings
 
-This page lists every key with its default and the values that it takes.
+Set a key with its setter on the type above its table, or as text with `from_properties`. The documentation of the setter explains
+what the key does. `group.consumer.migration.policy` has no setter, because it has only one value.
 
-Each key has a setter in the type above its table, whose documentation says what the setting does. `from_properties` reads the keys
-as text, for example from a file. Durations are milliseconds and sizes are bytes.
-"
-    .to_owned();
-    add(&mut page, "Topics", "TopicConfig", TOPIC_KEYS, &TopicConfig::new());
-    add(&mut page, "Brokers", "BrokerConfig", BROKER_KEYS, &BrokerConfig::new());
-    add(&mut page, "Producers", "ProducerConfig", PRODUCER_KEYS, &ProducerConfig::new());
-    add(&mut page, "Consumers", "ConsumerConfig", CONSUMER_KEYS, &ConsumerConfig::new());
-    add(
-        &mut page,
-        "Share consumers and queues",
-        "queue::ShareConsumerConfig",
-        SHARE_CONSUMER_KEYS,
-        &ShareConsumerConfig::new(),
-    );
-    add(&mut page, "Servers", "server::ServerConfig", SERVER_KEYS, &ServerConfig::new());
-    page
+Keys marked *no effect* are accepted for compatibility with Kafka, and change nothing in a local broker. \"max\" stands for
+9223372036854775807, which means no limit.
+";
+
+const FOOT: &str = "
+[`BrokerConfig`]: ../config/broker_settings.rs
+[`ConsumerConfig`]: ../config/consumer_settings.rs
+[`ProducerConfig`]: ../config/producer_settings.rs
+[`ShareConsumerConfig`]: ../config/share_settings.rs
+[`TopicConfig`]: ../config/topic_settings.rs
+";
+
+/// What the page says of a key beyond its entry in the table of keys.
+enum Note {
+    /// What applies while the key is not set.
+    Default(String),
+    Remark(&'static str),
 }
 
-fn add<C>(page: &mut String, title: &str, config: &str, keys: &[Key<C>], defaults: &C) {
+const NO_EFFECT: Note = Note::Remark("*no effect*");
+
+fn page() -> String {
+    let mut page = INTRODUCTION.to_owned();
+    let text = |text: &str| Note::Default(text.to_owned());
+    let millis = |time: Duration| Note::Default(format!("`{}`", time.as_millis()));
+
+    let notes = [("compression.lz4.level", NO_EFFECT), ("errors.deadletterqueue.group.enable", NO_EFFECT)];
+    add(&mut page, "Topics", "[`TopicConfig`]", TOPIC_KEYS, &TopicConfig::new(), &notes);
+
+    let notes = [("group.consumer.regex.refresh.interval.ms", NO_EFFECT), ("offsets.commit.timeout.ms", NO_EFFECT)];
+    add(&mut page, "Brokers", "[`BrokerConfig`]", BROKER_KEYS, &BrokerConfig::new(), &notes);
+
+    let producer = ProducerConfig::new();
+    let notes = [
+        ("enable.idempotence", text("`true` if `acks` and `retries` allow it")),
+        ("delivery.timeout.ms", millis(producer.get_delivery_timeout())),
+        ("transaction.timeout.ms", millis(producer.get_transaction_timeout())),
+        ("client.id", text("generated")),
+        ("transaction.two.phase.commit.enable", Note::Remark("true is rejected with a `transactional.id`")),
+        ("compression.lz4.level", NO_EFFECT),
+        ("max.in.flight.requests.per.connection", NO_EFFECT),
+        ("partitioner.availability.timeout.ms", NO_EFFECT),
+        ("partitioner.rack.aware", NO_EFFECT),
+        ("metadata.max.age.ms", NO_EFFECT),
+        ("metadata.max.idle.ms", NO_EFFECT),
+        ("client.rack", NO_EFFECT),
+    ];
+    add(&mut page, "Producers", "[`ProducerConfig`]", PRODUCER_KEYS, &producer, &notes);
+
+    let consumer = ConsumerConfig::new();
+    let notes = [
+        ("client.id", text("generated")),
+        ("group.remote.assignor", text("the broker's first")),
+        ("partition.assignment.strategy", text("`range,cooperative-sticky`")),
+        ("session.timeout.ms", millis(consumer.get_session_timeout())),
+        ("heartbeat.interval.ms", millis(consumer.get_heartbeat_interval())),
+        ("enable.auto.commit", text("`true` with a `group.id`")),
+        ("allow.auto.create.topics", NO_EFFECT),
+        ("request.timeout.ms", NO_EFFECT),
+        ("metadata.max.age.ms", NO_EFFECT),
+        ("share.acknowledgement.mode", Note::Remark("rejected here, use a share consumer")),
+        ("share.acquire.mode", Note::Remark("rejected here, use a share consumer")),
+    ];
+    add(&mut page, "Consumers", "[`ConsumerConfig`]", CONSUMER_KEYS, &consumer, &notes);
+
+    let notes = [
+        ("max.poll.interval.ms", Note::Remark("the time limit of a `Delivery`, and so of a queue's jobs")),
+        ("share.record.lock.duration.ms", Note::Remark("the time limit of the records of a `poll`")),
+        ("errors.deadletterqueue.topic.name", text("`dlq.<group.id>`")),
+    ];
+    let (title, config) = ("Share consumers and queues", "[`ShareConsumerConfig`]");
+    add(&mut page, title, config, SHARE_CONSUMER_KEYS, &ShareConsumerConfig::new(), &notes);
+
+    let notes = [("num.network.threads", text("one per core, at most 8"))];
     // A link would lead nowhere without the feature.
-    let config =
-        if config.starts_with("server") { format!("`{config}`") } else { format!("[`{config}`](crate::{config})") };
+    let config = "`server::ServerConfig`, with the feature `server`";
+    add(&mut page, "Servers", config, SERVER_KEYS, &ServerConfig::new(), &notes);
+    page + FOOT
+}
+
+fn add<C>(page: &mut String, title: &str, config: &str, keys: &[Key<C>], defaults: &C, notes: &[(&str, Note)]) {
+    for (name, _) in notes {
+        assert!(keys.iter().any(|key| key.name == *name), "{title}: there is no key {name}");
+    }
     write!(page, "\n## {title}\n\n{config}\n\n| key | default | values |\n|---|---|---|\n").unwrap();
     for Key { name, get, range, .. } in keys {
-        let default = get(defaults).filter(|default| !default.is_empty());
-        let default = default.map_or("not set".to_owned(), |default| format!("`{default}`"));
-        writeln!(page, "| `{name}` | {default} | {} |", range.replace('|', "\\|")).unwrap();
+        let note = notes.iter().find(|(key, _)| key == name).map(|(_, note)| note);
+        let default = match (get(defaults).filter(|default| !default.is_empty()), note) {
+            (Some(default), _) => format!("`{default}`"),
+            (None, Some(Note::Default(default))) => default.clone(),
+            (None, _) => "not set".to_owned(),
+        };
+        let remark = if let Some(Note::Remark(remark)) = note { format!("; {remark}") } else { String::new() };
+        let row = format!("| `{name}` | {default} | {}{remark} |", range.replace('|', "\\|"));
+        writeln!(page, "{}", row.replace(&i64::MAX.to_string(), "max").replace("`max`", "max")).unwrap();
     }
 }
 

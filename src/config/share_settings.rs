@@ -15,8 +15,8 @@ settings! {
     /// everything; a value out of range is reported with [`InvalidConfig`](ErrorKind::InvalidConfig) by
     /// [`Broker::share_consumer`](crate::Broker::share_consumer).
     ///
-    /// The settings of the group, which in Kafka begin with `group.`, are given by each member, and have to be the same for all
-    /// that are there at the same time.
+    /// The settings of the group, which in Kafka begin with `group.`, are passed by each member. All current members must
+    /// pass the same values.
     ///
     /// ```
     /// use thalweg::queue::ShareConsumerConfig;
@@ -36,20 +36,20 @@ settings! {
         client_id: String = String::new();
         fn client_id(id: impl Into<String>) = id.into();
 
-        /// `max.poll.records`: most records that one `poll` returns. Default 500, range 1 to 2147483647.
+        /// `max.poll.records`: the maximum number of records that one `poll` returns. Default 500, range 1 to 2147483647.
         "max.poll.records" in "1 to 2147483647" if is_count;
         max_poll_records: usize = 500;
         fn max_poll_records(count: usize) = count, get_max_poll_records;
 
-        /// `max.poll.interval.ms`: how long a [`Delivery`](crate::queue::Delivery) may take, counted from when it was taken or last
-        /// renewed. After that the record goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
+        /// `max.poll.interval.ms`: how long a worker may hold a [`Delivery`](crate::queue::Delivery), from when it was taken or
+        /// last renewed. The record then goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
         ///
-        /// Shorter: a worker that is stuck is noticed earlier. Longer: a slow one is not taken for stuck.
+        /// Shorter: a stuck worker is detected sooner, but a slow one can lose its record too.
         "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         max_poll_interval: Duration = Duration::from_secs(5 * 60);
         fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
 
-        /// `share.acknowledgement.mode`: who says that records are done. Default
+        /// `share.acknowledgement.mode`: whether records are acknowledged by the next poll or by the application. Default
         /// [`Implicit`](AcknowledgementMode::Implicit).
         "share.acknowledgement.mode" in "implicit or explicit";
         share_acknowledgement_mode: AcknowledgementMode = AcknowledgementMode::Implicit;
@@ -61,28 +61,28 @@ settings! {
         share_acquire_mode: AcquireMode = AcquireMode::RecordLimit;
         fn share_acquire_mode(mode: AcquireMode) = mode, get_share_acquire_mode;
 
-        /// `share.auto.offset.reset`: where the group begins in a partition that it has never read: `earliest`, `latest` or
-        /// `by_duration`. Default [`Earliest`](AutoOffsetReset::Earliest), so that records count which were sent before the first
-        /// member came; Kafka has `latest`.
+        /// `share.auto.offset.reset`: where the group starts in a partition that it has never read: `earliest`, `latest` or
+        /// `by_duration`. The default is [`Earliest`](AutoOffsetReset::Earliest), which includes records from before the first
+        /// member joined. Kafka's default is `latest`.
         "share.auto.offset.reset" in "earliest, latest or by_duration:PnDTnHnMn.nS, which is not negative"
             if |reset| *reset != AutoOffsetReset::None;
         share_auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Earliest;
         fn share_auto_offset_reset(policy: AutoOffsetReset) = policy, get_share_auto_offset_reset;
 
-        /// `share.record.lock.duration.ms`: how long the records of a `poll` belong to the member. Default 30000, range 1000 to
-        /// 86400000.
+        /// `share.record.lock.duration.ms`: how long the records of a `poll` are locked for the member. Default 30000, range
+        /// 1000 to 86400000.
         "share.record.lock.duration.ms" in "1000 to 86400000 milliseconds"
             if |time| (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(time);
         share_record_lock_duration: Duration = Duration::from_secs(30);
         fn share_record_lock_duration(time: Duration) = in_whole_millis(time), get_share_record_lock_duration;
 
-        /// `share.delivery.count.limit`: how often a record is delivered before the group gives it up. Default 5, range 1 to 32767.
+        /// `share.delivery.count.limit`: the maximum number of delivery attempts for a record. Default 5, range 1 to 32767.
         "share.delivery.count.limit" in "1 to 32767" if |count| (1..=32_767).contains(count);
         share_delivery_count_limit: i32 = 5;
         fn share_delivery_count_limit(count: i32) = count, get_share_delivery_count_limit;
 
-        /// `share.partition.max.record.locks`: most records of a partition that members have in their hands together. Default 2000,
-        /// range 1 to 100000.
+        /// `share.partition.max.record.locks`: the maximum number of records of a partition that are in flight, across all
+        /// members. Default 2000, range 1 to 100000.
         "share.partition.max.record.locks" in "1 to 100000" if |count| (1..=100_000).contains(count);
         share_partition_max_record_locks: usize = 2000;
         fn share_partition_max_record_locks(count: usize) = count, get_share_partition_max_record_locks;
@@ -93,51 +93,52 @@ settings! {
         share_isolation_level: IsolationLevel = IsolationLevel::ReadUncommitted;
         fn share_isolation_level(level: IsolationLevel) = level, get_share_isolation_level;
 
-        /// `share.renew.acknowledge.enable`: whether members may have the time of a record begin anew. Default true.
+        /// `share.renew.acknowledge.enable`: whether members may renew the lock on a record. Default true.
         "share.renew.acknowledge.enable" in "true or false";
         share_renew_acknowledge_enable: bool = true;
         fn share_renew_acknowledge_enable(enable: bool) = enable, get_share_renew_acknowledge_enable;
 
-        /// `errors.deadletterqueue.topic.name`: the topic for records that the group has given up. Default `dlq.` and the
-        /// group's id; empty for none. It is made when it is first needed. Names that begin with `__` are refused.
-        "errors.deadletterqueue.topic.name" in "the name of a topic that does not begin with __, or nothing"
+        /// `errors.deadletterqueue.topic.name`: the topic for records that have failed permanently. It is created when it is
+        /// first needed. The default is `dlq.<group.id>`, and an empty name turns dead letters off. Names that start with `__`
+        /// are rejected.
+        "errors.deadletterqueue.topic.name" in "the name of a topic that does not begin with __, or empty"
             if |name| name.as_deref().is_none_or(|name| !name.starts_with("__"));
         errors_deadletterqueue_topic_name: Option<String> = None;
         fn errors_deadletterqueue_topic_name(name: impl Into<String>) = Some(name.into());
 
-        /// `errors.deadletterqueue.copy.record.enable`: whether dead letters have the key, value and headers of the record, or say
-        /// only where it is. Default true; Kafka has false.
+        /// `errors.deadletterqueue.copy.record.enable`: whether a dead letter includes the key, value and headers of the
+        /// record. Otherwise it only gives the record's location. Default true; Kafka's default is false.
         "errors.deadletterqueue.copy.record.enable" in "true or false";
         errors_deadletterqueue_copy_record_enable: bool = true;
         fn errors_deadletterqueue_copy_record_enable(copy: bool) = copy, get_errors_deadletterqueue_copy_record_enable;
 
-        /// `share.retry.backoff.ms` (not a key of Kafka's): how long a record waits after its first delivery has failed. After the
-        /// nth it waits n⁴ times as long, give or take a tenth, at most [`share_retry_backoff_max`](Self::share_retry_backoff_max).
-        /// Default 1000, so that five deliveries take six minutes; range 0, for at once, to 2147483647.
+        /// `share.retry.backoff.ms` (not a Kafka key): how long a record waits after its first failed delivery. After the nth
+        /// it waits n⁴ times as long, plus or minus 10%, up to [`share_retry_backoff_max`](Self::share_retry_backoff_max). With
+        /// the default of 1000, five attempts take six minutes. Range 0 (no wait) to 2147483647.
         "share.retry.backoff.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         share_retry_backoff: Duration = Duration::from_secs(1);
         fn share_retry_backoff(time: Duration) = in_whole_millis(time), get_share_retry_backoff;
 
-        /// `share.retry.backoff.max.ms` (not a key of Kafka's): the longest such wait. Default 86400000 (1 day), range 0 to
-        /// 2147483647.
+        /// `share.retry.backoff.max.ms` (not a Kafka key): the longest wait before a retry. Default 86400000 (1 day), range 0
+        /// to 2147483647.
         "share.retry.backoff.max.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         share_retry_backoff_max: Duration = Duration::from_secs(86_400);
         fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
 
-        /// `share.partition.max.waiting.records` (not a key of Kafka's): as many records of a partition may wait for their next
-        /// delivery before no new ones are taken from it. Default 100000, range 100 to 10000000; each takes up to 200 bytes of
-        /// memory.
+        /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting for a
+        /// retry, no new records are taken from it. Each takes up to 200 bytes of memory. Default 100000, range 100 to
+        /// 10000000.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
         share_partition_max_waiting_records: usize = 100_000;
         fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
 
-        /// `share.order` (not a key of Kafka's): whether records with the same key are worked on one after the other. Default
+        /// `share.order` (not a Kafka key): whether records with the same key are processed one at a time. Default
         /// [`None`](ShareOrder::None).
         "share.order" in "none or key";
         share_order: ShareOrder = ShareOrder::None;
         fn share_order(order: ShareOrder) = order, get_share_order;
 
-        /// `share.topic.order` (not a key of Kafka's): which of several topics gives the next record. Default
+        /// `share.topic.order` (not a Kafka key): which of several topics supplies the next record. Default
         /// [`Rotate`](ShareTopicOrder::Rotate).
         "share.topic.order" in "rotate or subscription";
         share_topic_order: ShareTopicOrder = ShareTopicOrder::Rotate;

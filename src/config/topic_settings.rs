@@ -13,9 +13,8 @@ use crate::types::{Durability, OnCorruption, TimestampType};
 settings! {
     /// How a topic stores its records, what it accepts, and what an acknowledgement means.
     ///
-    /// Every setter has the name of Kafka's key with `_` for `.`; where the argument is a [`Duration`], the key's unit is
-    /// left out of the name. Times have a resolution of one millisecond: parts of one are rounded up, and what exceeds
-    /// `i64::MAX` milliseconds counts as that, Kafka's word for "no limit".
+    /// Setters are named after their keys, with `_` for `.` and without the unit if they take a [`Duration`]. Times are rounded
+    /// up to whole milliseconds. They are capped at `i64::MAX` milliseconds, which means "no limit" in Kafka.
     ///
     /// Setters accept everything; a value out of range is reported with [`ErrorKind::InvalidConfig`] by the call that uses
     /// the configuration.
@@ -35,11 +34,11 @@ settings! {
     /// ```
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct TopicConfig in TOPIC_KEYS {
-        /// `segment.bytes`: the size in bytes at which the active segment is closed and a new one begun; a batch must fit
-        /// into one segment. Default 134217728 (128 MiB; Kafka's is 1 GiB), range 1048576 (1 MiB) to 2147483647.
+        /// `segment.bytes`: the size at which the active segment is closed and a new one starts. A batch must fit into one
+        /// segment. Default 134217728 (128 MiB; Kafka's is 1 GiB), range 1048576 (1 MiB) to 2147483647.
         ///
-        /// Smaller: more files, more open file handles and more work at each roll. Larger: space comes back in coarser
-        /// pieces, and after a crash there is more to scan.
+        /// Smaller: more files, more file handles and more frequent rolls. Larger: space is freed in bigger steps, and recovery
+        /// after a crash has more to scan.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -50,11 +49,11 @@ settings! {
         segment_bytes: u64 = 128 << 20;
         fn segment_bytes(bytes: u64) = bytes;
 
-        /// `internal.segment.bytes`: replaces [`segment_bytes`](TopicConfig::segment_bytes), with a wider range. For tests
-        /// that need many segments out of few records; a log in production should not have it. Default not set, range 256
-        /// to 2147483647.
+        /// `internal.segment.bytes`: overrides [`segment_bytes`](TopicConfig::segment_bytes) and allows smaller values. It is
+        /// for tests that need many segments from few records, not for production. Not set by default, range 256 to 2147483647.
         ///
-        /// Smaller: a roll every few records, and batches larger than the segment are refused. Larger: as `segment.bytes`.
+        /// Smaller: the log rolls every few records, and batches larger than a segment are rejected. Larger: as for
+        /// `segment.bytes`.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -66,12 +65,12 @@ settings! {
         internal_segment_bytes: Option<u64> = None;
         fn internal_segment_bytes(bytes: u64) = Some(bytes);
 
-        /// `segment.ms`: a batch opens a new segment if its timestamp is more than this after that of the first batch in
-        /// the active one. Time is that of the records; an idle partition does not roll. Default 604800000 (7 days), range
-        /// 1 ms to no limit.
+        /// `segment.ms`: a batch starts a new segment if its timestamp is more than this much later than that of the active
+        /// segment's first batch. Record timestamps decide, so an idle partition does not roll. Default 604800000 (7 days),
+        /// range 1 ms to no limit.
         ///
-        /// Shorter: more and smaller files; when old and new timestamps mix, a roll at almost every append. Longer: the
-        /// records of a slow topic stay in the active segment, which is never cleaned up, for that long.
+        /// Shorter: more and smaller files. If old and new timestamps are mixed, almost every append can roll. Longer: the
+        /// records of a slow topic stay longer in the active segment, which is never compacted.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -83,8 +82,8 @@ settings! {
         segment_age: Duration = Duration::from_secs(7 * 24 * 3600);
         fn segment_age(age: Duration) = in_whole_millis(age), get_segment_age;
 
-        /// `segment.jitter.ms`: each segment rolls by age up to this much earlier, at random, so that partitions which began
-        /// together do not roll together. At most `segment.ms` counts. Default 0, range 0 to no limit.
+        /// `segment.jitter.ms`: each segment rolls by age up to this much earlier, at random, so that partitions do not all
+        /// roll together. Values above `segment.ms` are capped. Default 0, range 0 to no limit.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -96,12 +95,11 @@ settings! {
         segment_jitter: Duration = Duration::ZERO;
         fn segment_jitter(jitter: Duration) = in_whole_millis(jitter), get_segment_jitter;
 
-        /// `segment.roll.timer` (not a key of Kafka's): whether the active segment also rolls when the clock says that its
-        /// first append is `segment.ms` ago. Default `false`: only appends roll, as in Kafka.
+        /// `segment.roll.timer` (not a Kafka key): whether the active segment also rolls `segment.ms` after its first append,
+        /// even if no more records arrive. Default `false`: as in Kafka, only an append rolls a segment.
         ///
-        /// `true`: also the last records of a partition that has gone quiet are compacted, which the active segment never is,
-        /// and the age at which they go does not wait for the next record. It is looked at as often as the broker's
-        /// `log.flush.offset.checkpoint.interval.ms` says.
+        /// With `true`, the last records of an idle partition can be compacted too. The broker checks this every
+        /// `log.flush.offset.checkpoint.interval.ms`.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -112,13 +110,13 @@ settings! {
         segment_roll_timer: bool = false;
         fn segment_roll_timer(on: bool) = on, get_segment_roll_timer;
 
-        /// `preallocate`: whether the `.log` file of the active segment gets the room of `segment.bytes` on the disk when it is
-        /// first appended to, and gives back what it did not need when it rolls and when the log is closed. Default `false`.
+        /// `preallocate`: whether the active segment's `.log` file reserves `segment.bytes` of disk space at its first append.
+        /// Unused space is released when the segment rolls or the log closes. Default `false`.
         ///
-        /// `true`: an append that waits for its sync is faster, since the file does not grow, and a disk that becomes full is
-        /// noticed at a roll or at the first append, which fails with [`ErrorKind::StorageFull`], not in between. Each
-        /// partition that is appended to takes `segment.bytes` of disk at once; after a crash that much is looked through.
-        /// Where the file system cannot reserve room it has no effect.
+        /// With `true`, durable appends are faster, because the file does not grow. A full disk is detected only at a roll or
+        /// at the first append, which fails with [`ErrorKind::StorageFull`]. Each partition in use takes `segment.bytes` of
+        /// disk space immediately, and recovery after a crash scans that much. The setting has no effect if the file system
+        /// cannot reserve space.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -129,11 +127,11 @@ settings! {
         preallocate: bool = false;
         fn preallocate(on: bool) = on, get_preallocate;
 
-        /// `index.interval.bytes`: how many bytes of log lie between two entries of the offset and time index. Default
-        /// 4096, range 0 (an entry for each append) to 2147483647.
+        /// `index.interval.bytes`: the number of log bytes between two entries of the offset and time indexes. Default 4096,
+        /// range 0 (an entry for each append) to 2147483647.
         ///
-        /// Smaller: larger indexes, and one more index write per append. Larger: a fetch that starts in the middle of a
-        /// segment walks over more batches before it finds its offset.
+        /// Smaller: larger indexes and more index writes. Larger: a fetch from the middle of a segment scans more batches to
+        /// find its offset.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -144,11 +142,11 @@ settings! {
         index_interval_bytes: u64 = 4096;
         fn index_interval_bytes(bytes: u64) = bytes, get_index_interval_bytes;
 
-        /// `max.message.bytes`: the largest batch, in bytes, as it is stored: compressed and with its header. Default
-        /// 1048588 (1 MiB and 12 bytes), range 0 to 2147483647.
+        /// `max.message.bytes`: the maximum size of a stored batch, after compression and including its header. Default 1048588
+        /// (1 MiB and 12 bytes), range 0 to 2147483647.
         ///
-        /// Smaller: producers must send smaller batches, and large records are refused. Larger: consumers must be ready to
-        /// hold a batch of that size, and one append keeps the others waiting longer.
+        /// Smaller: producers must send smaller batches, and large records are rejected. Larger: consumers need memory for a
+        /// batch of that size, and one append delays the others for longer.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -159,12 +157,12 @@ settings! {
         max_message_bytes: usize = MAX_MESSAGE_BYTES_DEFAULT;
         fn max_message_bytes(bytes: usize) = bytes, get_max_message_bytes;
 
-        /// `compression.type`: how batches are stored. Default `producer`, as their producer compressed them; values
-        /// `producer`, `uncompressed`, `gzip`, `snappy`, `lz4` and `zstd`. A codec that is not part of the build is refused
-        /// where the topic is created or changed.
+        /// `compression.type`: how stored batches are compressed. The values are `producer`, `uncompressed`, `gzip`, `snappy`,
+        /// `lz4` and `zstd`. The default, `producer`, keeps the producer's choice. Creating or altering a topic fails if this
+        /// build lacks the codec.
         ///
-        /// With a codec: producers of this process compress with it whatever they are set to, and a
-        /// [finished batch](crate::Partition::append_batch) that comes otherwise is inflated and compressed anew.
+        /// If you name a codec, local producers use it regardless of their own setting. An [encoded
+        /// batch](crate::Partition::append_batch) in another codec is recompressed.
         ///
         /// ```
         /// # use thalweg::{Compression, TopicConfig};
@@ -175,10 +173,10 @@ settings! {
         compression_type: TopicCompression = TopicCompression::Producer;
         fn compression_type(compression: impl Into<TopicCompression>) = compression.into();
 
-        /// `compression.gzip.level`: how hard gzip tries, where the topic's `compression.type` asks for it. Default -1 (6),
-        /// range 1 to 9, or -1.
+        /// `compression.gzip.level`: the level that is used if the topic's `compression.type` is `gzip`. Default -1, which
+        /// means 6; range 1 to 9, or -1.
         ///
-        /// Higher: somewhat smaller batches, and several times the time of compressing. Reading takes the same time.
+        /// Higher: slightly smaller batches, but compression takes several times as long. Reading is not affected.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -189,8 +187,8 @@ settings! {
         compression_gzip_level: i32 = -1;
         fn compression_gzip_level(level: i32) = level;
 
-        /// `compression.lz4.level`: taken and kept, and without effect: every level gives what lz4's fast compressor does,
-        /// which is what Kafka's default of 9 stands for. Default 9, range 1 to 17.
+        /// `compression.lz4.level`: accepted and stored, but has no effect. Every level uses lz4's fast compressor, as Kafka's
+        /// default level does. Default 9, range 1 to 17.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -201,10 +199,10 @@ settings! {
         compression_lz4_level: i32 = 9;
         fn compression_lz4_level(level: i32) = level;
 
-        /// `compression.zstd.level`: how hard zstd tries, where the topic's `compression.type` asks for it. Default 3, range
+        /// `compression.zstd.level`: the level that is used if the topic's `compression.type` is `zstd`. Default 3, range
         /// -131072 to 22.
         ///
-        /// Higher: smaller batches, and up to a hundred times the time of compressing. Lower: faster, and larger batches.
+        /// Higher: smaller batches, but much slower compression. Lower: faster compression and larger batches.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -215,11 +213,11 @@ settings! {
         compression_zstd_level: i32 = 3;
         fn compression_zstd_level(level: i32) = level;
 
-        /// `message.timestamp.type`: whether a record keeps the timestamp that its producer gave it (`CreateTime`, the
-        /// default) or gets the time of its append (`LogAppendTime`).
+        /// `message.timestamp.type`: whether a record keeps its producer's timestamp (`CreateTime`, the default) or gets the
+        /// time of the append (`LogAppendTime`).
         ///
-        /// `CreateTime`: timestamps can be out of order, so that rolling and looking up by time follow what producers say.
-        /// `LogAppendTime`: the time of the event is lost unless the record holds it elsewhere.
+        /// With `CreateTime`, timestamps can be out of order, and rolling and lookups by time depend on the producers' clocks.
+        /// With `LogAppendTime`, the time of the event is lost unless the record also stores it elsewhere.
         ///
         /// ```
         /// # use thalweg::{TimestampType, TopicConfig};
@@ -230,11 +228,11 @@ settings! {
         message_timestamp_type: TimestampType = TimestampType::CreateTime;
         fn message_timestamp_type(timestamp_type: TimestampType) = timestamp_type, get_message_timestamp_type;
 
-        /// `message.timestamp.before.max.ms`: how far a record's timestamp may lie behind the clock; older ones are refused
-        /// with [`ErrorKind::InvalidTimestamp`]. Not looked at with `LogAppendTime`. Default no limit, range 0 to no limit.
+        /// `message.timestamp.before.max.ms`: how far a record's timestamp may be in the past. Older records are rejected with
+        /// [`ErrorKind::InvalidTimestamp`]. Ignored with `LogAppendTime`. Default no limit, range 0 to no limit.
         ///
-        /// Shorter: late data and replays of history are refused. Longer: old timestamps can come into new segments, which
-        /// makes them roll more often.
+        /// Shorter: late data and replays are rejected. Longer: old timestamps can enter new segments, which makes them roll
+        /// more often.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -246,12 +244,11 @@ settings! {
         message_timestamp_before_max: Duration = NO_LIMIT;
         fn message_timestamp_before_max(limit: Duration) = in_whole_millis(limit), get_message_timestamp_before_max;
 
-        /// `message.timestamp.after.max.ms`: how far a record's timestamp may lie ahead of the clock; later ones are
-        /// refused with [`ErrorKind::InvalidTimestamp`]. Not looked at with `LogAppendTime`. Default 3600000 (1 hour),
-        /// range 0 to no limit.
+        /// `message.timestamp.after.max.ms`: how far a record's timestamp may be in the future. Later records are rejected with
+        /// [`ErrorKind::InvalidTimestamp`]. Ignored with `LogAppendTime`. Default 3600000 (1 hour), range 0 to no limit.
         ///
-        /// Shorter: producers whose clocks run ahead are refused. Longer: one wrong timestamp in the far future can spoil
-        /// the lookup by time and everything that goes by the age of a segment.
+        /// Shorter: records from producers with fast clocks are rejected. Longer: one timestamp in the far future can break
+        /// lookups by time, and keep its segment from expiring.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -263,34 +260,35 @@ settings! {
         message_timestamp_after_max: Duration = Duration::from_secs(3600);
         fn message_timestamp_after_max(limit: Duration) = in_whole_millis(limit), get_message_timestamp_after_max;
 
-        /// `cleanup.policy`: which records may go. Default `delete`, values `delete`, `compact` and `compact,delete`.
+        /// `cleanup.policy`: which records are deleted. The values are `delete` (the default), `compact`, `compact,delete`, and
+        /// the empty string, which keeps everything. See [retention and compaction](crate::manual::retention).
         ///
-        /// `delete`: with an old segment goes also the last value of a key that is in no other. `compact`: records without
-        /// a key are refused, a topic with ever new keys grows for ever, and old segments are written anew to be cleaned.
+        /// `delete` removes old segments, even if they hold the latest value of a key. `compact` rewrites old segments and
+        /// rejects records without a key. A compacted topic grows without limit if new keys keep arriving.
         ///
-        /// Compaction keeps of the records with the same key the last one, at its offset. The active segment is never
-        /// compacted, so that a key can be there several times until [`segment_bytes`](TopicConfig::segment_bytes) or
-        /// [`segment_age`](TopicConfig::segment_age) has closed it. A record with a key and no value, a tombstone, removes those
-        /// before it and goes itself [`delete_retention`](TopicConfig::delete_retention) after the first compaction that met it.
+        /// Compaction keeps the latest record of each key, at its offset. It skips the active segment, so a key can appear
+        /// several times until [`segment_bytes`](TopicConfig::segment_bytes) or [`segment_age`](TopicConfig::segment_age)
+        /// closes that segment. A tombstone, which is a record with a key and no value, deletes the earlier records of its key.
+        /// The tombstone is deleted [`delete_retention`](TopicConfig::delete_retention) after its first compaction.
         ///
         /// ```
         /// # use thalweg::{CleanupPolicy, TopicConfig};
         /// let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "cleanup.policy" in "delete, compact, compact,delete or nothing";
+        "cleanup.policy" in "delete, compact, both with a comma, or empty";
         cleanup_policy: CleanupPolicy = CleanupPolicy::Delete;
         fn cleanup_policy(policy: CleanupPolicy) = policy, get_cleanup_policy;
 
-        /// `retention.ms`: with `cleanup.policy=delete`, a segment goes when its newest record is older than this; `None` keeps
-        /// records for ever. Default 604800000 ms (7 days), range 0 and up, or -1 for `None`.
+        /// `retention.ms`: with `cleanup.policy=delete`, a segment is deleted when its newest record is older than this. `None`
+        /// keeps records forever. Default 604800000 (7 days), range 0 and up, or -1 for `None`.
         ///
-        /// The age is that of the records' timestamps, so a record with a time in the future keeps its segment and those
-        /// behind it. Segments go as a whole and are looked at every five minutes: records stay somewhat longer than this.
+        /// Age is measured by record timestamps, so a timestamp in the future keeps its segment and all later ones. The broker
+        /// deletes whole segments and checks every five minutes, so records stay somewhat longer than this.
         ///
-        /// A wall clock that is set makes nothing old at once: nothing goes by its age until the new time has stood for a day,
-        /// which the log says, also if the broker is opened anew [meanwhile](crate::manual::groups#when-the-clock-is-set).
-        /// Where a clock is set each day, only [`retention_bytes`](Self::retention_bytes) bounds a topic.
+        /// After the [wall clock jumps](crate::manual::retention#when-the-clock-is-set), the broker logs a warning and pauses
+        /// expiry for a day, also across restarts. If the clock jumps every day, only
+        /// [`retention_bytes`](Self::retention_bytes) limits the topic.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -302,8 +300,8 @@ settings! {
         retention: Limit<Duration> = Limit(Some(Duration::from_secs(7 * 24 * 3600)));
         fn retention(age: Option<Duration>) = Limit(age.map(in_whole_millis));
 
-        /// `retention.bytes`: with `cleanup.policy=delete`, the oldest segments of a partition go while it stays at least
-        /// this large without them; `None` sets no limit. Default `None` (-1), range 0 and up.
+        /// `retention.bytes`: with `cleanup.policy=delete`, the oldest segments of a partition are deleted as long as the rest
+        /// is at least this large. `None` means no limit. Default `None` (-1), range 0 and up.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -315,11 +313,11 @@ settings! {
         retention_bytes: Limit<u64> = Limit(None);
         fn retention_bytes(bytes: Option<u64>) = Limit(bytes);
 
-        /// `delete.retention.ms`: with `cleanup.policy=compact`, how long a tombstone stays after the first compaction that met
-        /// it. Default 86400000 (1 day), range 0 to no limit.
+        /// `delete.retention.ms`: with `cleanup.policy=compact`, how long a tombstone is kept after its first compaction.
+        /// Default 86400000 (1 day), range 0 to no limit.
         ///
-        /// Shorter: a consumer that reads the topic from its beginning, and takes longer for it than this, can keep a value that
-        /// was removed, because it saw the value and not the tombstone. Longer: keys that are gone take space.
+        /// Shorter: a consumer that takes longer to read the whole topic can see a value but miss its deletion. Longer: deleted
+        /// keys take up space.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -331,11 +329,11 @@ settings! {
         delete_retention: Duration = Duration::from_secs(24 * 3600);
         fn delete_retention(time: Duration) = in_whole_millis(time), get_delete_retention;
 
-        /// `min.cleanable.dirty.ratio`: with `cleanup.policy=compact`, a log is compacted when more than this part of its bytes,
-        /// the active segment left out, has come since it was compacted last. Default 0.5, range 0 to 1.
+        /// `min.cleanable.dirty.ratio`: with `cleanup.policy=compact`, a log is compacted when more than this share of its
+        /// bytes is new since the last compaction. The active segment does not count. Default 0.5, range 0 to 1.
         ///
-        /// Smaller: less space goes to superseded records, and the log is written anew more often. Larger: the other way round;
-        /// with 1 it is never compacted but for [`max_compaction_lag`](TopicConfig::max_compaction_lag).
+        /// Smaller: replaced records take less space, but the log is rewritten more often. With 1, only
+        /// [`max_compaction_lag`](TopicConfig::max_compaction_lag) triggers compaction.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -346,11 +344,11 @@ settings! {
         min_cleanable_dirty_ratio: Ratio = Ratio(0.5);
         fn min_cleanable_dirty_ratio(ratio: f64) = Ratio(ratio);
 
-        /// `min.compaction.lag.ms`: with `cleanup.policy=compact`, how long every record stays before it can be compacted, by
-        /// its timestamp. Default 0, range 0 to `max.compaction.lag.ms`.
+        /// `min.compaction.lag.ms`: with `cleanup.policy=compact`, the minimum age of a record before it can be compacted,
+        /// measured by its timestamp. Default 0, range 0 to `max.compaction.lag.ms`.
         ///
-        /// Shorter: a consumer that falls behind misses values in between. Longer: more space goes to superseded records. A
-        /// record with a time in the future keeps its segment, and those behind it, from being compacted until then.
+        /// Shorter: a lagging consumer misses intermediate values. Longer: replaced records take more space. A timestamp in the
+        /// future delays the compaction of its segment and all later ones.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -362,12 +360,12 @@ settings! {
         min_compaction_lag: Duration = Duration::ZERO;
         fn min_compaction_lag(lag: Duration) = in_whole_millis(lag), get_min_compaction_lag;
 
-        /// `max.compaction.lag.ms`: with `cleanup.policy=compact`, a log is also compacted when records outside its active
-        /// segment have waited longer than this for it, whatever `min.cleanable.dirty.ratio` says. Default no limit, range 1 ms
-        /// to no limit, and not less than `min.compaction.lag.ms`.
+        /// `max.compaction.lag.ms`: with `cleanup.policy=compact`, a log is compacted when records outside its active segment
+        /// have waited this long, regardless of `min.cleanable.dirty.ratio`. Default no limit, range 1 ms to no limit, and at
+        /// least `min.compaction.lag.ms`.
         ///
-        /// Shorter: what was superseded or removed is gone earlier, and large logs are written anew for few records. Longer: in a
-        /// topic that hardly changes it can stay for ever.
+        /// Shorter: replaced and deleted records disappear sooner, but large logs are rewritten for few records. Longer: in a
+        /// topic that rarely changes, they can stay forever.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -379,11 +377,11 @@ settings! {
         max_compaction_lag: Duration = NO_LIMIT;
         fn max_compaction_lag(lag: Duration) = in_whole_millis(lag), get_max_compaction_lag;
 
-        /// `durability` (not a key of Kafka's): what an acknowledged record survives. Default `fsync`, values `os`,
-        /// `interval` and `fsync`.
+        /// `durability` (not a Kafka key): what an acknowledged record survives. The values are `os`, `interval` and `fsync`.
+        /// Default `fsync`.
         ///
-        /// Towards `os`: a power cut loses more of what was acknowledged. Towards `fsync`: an acknowledgement takes as long
-        /// as the disk takes to sync, and consumers see a record only after that.
+        /// With `os` or `interval`, a power loss can lose acknowledged records. With `fsync`, an acknowledgement waits for the
+        /// disk, and consumers see the record only after that.
         ///
         /// ```
         /// # use thalweg::{Durability, TopicConfig};
@@ -394,11 +392,11 @@ settings! {
         durability: Durability = Durability::Fsync;
         fn durability(durability: Durability) = durability, get_durability;
 
-        /// `flush.ms`: with `durability=interval`, the longest time that an acknowledged record waits for its sync; the
-        /// other modes do not look at it. Default 1000 (Kafka's is no limit), range 0 to no limit. `interval` needs a limit
-        /// here or in [`flush_messages`](TopicConfig::flush_messages).
+        /// `flush.ms`: with `durability=interval`, the longest time that an acknowledged record waits for its sync. Mode
+        /// `interval` needs a limit here or in [`flush_messages`](TopicConfig::flush_messages). The other modes ignore it,
+        /// except for records that request `interval` themselves. Default 1000 (Kafka has no limit), range 0 to no limit.
         ///
-        /// Shorter: more syncs, which compete with appends for the disk. Longer: a power cut loses more.
+        /// Shorter: more syncs, which compete with appends for the disk. Longer: a power loss loses more records.
         ///
         /// ```
         /// # use std::time::Duration;
@@ -410,11 +408,11 @@ settings! {
         flush_interval: Duration = Duration::from_secs(1);
         fn flush_interval(interval: Duration) = in_whole_millis(interval), get_flush_interval;
 
-        /// `flush.messages`: with `durability=interval`, the largest number of records in a partition that wait for their
-        /// sync; the other modes do not look at it. Default 9223372036854775807 (no limit), range 1 to that.
+        /// `flush.messages`: with `durability=interval`, the maximum number of unsynced records in a partition. The other modes
+        /// ignore it. Default 9223372036854775807 (no limit), range 1 to that value.
         ///
-        /// Smaller: more syncs, which compete with appends for the disk. Larger: a power cut loses more, up to what
-        /// [`flush_interval`](TopicConfig::flush_interval) allows.
+        /// Smaller: more syncs, which compete with appends for the disk. Larger: a power loss loses more records, up to the
+        /// limit of [`flush_interval`](TopicConfig::flush_interval).
         ///
         /// ```
         /// # use thalweg::{Durability, TopicConfig};
@@ -425,12 +423,12 @@ settings! {
         flush_messages: u64 = i64::MAX as u64;
         fn flush_messages(count: u64) = count, get_flush_messages;
 
-        /// `on.corruption` (not a key of Kafka's): what opening the topic's logs does about damage to what had been synced.
-        /// Default `fail`, values `fail`, `truncate` and `quarantine`.
+        /// `on.corruption` (not a Kafka key): what happens if opening a log finds corruption in data that had been synced. The
+        /// values are `fail`, `truncate` and `quarantine`. Default `fail`.
         ///
-        /// `fail`: the partition is read-only, but for the damaged range, until somebody decides. `truncate` and `quarantine`:
-        /// the partition works at once, without what was behind the damage; consumers may meet other records at offsets which
-        /// they have seen.
+        /// With `fail`, the partition is read-only until you repair it or change this setting, and reading the corrupt range
+        /// fails. With `truncate` and `quarantine`, the partition is usable immediately, but loses everything after the
+        /// corruption. Consumers may then find different records at offsets that they have already read.
         ///
         /// ```
         /// # use thalweg::{OnCorruption, TopicConfig};
@@ -441,11 +439,11 @@ settings! {
         on_corruption: OnCorruption = OnCorruption::Fail;
         fn on_corruption(choice: OnCorruption) = choice, get_on_corruption;
 
-        /// `retention.share.hold` (not a key of Kafka's): whether `retention.ms` and `retention.bytes` leave records alone that a
-        /// [share group](crate::queue) is not done with. While the topic has no share group, nothing goes. Default false.
+        /// `retention.share.hold` (not a Kafka key): whether `retention.ms` and `retention.bytes` keep records that a [share
+        /// group](crate::queue) has not finished. If the topic has no share group, they then delete nothing. Default false.
         ///
-        /// With `retention.ms=0`, the disk holds the backlog and hardly more. A group that nobody works for holds everything:
-        /// delete it.
+        /// With `retention.ms=0`, the topic holds little more than the backlog. A group without workers keeps all records, so
+        /// delete unused groups.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -456,8 +454,8 @@ settings! {
         retention_share_hold: bool = false;
         fn retention_share_hold(hold: bool) = hold, get_retention_share_hold;
 
-        /// `errors.deadletterqueue.group.enable`: whether Kafka's brokers may write the dead letters of share groups to the topic.
-        /// Default false. Taken and kept, and without effect here: the application is one owner.
+        /// `errors.deadletterqueue.group.enable`: accepted and stored, but has no effect. In Kafka it allows share groups to
+        /// write dead letters to the topic. Here one application owns all topics. Default false.
         ///
         /// ```
         /// # use thalweg::TopicConfig;

@@ -1,111 +1,121 @@
-//! The manual: one page for each question. Documentation only.
+//! The manual, with one page for each question.
+//!
+//! # First steps
+//!
+//! | page | question |
+//! |---|---|
+//! | [Concepts](self::concepts) | What are topics, partitions, segments and groups? |
+//! | [Producing](self::producer) | How do I send records? |
+//! | [Consuming](self::consumer) | How do I read records? |
+//! | [Delivery guarantees](self::delivery) | How do I commit, and what is delivered twice? |
+//! | [Alternatives](self::alternatives) | When is SQLite, LMDB, Redis or Kafka the better choice? |
+//!
+//! # Building an application
+//!
+//! | page | question |
+//! |---|---|
+//! | [Consumer groups](self::groups) | How do consumers share partitions? |
+//! | [Transactions](self::transactions) | How do I process each record exactly once? |
+//! | [Job queues](self::queue) | How do I run jobs with retries? |
+//! | [Scheduled records](self::schedule) | How do I send a record for later delivery? |
+//! | [Reading by offset](self::fetch) | How do I read without a group? |
+//! | [Avro schemas](self::avro) | What happens when the type of my records changes? |
+//!
+//! # Running it
+//!
+//! | page | question |
+//! |---|---|
+//! | [Durability](self::durability) | What survives which failure? |
+//! | [Retention and compaction](self::retention) | When are records deleted? |
+//! | [Compaction in detail](self::compaction) | When does compaction run, and what does it cost? |
+//! | [Operations](self::operations) | How do I back up and repair? What if the disk is full? |
+//! | [Metrics](self::metrics) | What should I monitor? |
+//! | [The `thalweg` command](self::command) | How do I inspect a directory from a shell? |
+//! | [Upgrades](self::upgrades) | What stays compatible? |
+//! | [Systems](self::systems) | What is different on macOS and Windows? |
+//!
+//! # Working with Kafka
+//!
+//! | page | question |
+//! |---|---|
+//! | [The server](self::server) | How do Kafka's clients connect? |
+//! | [Kafka clusters](self::cluster) | How do I run my program on a cluster, or mirror topics to one? |
+//! | [Moving from and to Kafka](self::kafka) | How do I move a directory? |
+//!
+//! # Reference
+//!
+//! | page | question |
+//! |---|---|
+//! | [Settings](self::settings) | Which settings exist, and what are their defaults? |
+//! | [Performance](self::speed) | How fast is it, and where are other engines faster? |
+//! | [File format](self::file_format) | What is in a data directory? |
+//! | [Promises](self::promises) | What is guaranteed, and which tests check it? |
 
-/// When to use thalweg, and when SQLite, LMDB, Redis or Kafka.
-///
-#[doc = include_str!("alternatives.md")]
-pub mod alternatives {}
+// Pages are read on a code host and in rustdoc, so they link by label: [`Broker::open`], or [text][groups#listeners]. The foot of
+// a page defines its labels for the code host, as relative paths. `links.txt` defines them for rustdoc. It comes first here,
+// and the first definition of a label wins. `tests/manual.rs` checks both.
+macro_rules! pages {
+    ($($(#[$summary:meta])* $page:ident,)*) => {$(
+        $(#[$summary])*
+        ///
+        #[doc = include_str!("links.txt")]
+        ///
+        #[doc = include_str!(concat!(stringify!($page), ".md"))]
+        pub mod $page {}
+    )*};
+}
 
-/// What happens when the schema of records changes.
-///
-#[doc = include_str!("avro.md")]
-pub mod avro {}
-
-/// How to hand records over to a Kafka cluster.
-///
-#[doc = include_str!("cluster.md")]
-pub mod cluster {}
-
-/// How to look into a directory without a program.
-///
-#[doc = include_str!("command.md")]
-pub mod command {}
-
-/// How a topic keeps the last value of every key.
-///
-#[doc = include_str!("compaction.md")]
-pub mod compaction {}
-
-/// Topics, partitions, segments, offsets and groups, with a picture.
-///
-#[doc = include_str!("concepts.md")]
-pub mod concepts {}
-
-/// What survives which failure, and what an application sees.
-///
-#[doc = include_str!("durability.md")]
-pub mod durability {}
-
-/// How to read by offset, without a group and without blocking.
-///
-#[doc = include_str!("fetch.md")]
-pub mod fetch {}
-
-/// How consumers share partitions, and how to commit.
-///
-#[doc = include_str!("groups.md")]
-pub mod groups {}
-
-/// How to take over a directory of Apache Kafka.
-///
-#[doc = include_str!("kafka.md")]
-pub mod kafka {}
-
-/// What to watch, and how to get the numbers into Prometheus.
-///
-#[doc = include_str!("metrics.md")]
-pub mod metrics {}
-
-/// How to back up, limit, inspect and repair a directory.
-///
-#[doc = include_str!("operations.md")]
-pub mod operations {}
-
-/// What happens between `send` and the acknowledgement.
-///
-#[doc = include_str!("producer.md")]
-pub mod producer {}
-
-/// What is promised, with the tests that defend it, and every sync.
-///
-#[doc = include_str!("promises.md")]
-pub mod promises {}
-
-/// How jobs get done, tried again and put aside.
-///
-#[doc = include_str!("queue.md")]
-pub mod queue {}
-
-/// How to send a record now that comes later.
-///
-#[doc = include_str!("schedule.md")]
-pub mod schedule {}
-
-/// How to write to several partitions, and commit offsets, all or nothing.
-///
-#[doc = include_str!("transactions.md")]
-pub mod transactions {}
-
-/// All keys with their defaults and values.
-///
-#[doc = include_str!("settings.md")]
-pub mod settings {}
-
-/// How fast it is, and where others are faster.
-///
-#[doc = include_str!("speed.md")]
-pub mod speed {}
-
-/// Letting Kafka's clients connect.
-///
-#[doc = include_str!("server.md")]
-pub mod server {}
-
-/// What is different on macOS and Windows.
-///
-#[doc = include_str!("systems.md")]
-pub mod systems {}
-
-/// What stays the same in newer versions.
-///
-#[doc = include_str!("upgrades.md")]
-pub mod upgrades {}
+pages! {
+    /// When to use thalweg, and when SQLite, LMDB, Redis or Kafka.
+    alternatives,
+    /// What happens when the Avro schema of your records changes.
+    avro,
+    /// How to run a program on a Kafka cluster, or mirror topics to one.
+    cluster,
+    /// How to inspect and change a directory from a shell.
+    command,
+    /// When compaction runs, what it costs, and how it can fail.
+    compaction,
+    /// Topics, partitions, segments, offsets and groups.
+    concepts,
+    /// How to subscribe, poll, seek and stop.
+    consumer,
+    /// The four ways to commit, and what each delivers twice.
+    delivery,
+    /// What survives which failure, and what an application sees.
+    durability,
+    /// How to read by offset, without a group.
+    fetch,
+    /// The files in a data directory, and their layout.
+    file_format,
+    /// How consumers share partitions.
+    groups,
+    /// How to move a directory from Apache Kafka, or to it.
+    kafka,
+    /// What to monitor, and how to export metrics to Prometheus.
+    metrics,
+    /// How to back up, limit, repair and upgrade a directory.
+    operations,
+    /// How to send records, and what happens until they are acknowledged.
+    producer,
+    /// The guarantees, their tests, and the reason for every sync.
+    promises,
+    /// How to run jobs, with retries and dead letters.
+    queue,
+    /// When records are deleted.
+    retention,
+    /// How to send a record for later delivery.
+    schedule,
+    /// How Kafka's clients connect.
+    server,
+    /// All keys, with their defaults and ranges.
+    settings,
+    /// How fast thalweg is, and where other engines are faster.
+    speed,
+    /// What is different on macOS and Windows.
+    systems,
+    /// How to write to several partitions and commit offsets atomically.
+    transactions,
+    /// What stays compatible in newer versions.
+    upgrades,
+}
