@@ -28,98 +28,103 @@ macro_rules! sync_points {
 }
 
 sync_points! {
-    /// Content of segments before their records are acknowledged: what a topic promises would not be there.
+    /// Syncs segments before their records are acknowledged. Without it, acknowledged records can be lost.
     Commit,
-    /// Name of a new segment before anything in it is acknowledged: the file would be there and not be found.
+    /// Syncs the name of a new segment before any of its records is acknowledged. Without it, the file can disappear.
     SegmentName,
-    /// Content of a segment that was rolled over or closed, before the recovery point moves past it: nobody looks there again.
+    /// Syncs a finished segment before the recovery point passes it. Recovery does not check that segment again.
     SealedSegment,
-    /// Content of the active segment before a checkpoint between two rolls: it would vouch for what is not there.
+    /// Syncs the active segment before a checkpoint. Without it, the checkpoint can cover missing records.
     CheckpointedSegment,
-    /// Content of a segment whose file handle is needed elsewhere: a later handle is not told of a write that failed.
+    /// Syncs a segment before its file handle is closed for reuse. A later handle would not report a failed write.
     EvictedSegment,
-    /// Content of a checkpoint before it takes the place of the former one: the log would have none.
+    /// Syncs a checkpoint before it replaces the old one. Without it, the log can end up with no checkpoint.
     Checkpoint,
-    /// Name of a checkpoint, before what it no longer vouches for goes, and before what follows it is acknowledged.
+    /// Syncs the name of a checkpoint before data that it no longer covers is deleted, and before later records are
+    /// acknowledged.
     CheckpointName,
-    /// A checkpoint that was written over the former one, on a full disk or as the second copy: removed records would come
-    /// back.
+    /// Syncs a checkpoint that was overwritten in place, on a full disk or as the second copy. Without it, deleted records
+    /// can reappear.
     CheckpointInPlace,
-    /// Content of the list of leader epochs before it takes the place of the former one.
+    /// Syncs the list of leader epochs before it replaces the old one.
     LeaderEpochs,
-    /// Name of the list of leader epochs before a cut: offsets would be given out twice in one epoch.
+    /// Syncs the name of that list before a truncation. Without it, offsets can be reused within one epoch.
     LeaderEpochsName,
-    /// Names of segments that were removed: deleted records would take up room again until the next open.
+    /// Syncs the deletion of segments. Without it, deleted records can take up space again until the next open.
     RemovedSegment,
-    /// Copy of a segment that a backup shares, before it takes the place of the shared one.
+    /// Syncs the copy of a segment that is shared with a backup, before the copy replaces it.
     UnsharedSegment,
-    /// Name of a copy of a segment that a backup shares, before anything is appended to it.
+    /// Syncs the name of the copy of a shared segment before anything is appended to it.
     UnsharedSegmentName,
-    /// Content of the small files of a new partition, before its topic is there.
+    /// Syncs the metadata files of a new partition before its topic exists.
     PartitionFile,
-    /// Names of the directories of new partitions before their topic is there: it would have lost them.
+    /// Syncs the names of new partition directories before their topic exists. Without it, the topic can lose them.
     PartitionName,
-    /// Content of a topic's file before it takes the place of the former one: the topic would have no settings.
+    /// Syncs a topic file before it replaces the old one. Without it, the topic can lose its settings.
     TopicFile,
-    /// Name of a topic's file before its creation, change or deletion goes on.
+    /// Syncs the name of a topic file before the next step of a creation, change or deletion.
     TopicFileName,
-    /// Removal of the file of a deleted topic: a topic that somebody puts there later would be taken for the rest of it.
+    /// Syncs the deletion of a topic file. Without it, a topic that is copied in later can be mistaken for a leftover.
     TopicFileRemoved,
-    /// Names of the directories of a deleted topic, out of the way of a new one: they would have the new one's name.
+    /// Syncs the renaming of a deleted topic's directories. Without it, they can collide with a new topic of that name.
     PartitionRenamed,
-    /// Removal of partitions whose creation failed, before their topic's file goes: they would be taken for a topic.
+    /// Syncs the removal of partitions after a failed creation, before the topic file is deleted. Without it, they can be
+    /// adopted as a topic.
     CreationTakenBack,
-    /// Content of segments before recovery reads them back: what only the cache holds is no evidence.
+    /// Syncs segments before recovery reads them back. Data that is only in the page cache is not durable.
     RecoveredSegment,
-    /// The copy of a segment that recovery could not read back from the device, before it takes the segment's place.
+    /// Syncs the copy of a segment that recovery could not read back from the device, before the copy replaces it.
     RecoveredCopy,
-    /// Names in the directory of a log that was recovered, copies that took the place of segments among them.
+    /// Syncs the directory of a recovered log, including the names of copies that replaced segments.
     RecoveredNames,
-    /// A file that recovery has cut, before anything is appended: what was cut off would come back behind it.
+    /// Syncs a truncated file before anything is appended. Without it, the removed bytes can reappear after new records.
     CutSegment,
-    /// The beginning of a segment whose end was cut off, before it takes the segment's place.
+    /// Syncs the kept part of a truncated segment before it replaces the segment.
     CutCopy,
-    /// Bytes that are kept in a side file, before they are cut off from their segment.
+    /// Syncs the bytes in a side file before they are removed from their segment.
     SideFile,
-    /// Name of a side file, before the bytes in it are cut off from their segment.
+    /// Syncs the name of a side file before its bytes are removed from their segment.
     SideFileName,
-    /// Content of a segment that compaction has written, before it counts instead of those it replaces.
+    /// Syncs a compacted segment before it supersedes the old segments.
     CleanedSegment,
-    /// Names of segments that compaction has written, from which on they count, before those that they replace go.
+    /// Syncs the name that makes a compacted segment valid, before the old segments are deleted.
     CleanedSegmentName,
-    /// Steps of a replacement of segments, before the steps that must not come before them.
+    /// Syncs one step of replacing segments before the next step that depends on it.
     ReplacementStep,
-    /// Content of the properties of a new data directory.
+    /// Syncs the properties file of a new data directory.
     MetaProperties,
-    /// Name of the properties of a new data directory: without them it is somebody else's.
+    /// Syncs the name of the properties file. Without it, the directory is not recognised as a data directory.
     MetaPropertiesName,
-    /// Name of a new data directory, and those of its parents that were made with it.
+    /// Syncs the names of a new data directory and of the parents that were created with it.
     DataDirectory,
-    /// Content of the file that says which ids of producers were given: torn, it would say nothing, and ids would not go on.
+    /// Syncs the file of producer ids. Without it, the file can be torn and the next id lost.
     ProducerIds,
-    /// Name of the file that says which ids of producers were given, before the next of them is.
+    /// Syncs the name of the file of producer ids before the next id is issued.
     ProducerIdsName,
-    /// Content of the file that says when the wall clock was set, before anything can go by the new time.
+    /// Syncs the file that records a jump of the wall clock, before anything can expire by the new time.
     Clocks,
-    /// Name of the file that says when the wall clock was set, before anything can go by the new time.
+    /// Syncs the name of the file that records a jump of the wall clock, before anything can expire by the new time.
     ClocksName,
-    /// The mark of a close in order.
+    /// Syncs the file that marks a clean close.
     CleanMark,
-    /// Name of the mark of a close in order, which the next open trusts.
+    /// Syncs the name of the file that marks a clean close. The next open relies on it.
     CleanMarkName,
-    /// Removal of the mark of a close in order, before anything is opened: a crash would be taken for a close.
+    /// Syncs the deletion of that mark before any log is opened. Without it, a crash can be mistaken for a clean close.
     CleanMarkRemoved,
-    /// Content of a file of a backup.
+    /// Syncs a file of a backup.
     Backup,
-    /// Content that another process has written, before its records are shown where only durable ones are.
+    /// Syncs data that another process wrote, before a read-only broker returns it in a topic that exposes only durable
+    /// records.
     FollowedSegment,
-    /// Name of a segment that another process has made, before its records are shown where only durable ones are.
+    /// Syncs the name of a segment that another process created, before a read-only broker returns its records in such a
+    /// topic.
     FollowedSegmentName,
-    /// Content of a file that a repair has written.
+    /// Syncs a file that a repair has written.
     Repair,
-    /// Names of files that a repair has written, renamed or removed.
+    /// Syncs the names of files that a repair has written, renamed or deleted.
     RepairName,
-    /// An entry in the index of aborted transactions, before its marker: a Kafka broker that is given the log would show the records.
+    /// Syncs an entry of the index of aborted transactions before its marker. Without it, a Kafka broker that takes over
+    /// the log can return aborted records.
     AbortedIndex,
 }
 
