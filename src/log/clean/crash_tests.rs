@@ -49,16 +49,22 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     log.replace(&group, replacements, DAY).unwrap();
     let new = of_group(&log);
     assert!(new.len() < old.len());
-    let (mut old_count, mut new_count) = (0, 0);
+    let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());
     for (at, seed) in (began..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
         let survival = *Survival::ALL.get(seed as usize).unwrap_or(&Survival::Some);
         let cut = Cut { at, survival, seed };
-        assert!(disk.cut(&cut).write(&data, &after).unwrap());
-        let found = of_group(&open(&after, config()));
+        let mut survived = disk.cut(&cut);
+        // Most seeds leave what another one has left.
+        let found = opened.entry(survived.content()).or_insert_with(|| {
+            assert!(survived.write(&data, &after).unwrap());
+            let found = of_group(&open(&after, config()));
+            std::fs::remove_dir_all(&after).unwrap();
+            found
+        });
+        let found = found.clone();
         assert!(found == old || found == new, "{cut}: {found:?}");
         assert!(found == new || at < disk.operations(), "{cut}");
         *(if found == old { &mut old_count } else { &mut new_count }) += 1;
-        std::fs::remove_dir_all(&after).unwrap();
     }
     assert!(old_count > 50 && new_count > 50, "{old_count} {new_count}");
 }

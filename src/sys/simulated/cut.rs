@@ -110,6 +110,13 @@ impl Survived {
         Ok(true)
     }
 
+    /// Every name with the bytes of its file. Two cuts have left the same if this is equal.
+    #[cfg(test)]
+    pub(crate) fn content(&self) -> BTreeMap<(Inode, String), (Inode, Option<Vec<u8>>)> {
+        let names = self.dirs.iter().flat_map(|(dir, names)| names.iter().map(move |entry| (*dir, entry)));
+        names.map(|(dir, (name, (_, inode)))| ((dir, name.clone()), (*inode, self.files.get(inode).cloned()))).collect()
+    }
+
     fn find(&self, path: &Path) -> Option<Inode> {
         let mut at = super::state::ROOT;
         for component in path.components() {
