@@ -84,9 +84,10 @@ fn an_empty_file_consumes_what_is_left() {
 fn a_file_that_cannot_be_read_creates_nothing() {
     let bench = Bench::new();
     let missing = bench.outside("missing.log");
-    assert_complains(&bench.run(&[&missing]), 1, &["cannot read", "missing.log", "No such file"]);
+    assert_complains(&bench.run(&[&missing]), 1, &["cannot read", "missing.log", "(os error 2)"]);
     let directory = bench.outside("");
-    assert_complains(&bench.run(&[&directory]), 1, &["cannot read", "directory"]);
+    let reason = if cfg!(windows) { "(os error " } else { "directory" };
+    assert_complains(&bench.run(&[&directory]), 1, &["cannot read", reason]);
     assert!(!bench.dir().exists());
 }
 

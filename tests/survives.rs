@@ -210,6 +210,60 @@ fn bad_names_and_a_second_broker_are_refused() {
     broker.delete_topic(&longest).unwrap();
     let second = Broker::open(dir.path()).unwrap_err();
     assert!(matches!(second.kind(), ErrorKind::DirectoryLocked { .. }), "{second}");
-    ReadOnlyBroker::open(dir.path()).unwrap();
+    let reader = ReadOnlyBroker::open(dir.path()).unwrap();
+    reader.topic("Orders").unwrap();
+    let error = reader.topic("orders").unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
     broker.close().unwrap();
+}
+
+/// Makes `topic` with one durable record, and closes the broker.
+fn write_one(dir: &Path, topic: &str, config: BrokerConfig) {
+    let broker = Broker::open_with(dir, config).unwrap();
+    broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+    broker.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new(topic, &[0; 8])).unwrap().wait().unwrap();
+    broker.close().unwrap();
+}
+
+#[test]
+fn a_broker_that_syncs_by_barriers_keeps_its_records() {
+    let dir = tempfile::tempdir().unwrap();
+    write_one(dir.path(), "t", BrokerConfig::new().sync_barrier(true));
+    assert_eq!(offsets(&Broker::open(dir.path()).unwrap()), [0]);
+}
+
+/// Windows syncs no file without write access.
+#[test]
+fn a_closed_directory_is_read_without_write_access() {
+    let dir = tempfile::tempdir().unwrap();
+    write_one(dir.path(), "t", BrokerConfig::new());
+    let log = dir.path().join("t-0/00000000000000000000.log");
+    let mut permissions = fs::metadata(&log).unwrap().permissions();
+    permissions.set_readonly(true);
+    fs::set_permissions(&log, permissions).unwrap();
+    let partition = ReadOnlyBroker::open(dir.path()).unwrap().partition(&TopicPartition::new("t", 0)).unwrap();
+    assert_eq!(checked(&partition.fetch(0, &FetchOptions::new()).unwrap()), [0]);
+}
+
+#[test]
+fn files_of_finder_and_explorer_are_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    fs::create_dir(&data).unwrap();
+    [".DS_Store", "desktop.ini"].iter().for_each(|name| fs::write(data.join(name), "settings").unwrap());
+    write_one(&data, "t", BrokerConfig::new());
+    write_one(&data, "._real", BrokerConfig::new());
+    // As in an archive that was packed on macOS.
+    for dir in [data.join("t-0"), data.clone()] {
+        for name in names(&dir) {
+            fs::write(dir.join(format!("._{name}")), b"\0\x05\x16\x07\0\x02\0\0Mac OS X        ").unwrap();
+        }
+    }
+    let found = verify(&data).unwrap();
+    assert!(found.findings.is_empty(), "{found}");
+    let broker = Broker::open(&data).unwrap();
+    assert!(broker.recovery().is_whole(), "{}", broker.recovery());
+    assert_eq!((offsets(&broker), fetch(&broker, "._real", 0).next_offset()), (vec![0], 1));
+    broker.checkpoint(dir.path().join("copy")).unwrap();
+    assert_eq!(ReadOnlyBroker::open(&data).unwrap().topics().unwrap().len(), 2);
 }

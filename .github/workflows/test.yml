@@ -20,6 +20,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal && rustup default stable
-      - run: cargo test
+      - run: cargo test --no-fail-fast
         env:
           THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}

@@ -24,7 +24,7 @@ pub(super) fn copy_directory(directory: &DataDirectory, topics: &Topics, target:
     let beside = beside(&target);
     check_replaceable(disk, &beside, &target)?;
     let copied = build(directory, topics, &beside).and_then(|report| {
-        disk.rename(&beside, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
+        rename(disk, &beside, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
         sync_parents(disk, &target)?;
         Ok(report)
     });
@@ -52,7 +52,7 @@ fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()
         return Ok(());
     }
     disk.create_dir(beside).map_err(|error| Error::io("create the directory", beside, error))?;
-    disk.rename(beside, target).map_err(|error| {
+    rename(disk, beside, target).map_err(|error| {
         let _ = disk.remove_dir(beside);
         match error.kind() {
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => {
@@ -62,6 +62,18 @@ fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()
             _ => Error::io("write the checkpoint", target, error),
         }
     })
+}
+
+/// Renames a directory. Windows refuses that while a virus scanner reads a new file in it, and each try waits 85 ms there.
+fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    const TRIES: usize = 120;
+    for _ in 1..TRIES {
+        match disk.rename(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+            renamed => return renamed,
+        }
+    }
+    disk.rename(from, to).map_err(|error| error.downcast::<io::Error>().unwrap_or_else(|error| error))
 }
 
 /// What lies in the data directory, by whatever path, would be a part of what is copied.
@@ -191,6 +203,17 @@ mod tests {
         assert_eq!(faults.writes.load(Ordering::SeqCst), written);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left beside");
         broker.checkpoint(&target).unwrap();
+    }
+
+    #[test]
+    fn a_directory_that_is_in_use_for_a_moment_gets_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&from).unwrap();
+        let disk = FaultyDisk::default();
+        *disk.faults().next_rename.lock() = Some(io::ErrorKind::CrossesDevices);
+        rename(&disk, &from, &to).unwrap();
+        assert!(to.is_dir());
     }
 
     #[test]

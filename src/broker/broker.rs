@@ -426,7 +426,7 @@ mod tests {
 
     /// Defends D7.
     #[test]
-    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "the log itself needs room there")]
+    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "the log itself needs room there")]
     fn an_offset_that_cannot_be_set_back_keeps_the_broker_from_opening() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();

@@ -216,7 +216,8 @@ impl Looking<'_> {
         }
         // A file that outgrew the owner's setting gets twice the room, so that this does not happen with each append.
         let capacity = self.place.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
-        let mut follower = SegmentFollower::new(self.place.segment(last.id.base), capacity)
+        let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
+        let mut follower = SegmentFollower::new(self.place.segment(last.id.base), capacity, durable_below)
             .map_err(|error| refused(self.place, last.id.base, error))?;
         catch_up(self.place, &mut follower)?;
         Ok((View::new(sealed, Arc::clone(follower.segment())), Some(follower)))

@@ -242,6 +242,7 @@ impl Log {
         self.housekeeping.end();
         self.writer.lock().close();
         drop(self.housekeeping.begin_sealing());
+        self.writer.lock().let_go(); // Windows renames no directory in which a file is open
         for segment in self.view.load().segments() {
             self.place.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
         }

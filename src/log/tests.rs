@@ -238,6 +238,16 @@ fn a_log_start_that_cannot_be_written_does_not_move() {
     assert_eq!((log.log_start(), values(&log).len()), (0, 10));
 }
 
+/// Windows renames no directory in which a file is open.
+#[test]
+fn a_log_that_is_given_up_keeps_no_file_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, faults) = open(dir.path(), fsync());
+    append(&log, &[b"a"]).unwrap();
+    log.abandon(Error::new(ErrorKind::Closed), 0);
+    assert_eq!(Arc::strong_count(&faults), 2, "the disk and this test have it, and so does each open file");
+}
+
 /// The name of the directory may be another log's then.
 #[test]
 fn a_log_that_has_ended_writes_no_checkpoint_though_it_is_being_sealed() {

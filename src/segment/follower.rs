@@ -10,8 +10,8 @@ use super::reader::SegmentReader;
 use super::scan::{ScanOffsets, announces_batch, holds_batch_behind, scan_whole};
 use super::segment::{Segment, SegmentPlace};
 use crate::sync::Arc;
-use crate::sys::{FollowedFile, SyncPoint};
-use crate::types::FilePos;
+use crate::sys::{FollowedFile, SyncPoint, is_sync_refused};
+use crate::types::{FilePos, Offset};
 
 /// A segment that another process appends to, and what shows its appends. There is one at a time.
 #[derive(Debug)]
@@ -24,11 +24,14 @@ pub(crate) struct SegmentFollower {
     indexed: FilePos,
     /// Whether the name of the file is known to be durable.
     entry_synced: bool,
+    /// The owner has made the records below it durable.
+    durable_below: Offset,
 }
 
 impl SegmentFollower {
-    /// Begins with an empty segment that has room for `capacity` bytes.
-    pub(crate) fn new(place: SegmentPlace, capacity: FilePos) -> io::Result<Self> {
+    /// Begins with an empty segment that has room for `capacity` bytes. The owner has made the records below
+    /// `durable_below` durable.
+    pub(crate) fn new(place: SegmentPlace, capacity: FilePos, durable_below: Offset) -> io::Result<Self> {
         let file =
             FollowedFile::open(&*place.disk, &place.path(SegmentFile::Log), capacity, place.open_files.read_mode)?;
         let end = End { offset: place.base, file_pos: 0 };
@@ -39,7 +42,8 @@ impl SegmentFollower {
         let reader = Arc::new(SegmentReader::new(place, files.readers(), Arc::clone(file.bytes()), end, indexes));
         files.followed = true;
         segment.reader.store(Some(Arc::clone(&reader)));
-        Ok(SegmentFollower { segment: Arc::new(segment), reader, file, indexer, indexed: 0, entry_synced: false })
+        let segment = Arc::new(segment);
+        Ok(SegmentFollower { segment, reader, file, indexer, indexed: 0, entry_synced: false, durable_below })
     }
 
     /// The segment.
@@ -81,7 +85,10 @@ impl SegmentFollower {
             return Ok(());
         }
         if durable {
-            self.file.sync()?;
+            match self.file.sync(&*place.disk) {
+                Err(error) if is_sync_refused(&error) && found.next_offset <= self.durable_below => {}
+                synced => synced?,
+            }
             if !self.entry_synced {
                 place.disk.sync_dir(&place.dir, SyncPoint::FollowedSegmentName)?;
                 self.entry_synced = true;

@@ -41,7 +41,7 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// The entries of `dir`, each once, sorted by name. Those that somebody removes meanwhile may be missing. Names that are not
-    /// UTF-8 come with replacement characters.
+    /// UTF-8 come with replacement characters. Files that macOS and Windows add on their own, such as `.DS_Store`, are left out.
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>>;
 
     /// The names in `dir`, sorted, as in [`list`](Disk::list): without a look at each of them, which costs more than the
@@ -56,6 +56,7 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
 
     /// Renames a file or directory, replacing a file of the new name. Durable after [`sync_dir`](Disk::sync_dir).
     /// [`io::ErrorKind::CrossesDevices`] for a directory that the system does not move, though it lets go what is in it.
+    /// Where the reason is that something in it is in use, that error is the inner one.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file. Durable after [`sync_dir`](Disk::sync_dir).

@@ -242,7 +242,7 @@ mod tests {
             let (_dir, file) = open(&content);
             let bytes = FileBytes::of_whole(mode, Arc::clone(&file), 3_000_000).unwrap();
             bytes.warm_up(100_000..2_900_000).unwrap();
-            assert_eq!(bytes.is_cached(100_000..2_900_000), mode == ReadMode::Mmap);
+            assert_eq!(bytes.is_cached(100_000..2_900_000), mode == ReadMode::Mmap && cfg!(target_os = "linux"));
             bytes.read_ahead(2_900_000..3_000_000);
             assert!(!bytes.is_cached(0..3_000_001), "not published");
             assert!(bytes.warm_up(0..3_000_001).is_err());
@@ -252,7 +252,7 @@ mod tests {
 
     /// A part that was never written is in no cache before it is read.
     #[test]
-    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped")]
+    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "the system is not asked")]
     fn what_was_not_read_in_is_not_in_memory() {
         let (_dir, file) = open(&[7; 4096]);
         file.set_len(8 << 20).unwrap();

@@ -1,7 +1,7 @@
 //! A file that another process appends to.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::file_bytes::{FileBytes, ReadFile};
@@ -16,6 +16,7 @@ use crate::types::{FilePos, ReadMode};
 /// another one where it has to be shortened. It is mapped only where a map shows what is appended later.
 #[derive(Debug)]
 pub(crate) struct FollowedFile {
+    path: PathBuf,
     file: Arc<dyn DiskFile>,
     bytes: Arc<FileBytes>,
     /// Whether a sync has failed: nothing more is known to be durable.
@@ -29,7 +30,7 @@ impl FollowedFile {
         let mode = if map_follows_writes(file.as_file()) { mode } else { ReadMode::Pread };
         let read = || ReadFile::Open(Arc::clone(&file));
         let bytes = Arc::new(FileBytes::new(mode, &*file, read, (capacity, &Arc::default())));
-        Ok(FollowedFile { file, bytes, sync_failed: false })
+        Ok(FollowedFile { path: path.to_owned(), file, bytes, sync_failed: false })
     }
 
     /// The file, for reading what is not published yet.
@@ -42,12 +43,22 @@ impl FollowedFile {
         &self.bytes
     }
 
-    /// Makes the content durable. After a failure every later call fails, too.
-    pub(crate) fn sync(&mut self) -> io::Result<()> {
+    /// Makes the content durable. After a failure every later call fails, too, unless the sync was only
+    /// [refused](is_sync_refused).
+    pub(crate) fn sync(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.sync_failed {
             return Err(io::Error::other("an earlier sync of the file failed"));
         }
-        self.file.sync(SyncPoint::FollowedSegment).inspect_err(|_| self.sync_failed = true)
+        let mut synced = self.file.sync(SyncPoint::FollowedSegment);
+        // Another program may have blocked write access when the file was opened.
+        if synced.as_ref().is_err_and(is_sync_refused)
+            && let Ok(again) = disk.open(&self.path, OpenMode::Read)
+            && again.inode()? == self.file.inode()?
+        {
+            self.file = again;
+            synced = self.file.sync(SyncPoint::FollowedSegment);
+        }
+        synced.inspect_err(|error| self.sync_failed = !is_sync_refused(error))
     }
 
     /// Makes bytes up to `end` readable, if the file has them.
@@ -58,4 +69,9 @@ impl FollowedFile {
         self.bytes.publish(end);
         Ok(())
     }
+}
+
+/// Whether a sync did not even begin, so that nothing is lost: Windows refuses it for a handle without write access.
+pub(crate) fn is_sync_refused(error: &io::Error) -> bool {
+    cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied
 }

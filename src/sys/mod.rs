@@ -16,6 +16,7 @@
 
 mod append_file;
 mod bounded;
+mod desktop_files;
 mod disk;
 #[cfg(test)]
 mod faulty;
@@ -69,7 +70,7 @@ pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file_bytes::FileBytes;
-pub(crate) use followed_file::FollowedFile;
+pub(crate) use followed_file::{FollowedFile, is_sync_refused};
 pub(crate) use lock::{LockFailure, LockFiles};
 #[cfg(test)]
 pub(crate) use place_io::FileExt;

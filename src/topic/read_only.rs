@@ -66,11 +66,24 @@ impl TopicPlace {
         if topic_of_file(&format!("{name}.topic")) != Some(name) {
             return Err(unknown()); // not a name that could be part of a path
         }
+        if self.finds_another_case(name)? {
+            return Err(unknown());
+        }
         let there = || {
             let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
             Ok(partition_directories(&entries).remove(name).unwrap_or_default())
         };
         self.look_for(name, there)?.ok_or_else(unknown)
+    }
+
+    /// Whether the file system ignores case, and would open the file of `Orders` for `orders`.
+    fn finds_another_case(&self, name: &str) -> Result<bool> {
+        if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
+            return Ok(false); // spares the listing
+        }
+        let names = self.disk.names(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+        let topics = || names.iter().filter_map(|name| topic_of_file(name));
+        Ok(topics().all(|topic| topic != name) && topics().any(|topic| topic.eq_ignore_ascii_case(name)))
     }
 
     /// What there is now, by name.

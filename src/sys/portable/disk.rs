@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::super::sync_many::{SyncMany, SyncMethod};
 use super::super::sync_point::SyncPoint;
@@ -50,6 +51,7 @@ impl Disk for RealDisk {
                 Ok(entry) => entries.push(entry),
             }
         }
+        entries.retain(|entry| !is_desktop_file(self, dir, &entry.name));
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         entries.dedup_by(|a, b| a.name == b.name); // a file that got the name during the listing
         Ok(entries)
@@ -58,6 +60,7 @@ impl Disk for RealDisk {
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
         let name = |found: io::Result<fs::DirEntry>| Ok(found?.file_name().to_string_lossy().into_owned());
         let mut names = fs::read_dir(dir)?.map(name).collect::<io::Result<Vec<_>>>()?;
+        names.retain(|name| !is_desktop_file(self, dir, name));
         names.sort_unstable();
         names.dedup();
         Ok(names)
@@ -93,7 +96,7 @@ impl Disk for RealDisk {
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        if fs::symlink_metadata(dir)?.is_dir() { fs::remove_dir_all(dir) } else { fs::remove_file(dir) }
+        if fs::symlink_metadata(dir)?.is_dir() { calls::remove_dir(dir) } else { calls::remove_file(dir) }
     }
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
@@ -139,7 +142,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self, _point: SyncPoint) -> io::Result<()> {
-        self.0.sync_data()
+        calls::sync(&self.0)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

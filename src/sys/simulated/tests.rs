@@ -229,6 +229,7 @@ fn directories_come_and_go_with_what_is_in_them() {
     assert!(place.outcomes("d/e/f").contains(&None), "one of them is not");
     place.disk.sync_dir(&place.path.join("d"), SyncPoint::Backup).unwrap();
     assert_eq!(place.outcomes("d/e/f"), [Some(b"x".to_vec())].into());
+    drop(file); // Windows renames no directory in which a file is open
     place.disk.rename(&place.path.join("d"), &place.path.join("g")).unwrap();
     place.sync_dir();
     assert_eq!(place.outcomes("g/e/f"), [Some(b"x".to_vec())].into());

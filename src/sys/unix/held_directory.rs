@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
@@ -150,7 +150,18 @@ impl HeldDirectory {
     }
 
     /// Where it is now, if the system tells.
+    #[cfg(target_vendor = "apple")]
     fn place_now(&self) -> Option<PathBuf> {
+        use std::os::unix::ffi::OsStringExt;
+
+        Some(OsString::from_vec(rustix::fs::getpath(&self.dir).ok()?.into_bytes()).into())
+    }
+
+    /// Where it is now, if the system tells.
+    #[cfg(not(target_vendor = "apple"))]
+    fn place_now(&self) -> Option<PathBuf> {
+        use std::os::fd::AsRawFd;
+
         fs::read_link(format!("/proc/self/fd/{}", self.dir.as_raw_fd())).ok()
     }
 

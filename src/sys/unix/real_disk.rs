@@ -13,6 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::super::sync_many::{SyncMany, SyncMethod};
 use super::super::sync_point::SyncPoint;
@@ -106,8 +107,8 @@ impl Disk for RealDisk {
         Ok(())
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
-        let dir = self.open_dir(dir)?;
+    fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>> {
+        let dir = self.open_dir(path)?;
         let mut entries = Vec::new();
         for name in names(&dir)? {
             match entry(dir.as_fd(), Path::new(&name)) {
@@ -115,6 +116,7 @@ impl Disk for RealDisk {
                 entry => entries.push(entry?),
             }
         }
+        entries.retain(|entry| !is_desktop_file(self, path, &entry.name));
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }
@@ -122,6 +124,7 @@ impl Disk for RealDisk {
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
         let names = names(&self.open_dir(dir)?)?;
         let mut names: Vec<_> = names.into_iter().map(|name| name.to_string_lossy().into_owned()).collect();
+        names.retain(|name| !is_desktop_file(self, dir, name));
         names.sort_unstable();
         Ok(names)
     }

@@ -3,22 +3,28 @@
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
+use rustix::fs::{AtFlags, statat};
 #[cfg(target_os = "linux")]
-use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::fs::{StatxFlags, statx};
 
 /// The number of a mount that no other one gets, since Linux 6.8.
 #[cfg(target_os = "linux")]
 const UNIQUE_MOUNT: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
-/// The mount that something lies on, if the system tells.
-#[cfg(target_os = "linux")]
+/// The mount that something lies on, or its device where the system does not tell mounts apart.
+#[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
 pub(super) fn mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
+    unique_mount(dir, name).or_else(|| Some(statat(dir, name, AtFlags::empty()).ok()?.st_dev as u64))
+}
+
+#[cfg(target_os = "linux")]
+fn unique_mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
     let found = statx(dir, name, AtFlags::empty(), UNIQUE_MOUNT).ok()?;
     StatxFlags::from_bits_retain(found.stx_mask).contains(UNIQUE_MOUNT).then_some(found.stx_mnt_id)
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
+fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
     None
 }
 

@@ -6,6 +6,10 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(super) use unix::{identity, lock, open_to_read, read_at, remove_file, rename, reserve, sync_dir, write_at};
+pub(super) use unix::{
+    identity, lock, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir, write_at,
+};
 #[cfg(windows)]
-pub(super) use windows::{identity, lock, open_to_read, read_at, remove_file, rename, reserve, sync_dir, write_at};
+pub(super) use windows::{
+    identity, lock, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir, write_at,
+};

@@ -33,6 +33,14 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
+pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(dir)
+}
+
+pub(crate) fn sync(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
 /// See [`DiskFile::reserve`](super::super::super::DiskFile::reserve).
 pub(crate) fn reserve(_file: &File, _len: u64) -> io::Result<bool> {
     Ok(false)

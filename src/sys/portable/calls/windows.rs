@@ -54,7 +54,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     }
     let _ = std::fs::remove_dir(to); // usually not there; one that is not empty stays
     match try_again(MOMENT, || std::fs::rename(from, to)) {
-        Err(error) if is_in_use(&error) => Err(io::ErrorKind::CrossesDevices.into()),
+        Err(error) if is_in_use(&error) => Err(io::Error::new(io::ErrorKind::CrossesDevices, error)),
         renamed => renamed,
     }
 }
@@ -62,6 +62,21 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Removes a file. Its name is gone at once, and its content with the last who has it open.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     try_again(SECOND, || std::fs::remove_file(path))
+}
+
+/// Removes a directory with all that is in it.
+pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
+    try_again(SECOND, || std::fs::remove_dir_all(dir))
+}
+
+/// Makes the content of a file durable.
+pub(crate) fn sync(file: &File) -> io::Result<()> {
+    const NEEDS_WRITE_ACCESS: &str = "Windows syncs a file only with write access: grant it to this user, or try again when no \
+                                      other program blocks the file";
+    file.sync_data().map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::PermissionDenied => io::Error::new(kind, NEEDS_WRITE_ACCESS),
+        _ => error,
+    })
 }
 
 fn is_in_use(error: &io::Error) -> bool {
@@ -116,5 +131,45 @@ pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
             Err(LockFailure::Held(File::open(path).ok().and_then(|mut file| read_pid(&mut file))))
         }
         Err(error) => Err(LockFailure::Io(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, thread};
+
+    use super::*;
+    use crate::sys::{FollowedFile, RealDisk, is_sync_refused};
+    use crate::types::ReadMode;
+
+    /// Makes a file, and keeps it open as a virus scanner does.
+    fn scanned(path: &Path) -> File {
+        fs::write(path, "content").unwrap();
+        OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).unwrap()
+    }
+
+    #[test]
+    fn a_directory_is_removed_when_the_scanner_is_done() {
+        let dir = tempfile::tempdir().unwrap();
+        let scanner = scanned(&dir.path().join("x"));
+        fs::remove_dir_all(dir.path()).unwrap_err();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                thread::sleep(Duration::from_millis(10));
+                drop(scanner);
+            });
+            remove_dir(dir.path()).unwrap();
+        });
+    }
+
+    #[test]
+    fn a_followed_file_is_synced_when_the_scanner_is_done() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, path) = (RealDisk::default(), dir.path().join("x"));
+        let scanner = scanned(&path);
+        let mut file = FollowedFile::open(&disk, &path, 100, ReadMode::Pread).unwrap();
+        assert!(is_sync_refused(&file.sync(&disk).unwrap_err()));
+        drop(scanner);
+        file.sync(&disk).unwrap();
     }
 }
