@@ -209,7 +209,7 @@ mod tests {
                     let (new, name) = (dir.path().join("new"), dir.path().join(number.to_string()));
                     fs::write(&new, "").unwrap();
                     let _ = fs::remove_file(&name);
-                    fs::rename(&new, &name).unwrap();
+                    disk.rename(&new, &name).unwrap(); // Windows refuses it for a moment while the name is looked at
                 }
             });
             let twice = |names: &[String]| names.windows(2).any(|pair| pair[0] == pair[1]);

@@ -134,8 +134,8 @@ fn the_threads_of_a_broker_send_it_by_the_real_clock() {
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let at = clock() + 100;
     let later = schedule(&broker, "later", at + 86_400_000);
+    schedule(&broker, "at once", at - 50_000); // first: where syncs are slow, `at` may have passed by now
     schedule(&broker, "v", at);
-    schedule(&broker, "at once", at - 50_000);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     let mut found = Vec::new();
