@@ -155,10 +155,10 @@ impl Page {
             match (self.definitions.get(label), rustdoc.map(|rustdoc| rustdoc.get(label))) {
                 (None, _) => faults.push(format!("[{label}] is not defined at the foot of the page")),
                 (_, Some(None)) => faults.push(format!("[{label}] is not defined in links.txt")),
-                (Some(file), Some(Some(item))) if file.contains(".md") => {
-                    if *item != format!("crate::manual::{}", file.replace(".md", "")) {
-                        faults.push(format!("[{label}] leads to {file}, but in rustdoc to {item}"));
-                    }
+                (Some(file), Some(Some(item)))
+                    if file.contains(".md") && *item != format!("crate::manual::{}", file.replace(".md", "")) =>
+                {
+                    faults.push(format!("[{label}] leads to {file}, but in rustdoc to {item}"));
                 }
                 _ => {}
             }

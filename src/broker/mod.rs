@@ -11,10 +11,12 @@
 //! | `thalweg.reserve`, `thalweg.reserve.0` and so on | space and inodes for making room on a full disk |
 //! | topics and partitions | see [`crate::topic`] |
 
-mod administration;
-mod backup;
+// First, because rustdoc shows methods in the order of these lines.
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod broker;
+
+mod administration;
+mod backup;
 #[cfg(feature = "simulation")]
 mod by_hand;
 mod compaction;

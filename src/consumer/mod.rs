@@ -10,13 +10,15 @@
 // - Both sides use the rest: `auto_commit` times automatic commits, `sent_commits` keeps what nobody has waited for, `telling`
 //   calls the application, and `mode` and `refusals` have the errors that they share.
 
+// First, because rustdoc shows methods in the order of these lines.
+#[expect(clippy::module_inception, reason = "a file is named after its main type")]
+mod consumer;
+
 mod async_committer;
 mod auto_commit;
 mod close;
 mod commit_ack;
 mod commits;
-#[expect(clippy::module_inception, reason = "a file is named after its main type")]
-mod consumer;
 mod group_metrics;
 mod interceptors;
 mod local;

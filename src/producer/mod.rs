@@ -9,6 +9,10 @@
 //   `memory` bounds what they take.
 // - `Ack` tells what became of a record, `callbacks` tell it in order.
 
+// First, because rustdoc shows methods in the order of these lines.
+#[expect(clippy::module_inception, reason = "a file is named after its main type")]
+mod producer;
+
 mod accumulator;
 mod ack;
 mod batch;
@@ -24,8 +28,6 @@ mod memory_tests;
 mod missing_topics;
 mod partition_writer;
 mod partitioner;
-#[expect(clippy::module_inception, reason = "a file is named after its main type")]
-mod producer;
 mod recent_time;
 #[cfg(feature = "kafka")]
 mod remote;
