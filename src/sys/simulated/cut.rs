@@ -112,9 +112,13 @@ impl Survived {
 
     /// Every name with the bytes of its file. Two cuts have left the same if this is equal.
     #[cfg(test)]
-    pub(crate) fn content(&self) -> BTreeMap<(Inode, String), (Inode, Option<Vec<u8>>)> {
+    pub(crate) fn content(&self) -> impl Ord + use<> {
         let names = self.dirs.iter().flat_map(|(dir, names)| names.iter().map(move |entry| (*dir, entry)));
-        names.map(|(dir, (name, (_, inode)))| ((dir, name.clone()), (*inode, self.files.get(inode).cloned()))).collect()
+        let mut content: Vec<_> = names
+            .map(|(dir, (name, (_, inode)))| (dir, name.clone(), *inode, self.files.get(inode).cloned()))
+            .collect();
+        content.sort();
+        content
     }
 
     fn find(&self, path: &Path) -> Option<Inode> {
