@@ -1,6 +1,7 @@
-//! Looking after a data directory: what a broker tells of itself and of its groups, and tools for a directory that nobody has open.
+//! Administration: statistics and descriptions of a broker and its groups, and tools for a data directory.
 //!
-//! [`verify`], [`dump()`] and [`repair`] are such tools; [`verify_live`] is for one that is open. The rest is what methods of [`Broker`](crate::Broker) return.
+//! [`verify`], [`dump()`] and [`repair`] work on a closed directory. [`verify_live`] checks an open one. The other types are the
+//! results of methods of [`Broker`](crate::Broker).
 
 pub use crate::broker::{BrokerStats, Compacted, OffsetReset};
 pub use crate::check::{

@@ -26,8 +26,9 @@ pub use record_error::RecordError;
 /// The result of every fallible call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What went wrong, with the place where it did. One word wide and cheap to clone: a failed batch hands the same error
-/// to every record that was in it.
+/// An error of this crate, with its kind and the place where it occurred.
+///
+/// It has the size of a pointer and is cheap to clone. All records of a failed batch share one error.
 #[derive(Clone)]
 pub struct Error(Arc<Inner>);
 
@@ -105,28 +106,30 @@ impl Error {
         self
     }
 
-    /// What went wrong.
+    /// Returns the kind of error.
     pub fn kind(&self) -> &ErrorKind {
         &self.0.kind
     }
 
-    /// The partition it concerns, if it concerns one.
+    /// Returns the affected partition, if any.
     pub fn partition(&self) -> Option<&TopicPartition> {
         self.0.partition.as_ref()
     }
 
-    /// The file or directory it concerns, if it concerns one.
+    /// Returns the affected file or directory, if any.
     pub fn file(&self) -> Option<&Path> {
         self.0.file.as_deref()
     }
 
-    /// Number of bytes from the beginning of [`file`](Error::file) to the place it concerns.
+    /// Returns the position of the error in [`file`](Error::file), in bytes from the start.
     pub fn file_pos(&self) -> Option<u64> {
         self.0.file_pos
     }
 
-    /// Whether the same call can succeed later without anybody changing its arguments or reopening the broker: a full disk
-    /// or store, a topic that is not there yet, and what passes by itself, such as a lack of file handles.
+    /// Returns whether the same call can succeed later, with the same arguments and without reopening the broker.
+    ///
+    /// This is true for a full disk or store, a topic that does not exist yet, and transient errors such as a lack of file
+    /// handles.
     pub fn is_retriable(&self) -> bool {
         match self.kind() {
             ErrorKind::StorageFull
@@ -143,7 +146,7 @@ impl Error {
         }
     }
 
-    /// Whether the disk failed or holds what it should not.
+    /// Returns whether this is a storage error: a failed or full disk, another I/O error, or corrupt data in a log.
     pub fn is_storage(&self) -> bool {
         matches!(
             self.kind(),
@@ -151,7 +154,7 @@ impl Error {
         )
     }
 
-    /// Kafka's error code for this kind (`Errors` in Kafka's sources); -1, unknown server error, where Kafka has none.
+    /// Returns Kafka's error code for this kind (`Errors` in Kafka's sources), or -1 (unknown server error) if Kafka has none.
     pub fn kafka_code(&self) -> i16 {
         match self.kind() {
             ErrorKind::OffsetOutOfRange { .. } | ErrorKind::LogTruncation { .. } => 1,
@@ -242,7 +245,7 @@ impl fmt::Display for Error {
 }
 
 impl fmt::Debug for Error {
-    /// In words: it is what a `main` that returns an error prints.
+    /// Writes a readable message, because a `main` that returns an error prints this form.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

@@ -6,20 +6,23 @@ use crate::error::Result;
 use crate::topic::TopicDescription;
 
 impl Broker {
-    /// Creates a topic with partitions `0..partitions`. Durable when it returns.
+    /// Creates a topic with the partitions `0..partitions`. The topic is durable when the call returns.
     ///
     /// # Errors
     ///
-    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a name that Kafka refuses,
-    /// [`TopicAlreadyExists`](crate::ErrorKind::TopicAlreadyExists),
-    /// [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) outside 1 to
-    /// [`MAX_PARTITIONS`](crate::MAX_PARTITIONS), [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a name that Kafka would reject.
+    /// - [`TopicAlreadyExists`](crate::ErrorKind::TopicAlreadyExists) if the name is taken.
+    /// - [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) unless `partitions` is between 1 and
+    ///   [`MAX_PARTITIONS`](crate::MAX_PARTITIONS).
+    /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid setting.
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         Ok(self.engine().create_topic(name, partitions, config)?.describe())
     }
 
-    /// Replaces all settings of a topic. Durable when it returns, and in use: by running producers and consumers, too, and
-    /// for the records that are there already. To change one, begin with those that the topic has:
+    /// Replaces all settings of a topic.
+    ///
+    /// The new settings are durable and in effect when the call returns. They also apply to running producers and consumers, and
+    /// to existing records. To change one setting, start from the topic's current settings:
     ///
     /// ```
     /// # use std::time::Duration;
@@ -34,53 +37,62 @@ impl Broker {
     /// # }
     /// ```
     ///
-    /// `index.interval.bytes` and a larger `segment.bytes` take effect at the next segment. Towards `durability=fsync`,
-    /// what is there is made durable in the background, and consumers see new records only after their sync; what they
-    /// saw stays visible. With a smaller `max.message.bytes`, a producer's open batch that is larger is refused.
+    /// `index.interval.bytes` and a larger `segment.bytes` take effect with the next segment.
+    ///
+    /// After a change to `durability=fsync`, existing records are synced in the background. Consumers see new records only after
+    /// their sync. Records that were visible stay visible.
+    ///
+    /// If you lower `max.message.bytes`, a producer splits an open batch that exceeds the new limit. A record that is too large
+    /// by itself fails.
     ///
     /// # Errors
     ///
-    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a topic that belongs to the engine,
+    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic,
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), and what the disk answers; then the old settings hold.
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), or a disk error. The old settings then stay in effect.
     pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
         Ok(self.engine().alter_topic(name, config)?.describe())
     }
 
-    /// Adds partitions to a topic until it has `count` of them. Durable when it returns. Running producers use them from
-    /// their next record on, subscribed consumers from their next poll on; groups that have subscribed to the topic read them from
-    /// their beginning, others from where `auto.offset.reset` says.
+    /// Adds partitions to a topic until it has `count` of them. They are durable when the call returns.
     ///
-    /// Records with a key go where the key's hash says, which depends on the number of partitions: from now on a key's
-    /// records may come to another partition than before, and their order holds within each only.
+    /// Running producers can use the new partitions for their next record, and subscribed consumers at their next poll. Groups
+    /// that are subscribed to the topic read them from the start. For other groups, `auto.offset.reset` decides.
+    ///
+    /// The partition of a key depends on the number of partitions. New records of a key may therefore go to a different partition
+    /// than its old records. Records are ordered only within a partition.
     ///
     /// # Errors
     ///
-    /// [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) unless `count` is larger than what the topic has and at
-    /// most [`MAX_PARTITIONS`](crate::MAX_PARTITIONS), [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a topic that
-    /// belongs to the engine, [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), and what the disk
-    /// answers; then none is added.
+    /// - [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) unless `count` is larger than the current number and at most
+    ///   [`MAX_PARTITIONS`](crate::MAX_PARTITIONS).
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or a disk error.
+    ///
+    /// No partition is added after an error.
     pub fn create_partitions(&self, name: &str, count: i32) -> Result<TopicDescription> {
         Ok(self.engine().create_partitions(name, count)?.describe())
     }
 
-    /// Deletes a topic with all its records, and what groups have committed for it. When it returns, no crash brings the
-    /// topic back, and its name is free.
+    /// Deletes a topic, its records, and the offsets that groups have committed for it.
     ///
-    /// What producers have not written yet fails, as do calls of its [`Partition`](crate::Partition)s and of consumers
-    /// that read it:
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition). Records that were fetched stay readable,
-    /// and their disk space comes back when the last holder of them and of a [`Partition`](crate::Partition) of the
-    /// topic lets go.
+    /// When the call returns, the deletion is durable and the name can be reused.
+    ///
+    /// Records that producers have not written yet fail with
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition). So do calls on the topic's
+    /// [`Partition`](crate::Partition)s, and on consumers that read it. Records that were already fetched stay readable. Their
+    /// disk space is freed when they and every [`Partition`](crate::Partition) of the topic have been dropped.
     ///
     /// # Errors
     ///
-    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a topic that belongs to the engine,
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) while there are directories of partitions that the topic does not
-    /// have and that somebody put there, and what the disk answers. Then the topic is there as before; or it is gone
-    /// and something is left of it, which keeps its name from being free: the same
-    /// call goes on with it, or the next open.
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if directories were added from outside for partitions that the topic
+    ///   does not have.
+    /// - A disk error.
+    ///
+    /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the name. Repeat
+    /// the call, or reopen the broker, to remove them.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.engine().delete_topic(name)
     }

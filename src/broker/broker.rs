@@ -23,10 +23,11 @@ use crate::topic::{
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
 
-/// A data directory that is open: topics, partitions, groups, and the threads that work for them.
+/// An open data directory, with its topics, partitions, groups and background threads.
 ///
-/// There is one at a time for a directory, in all processes of the machine. Producers and consumers are made from it
-/// and may outlive it, but they stop working when it is closed or dropped; records that were fetched stay readable.
+/// Only one broker can have a directory open at a time, across all processes of the machine. The broker creates producers and
+/// consumers. They can outlive it, but they stop working when it is closed or dropped. Records that were already fetched stay
+/// readable.
 ///
 /// ```
 /// use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig};
@@ -59,20 +60,22 @@ struct Open {
 }
 
 impl Broker {
-    /// Opens a data directory, creating it if it is missing, and recovers what the last user left:
-    /// [`recovery`](Broker::recovery) tells what was found. Damage in one partition does not keep the rest from opening.
+    /// Opens a data directory, and recovers it after a crash. A missing directory is created.
+    ///
+    /// [`recovery`](Broker::recovery) reports what was found. A damaged partition does not prevent the others from opening.
     ///
     /// # Errors
     ///
-    /// [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if it is open already,
-    /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it holds something else,
-    /// [`Io`](crate::ErrorKind::Io) if this user may not write all that is appended to, and for what else the system refuses.
-    /// Nothing is changed in the first three cases.
+    /// - [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if the directory is already open.
+    /// - [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it contains something else.
+    /// - [`Io`](crate::ErrorKind::Io) if this user lacks write permission for a file that the broker appends to.
+    ///
+    /// The directory is unchanged in these three cases. Other errors of the operating system are also reported as `Io`.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
         Broker::open_with(directory, BrokerConfig::new())
     }
 
-    /// As [`open`](Broker::open), with settings. They hold until the broker is closed.
+    /// Opens a data directory like [`open`](Broker::open), with the given settings. They apply until the broker is closed.
     ///
     /// ```
     /// use thalweg::{Broker, BrokerConfig, StoreFullPolicy};
@@ -89,7 +92,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// As [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    /// The errors of [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let path = directory.as_ref();
@@ -212,7 +215,7 @@ impl Broker {
         Ok(Broker { engine, recovery, open: RwLock::new(Some(Open { threads, reserve, directory })) })
     }
 
-    /// What opening the directory found and did.
+    /// Returns a report of what was found and recovered when the directory was opened.
     pub fn recovery(&self) -> &RecoveryReport {
         &self.recovery
     }
@@ -221,18 +224,18 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or why its settings cannot be read.
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or the error from reading the topic's settings.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.engine.check_open()?;
         Ok(self.engine.topics.get(name)?.describe())
     }
 
-    /// Describes all topics, by name, internal ones included.
+    /// Describes all topics, including internal ones, sorted by name.
     pub fn topics(&self) -> Vec<TopicDescription> {
         self.engine.topics.all().iter().map(|topic| topic.describe()).collect()
     }
 
-    /// A partition, for reading by offset.
+    /// Returns a partition for reading by offset.
     ///
     /// # Errors
     ///
@@ -242,12 +245,13 @@ impl Broker {
         self.engine.topics.partition(partition)
     }
 
-    /// Removes now what the topics' settings let go, which otherwise happens every `log.retention.check.interval.ms`,
-    /// and returns the bytes of record batches that went.
+    /// Applies the retention settings of all topics now, and returns the size of the deleted record batches in bytes.
+    ///
+    /// The broker also does this every `log.retention.check.interval.ms`.
     ///
     /// # Errors
     ///
-    /// The first partition's whose records could not be removed. The others are seen to all the same.
+    /// The error of the first partition whose records could not be deleted. The other partitions are still processed.
     pub fn enforce_retention(&self) -> Result<u64> {
         self.engine.check_open()?;
         self.engine.shares.note_done();
@@ -256,16 +260,17 @@ impl Broker {
         outcome.map(|()| removed.bytes)
     }
 
-    /// Copies the data directory to `target` while it is in use: a backup that opens like a directory that was closed in
-    /// order. Every partition has what its readers saw at one moment of the call, and no committed offset lies behind the
-    /// records that come with it. Durable when it returns; a call that is cut short leaves a directory beside, whose name
-    /// is that of `target` with `.<number>.tmp` behind it and which can be removed.
+    /// Copies the data directory to `target` while it is in use. The copy is durable when the call returns.
     ///
-    /// Topics are created, changed and deleted before or after, and so are transactions committed; whoever wants to in the middle
-    /// of it waits.
+    /// The copy is a backup that opens like a cleanly closed directory. Each partition contains the records that its readers
+    /// could see at one moment during the call. No committed offset points past the copied records.
     ///
-    /// Finished segments are hard-linked if `target` lies on the same file system, and take no space of their own until
-    /// they are removed here. Nothing changes them afterwards; a device that damages such a file damages both.
+    /// An interrupted call leaves a directory named `<target>.<number>.tmp` next to `target`. You can delete it.
+    ///
+    /// Calls that create, alter or delete a topic, or commit a transaction, wait until the copy is complete.
+    ///
+    /// Finished segments are hard-linked if `target` is on the same file system. They take no extra space until the broker
+    /// deletes the originals. The broker never changes these files, but a failing device that corrupts one corrupts both copies.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -280,11 +285,11 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`Io`](crate::ErrorKind::Io) if `target` is there and not empty, and for what else the system refuses; the error of
-    /// a topic or partition that is not open or takes no appends, since a copy without it would not be whole;
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` lies in the data directory, or is a mount point;
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) while something is left of a deleted topic, until it is deleted
-    /// once more.
+    /// - [`Io`](crate::ErrorKind::Io) if `target` exists and is not empty, and for other errors of the operating system.
+    /// - The error of a topic or partition that is not open or rejects appends, because the copy would be incomplete without it.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` is inside the data directory, or is a mount point.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) while files of a deleted topic remain. Delete the topic again to remove
+    ///   them.
     pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
         self.engine.check_open()?;
         let open = self.open.read();
@@ -310,33 +315,37 @@ impl Broker {
         &self.engine
     }
 
-    /// Makes everything durable, whatever the topics' settings, marks the directory as closed in order, and lets others
-    /// open it.
+    /// Syncs all data, marks the directory as cleanly closed, and unlocks it. All topics are synced, regardless of their
+    /// settings.
     ///
-    /// Close [consumers](crate::Consumer::close) first. Nobody else knows what they have processed, so that nothing is committed
-    /// for those that are still open: what they have read since their last commit comes again. The log says how many of them
-    /// commit automatically.
+    /// Close [consumers](crate::Consumer::close) first. The broker does not know which records an open consumer has processed, so
+    /// it commits nothing for it. Records read since its last commit are delivered again. The broker logs how many open consumers
+    /// use automatic commits.
     ///
     /// # Errors
     ///
-    /// The first thing that could not be made durable. The directory is unlocked all the same, and the next open
-    /// recovers what there is.
+    /// The first error that occurred while making the data durable. The call unlocks the directory anyway, and the next open
+    /// recovers it.
     pub fn close(self) -> Result<()> {
         self.shutdown()
     }
 
-    /// As [`close`](Broker::close), for a broker that others hold as well, such as the handlers of a web service. The first call
-    /// closes; one that comes later, or while it does, returns at once.
+    /// Closes a shared broker like [`close`](Broker::close), without taking ownership of it.
     ///
-    /// From then on every call of the broker, of its producers and of its consumers that can fail fails with
-    /// [`Closed`](ErrorKind::Closed). These go on:
+    /// Use it when others also hold the broker, such as the handlers of a web service. The first call closes the broker.
+    /// Concurrent and later calls return immediately.
     ///
-    /// | what | answers |
-    /// |---|---|
-    /// | calls that cannot fail, such as [`topics`](Broker::topics), [`groups`](Broker::groups), [`stats`](Broker::stats) or [`Consumer::assignment`](crate::Consumer::assignment) | how it was at the end |
-    /// | records, and a [`Partition`] or [schemas](Broker::schemas) that somebody holds | [what is there](crate::manual::fetch), where no file has to be opened for it |
-    /// | [`Producer::flush`](crate::Producer::flush) and `close` | what was sent is written already |
-    /// | [`Consumer::close`](crate::Consumer::close) and `unsubscribe` | the consumer leaves; `close` fails with `Closed` if an automatic commit is missing |
+    /// Afterwards, the fallible calls of the broker, its producers and its consumers fail with [`Closed`](ErrorKind::Closed). The
+    /// following still work:
+    ///
+    /// - Calls that cannot fail return the final state. Examples are [`topics`](Broker::topics), [`groups`](Broker::groups),
+    ///   [`stats`](Broker::stats) and [`Consumer::assignment`](crate::Consumer::assignment).
+    /// - Records stay readable. A [`Partition`] or [schemas](Broker::schemas) that you already hold can read
+    ///   [the stored data](crate::manual::fetch), unless that requires opening a file.
+    /// - [`Producer::flush`](crate::Producer::flush) and `close` have nothing to do, because all sent records are already
+    ///   written.
+    /// - [`Consumer::close`](crate::Consumer::close) and `unsubscribe` leave the group. `close` fails with `Closed` if an
+    ///   automatic commit is still outstanding.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -354,7 +363,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// As [`close`](Broker::close).
+    /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
         self.engine.check_process()?; // first: in a process that was forked off the lock may be held for ever
         let Some(Open { threads, reserve, directory }) = self.open.write().take() else { return Ok(()) };
@@ -388,8 +397,8 @@ impl Broker {
 }
 
 impl Drop for Broker {
-    /// As [`close`](Broker::close). An error is logged, for want of a caller: close a broker whose last records matter. In a
-    /// process that was forked off it does nothing.
+    /// Closes the broker like [`close`](Broker::close), but only logs errors. Close the broker explicitly if its last records
+    /// matter. In a forked child process, dropping does nothing.
     fn drop(&mut self) {
         if self.engine.check_process().is_err() {
             if let Some(open) = self.open.get_mut().take() {

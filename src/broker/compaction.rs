@@ -3,7 +3,7 @@
 use super::broker::Broker;
 use crate::error::Result;
 
-/// What a call of [`Broker::compact_now`] did.
+/// The result of [`Broker::compact_now`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Compacted {
@@ -11,20 +11,22 @@ pub struct Compacted {
     pub bytes_read: u64,
     /// Bytes of record batches that were written.
     pub bytes_written: u64,
-    /// Bytes by which the logs are smaller.
+    /// Bytes by which the logs shrank.
     pub bytes_removed: u64,
-    /// Records that are gone.
+    /// Number of records that were removed.
     pub records_removed: u64,
 }
 
 impl Broker {
-    /// Compacts now what may be compacted of all topics whose `cleanup.policy` says so, however little it is, and removes
-    /// tombstones whose time is over: for tests and tools. Otherwise it happens in the background, as soon as a log has more
-    /// than [`min_cleanable_dirty_ratio`](crate::TopicConfig::min_cleanable_dirty_ratio) of new bytes.
+    /// Compacts all topics with a compacting `cleanup.policy` now, and removes expired tombstones.
     ///
-    /// Not compacted is the segment that a partition appends to, nor what
-    /// [`min_compaction_lag`](crate::TopicConfig::min_compaction_lag) protects. Readers go on meanwhile, as do appends. Where
-    /// the background is compacting a partition, this waits until that is done.
+    /// This call is meant for tests and tools, and runs even if there is little to compact. The broker normally compacts a log in
+    /// the background, when its share of new bytes exceeds
+    /// [`min_cleanable_dirty_ratio`](crate::TopicConfig::min_cleanable_dirty_ratio).
+    ///
+    /// The active segment is not compacted, nor are records that [`min_compaction_lag`](crate::TopicConfig::min_compaction_lag)
+    /// protects. Reads and appends continue during the call. If a partition is being compacted in the background, the call waits
+    /// for that to finish.
     ///
     /// ```
     /// use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
@@ -47,8 +49,8 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// That of the first partition that could not be compacted; the others are, all the same. It stays what it is.
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) says which batch is not what was written.
+    /// The error of the first partition that could not be compacted. That partition is unchanged, and the others are still
+    /// compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
     pub fn compact_now(&self) -> Result<Compacted> {
         self.engine().check_open()?;
         let (cleaned, outcome) = self.engine().topics.compact_all();

@@ -11,21 +11,21 @@ use crate::log::OffsetSpec;
 use crate::topic::Partition;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// Where a group is to go on: see [`Broker::reset_group_offsets`].
+/// The offset at which a group resumes after [`Broker::reset_group_offsets`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OffsetReset {
-    /// At the first record there is.
+    /// The log start.
     Earliest,
-    /// At the end.
+    /// The high watermark, which skips all readable records.
     Latest,
-    /// At this offset.
+    /// The given offset.
     To(Offset),
-    /// As many offsets further than now, or back if negative.
+    /// The group's current offset plus this number. A negative number moves the group back.
     ShiftBy(i64),
-    /// At the first record that is not older; at the end, if there is none.
+    /// The first record with this timestamp or a later one, or the high watermark if there is none.
     ToTime(Timestamp),
-    /// At the first record that is not older than this.
+    /// The first record that is not older than this duration.
     ByDuration(Duration),
 }
 
@@ -58,7 +58,7 @@ impl OffsetReset {
 }
 
 impl Broker {
-    /// All groups, by id: those with members, those that have committed something, and share groups.
+    /// Lists all groups, sorted by id. These are the groups with members or committed offsets, and the share groups.
     pub fn groups(&self) -> Vec<GroupListing> {
         // A process that was forked off may find locked for ever what this asks.
         if self.engine().check_process().is_err() {
@@ -67,18 +67,19 @@ impl Broker {
         self.engine().groups()
     }
 
-    /// A group with its members, what it has committed and how far that is from the end. It can be printed.
+    /// Describes a group: its members, committed offsets and lag. The result implements `Display`.
     ///
     /// # Errors
     ///
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), or why the group's records could not be read.
+    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), or the error from reading the group's records.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
         self.engine().check_open()?;
         self.engine().coordinator.describe(group)
     }
 
-    /// Has a group without members go on elsewhere, and returns where, in the order of `partitions`. Durable when it returns.
-    /// An offset outside of what there is becomes the nearest that there is.
+    /// Resets the offsets of a group that has no members, and returns the new offsets in the order of `partitions`.
+    ///
+    /// The offsets are durable when the call returns. An offset that is out of range is replaced by the nearest valid one.
     ///
     /// ```
     /// use thalweg::{Broker, OffsetReset, TopicConfig, TopicPartition};
@@ -97,9 +98,9 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members,
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift where nothing is committed.
+    /// - [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift in a partition without a committed offset.
     pub fn reset_group_offsets(
         &self,
         group: &str,
@@ -112,11 +113,11 @@ impl Broker {
         Ok(plan)
     }
 
-    /// What [`reset_group_offsets`](Broker::reset_group_offsets) would do.
+    /// Returns the offsets that [`reset_group_offsets`](Broker::reset_group_offsets) would set, without changing anything.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as `reset_group_offsets`, except that the group may have members.
     pub fn plan_group_offsets(
         &self,
         group: &str,
@@ -134,45 +135,52 @@ impl Broker {
         partitions.iter().zip(committed).map(plan).collect()
     }
 
-    /// Commits offsets for a group without members. Durable when it returns.
+    /// Commits offsets for a group that has no members. They are durable when the call returns.
     ///
     /// # Errors
     ///
-    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members; else as
+    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members, and the errors of
     /// [`Consumer::commit_sync_offsets`](crate::Consumer::commit_sync_offsets).
     pub fn alter_group_offsets(&self, group: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         self.engine().check_open()?;
         self.engine().coordinator.alter_offsets(group, offsets)
     }
 
-    /// Forgets what a group has committed for these partitions. Durable when it returns. What it has not committed is no error.
+    /// Deletes a group's committed offsets for these partitions. The deletion is durable when the call returns.
+    ///
+    /// A partition without a committed offset is ignored.
     ///
     /// # Errors
     ///
-    /// [`GroupSubscribedToTopic`](crate::ErrorKind::GroupSubscribedToTopic) if a member reads one of the topics,
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), and what the log of the group answers.
+    /// - [`GroupSubscribedToTopic`](crate::ErrorKind::GroupSubscribedToTopic) if a member reads one of the topics.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
+    /// - The error from writing to the offsets topic.
     pub fn delete_group_offsets(&self, group: &str, partitions: &[TopicPartition]) -> Result<()> {
         self.engine().check_open()?;
         self.engine().coordinator.delete_offsets(group, partitions)
     }
 
-    /// Has members leave a group: all, or those with these `group.instance.id`s, whose sessions need not end then. A consumer
-    /// that is still there joins again by its next poll.
+    /// Removes the members with these `group.instance.id`s from a group, or all members if `instance_ids` is `None`.
+    ///
+    /// The group does not wait for their sessions to expire. A consumer that is still running rejoins at its next poll.
     ///
     /// # Errors
     ///
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound); [`UnknownMemberId`](crate::ErrorKind::UnknownMemberId) if nobody
-    /// has one of the ids, and the others have left.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
+    /// - [`UnknownMemberId`](crate::ErrorKind::UnknownMemberId) if no member has one of the ids. The members with the other ids
+    ///   are still removed.
     pub fn remove_group_members(&self, group: &str, instance_ids: Option<&[&str]>) -> Result<()> {
         self.engine().check_open()?;
         self.engine().coordinator.remove_members(group, instance_ids)
     }
 
-    /// Deletes a group: forgets all offsets that it has committed, or how far it has come as a share group. Durable when it
-    /// returns. A consumer that joins the group afterwards begins where its `auto.offset.reset` says.
+    /// Deletes a group with its committed offsets, or a share group with its progress.
     ///
-    /// Consumers that have [assigned](crate::Consumer::assign) themselves partitions are no members: they keep nobody from
-    /// deleting the group, go on, and make it anew by their next commit.
+    /// The deletion is durable when the call returns. A consumer that joins the group afterwards starts according to its
+    /// `auto.offset.reset`.
+    ///
+    /// Consumers with manually [assigned](crate::Consumer::assign) partitions are not members, so they do not prevent the
+    /// deletion. They keep reading, and their next commit recreates the group.
     ///
     /// ```
     /// use thalweg::{Broker, ConsumerConfig, ErrorKind, TopicConfig, TopicPartition};
@@ -194,9 +202,10 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while a consumer is a member of it,
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if it has committed nothing, or nothing that is still kept, and
-    /// what the log of the group answers; then a part of the offsets may be gone, and the same call goes on.
+    /// - [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group has never committed, or its offsets are no longer
+    ///   retained.
+    /// - The error from writing to the offsets topic. Some offsets may already be deleted. Repeat the call to delete the rest.
     pub fn delete_group(&self, group: &str) -> Result<()> {
         self.engine().delete_group(group)
     }

@@ -14,15 +14,18 @@ use crate::sys::{Disk, OpenFiles, RealDisk};
 use crate::topic::{FetchLimits, Flusher, Partition, TopicDescription, TopicPlace};
 use crate::types::{Offset, TopicPartition};
 
-/// A data directory that is opened for reading, whoever has it open for writing, in this process or another one.
+/// Read-only access to a data directory, even while a broker in this or another process has it open.
 ///
-/// It takes no lock, writes nothing and is in nobody's way. Each call looks at the directory anew: it sees what the owner
-/// has appended, rolled over, deleted or made by then. A record is seen when all of its batch is in the file; of a topic
-/// with durability `fsync`, it is synced first, so that nothing is seen that a power cut could take.
+/// It takes no lock, writes nothing, and does not block the *owner*, the broker that has the directory open. Each call sees the
+/// directory's current state, including new records, segments and topics, and deletions. A record is visible when its whole batch
+/// is in the file. In a topic with durability `fsync`, the record is synced first, so a power loss cannot lose a record that you
+/// have seen.
 ///
-/// What it does not do: it recovers nothing, so that after a crash of the owner it reads up to the first batch that is not
-/// whole, and calls what is behind it damaged. It knows of [groups](ReadOnlyBroker::groups) what is recorded. A directory of a Kafka
-/// broker can be read as it is. While one is open, the directory must not be [repaired](crate::repair).
+/// It performs no recovery. After a crash of the owner, it reads up to the first incomplete batch and reports any data after that
+/// as corrupt. It knows only the stored state of [groups](ReadOnlyBroker::groups).
+///
+/// It can also read the directory of a Kafka broker. Do not [repair](crate::repair) a directory while a `ReadOnlyBroker` has it
+/// open.
 ///
 /// ```
 /// use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig, TopicPartition};
@@ -53,20 +56,22 @@ impl ReadOnlyBroker {
     ///
     /// # Errors
     ///
-    /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it holds something else, and what the system refuses,
-    /// as for a directory that is not there.
+    /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if the directory contains something else, or an error of the
+    /// operating system, for example if the directory is missing.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
         ReadOnlyBroker::open_with(directory, BrokerConfig::new())
     }
 
-    /// As [`open`](ReadOnlyBroker::open), with a configuration, of which what is about reading counts:
-    /// [`read_mode`](BrokerConfig::read_mode), [`fetch_max_bytes`](BrokerConfig::fetch_max_bytes),
-    /// [`fetch_cross_segments`](BrokerConfig::fetch_cross_segments), [`max_mapped_segments`](BrokerConfig::max_mapped_segments) and
-    /// [`max_open_files`](BrokerConfig::max_open_files). The owner has its own.
+    /// Opens a data directory like [`open`](ReadOnlyBroker::open), with the given settings.
+    ///
+    /// Only the settings for reading apply: [`read_mode`](BrokerConfig::read_mode),
+    /// [`fetch_max_bytes`](BrokerConfig::fetch_max_bytes), [`fetch_cross_segments`](BrokerConfig::fetch_cross_segments),
+    /// [`max_mapped_segments`](BrokerConfig::max_mapped_segments) and [`max_open_files`](BrokerConfig::max_open_files). They are
+    /// independent of the owner's settings.
     ///
     /// # Errors
     ///
-    /// Those of [`open`](ReadOnlyBroker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    /// The errors of [`open`](ReadOnlyBroker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let path = directory.as_ref();
@@ -99,20 +104,20 @@ impl ReadOnlyBroker {
         &self.place
     }
 
-    /// Describes all topics that are there now, by name, internal ones included.
+    /// Describes all current topics, including internal ones, sorted by name.
     ///
     /// # Errors
     ///
-    /// Why the settings of one of them cannot be read.
+    /// The error from reading a topic's settings.
     pub fn topics(&self) -> Result<Vec<TopicDescription>> {
         self.place.describe_all()
     }
 
-    /// The names of all topics that are there now, also of those whose settings cannot be read.
+    /// Returns the names of all current topics, including topics whose settings cannot be read.
     ///
     /// # Errors
     ///
-    /// What the system refuses.
+    /// An error of the operating system.
     pub fn topic_names(&self) -> Result<Vec<String>> {
         self.place.names()
     }
@@ -121,30 +126,33 @@ impl ReadOnlyBroker {
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or why its settings cannot be read.
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or the error from reading the topic's settings.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.place.describe(name)
     }
 
-    /// A partition, for reading by offset. Keep it: each call opens the files again. It goes on with what the owner
-    /// appends; when the topic is deleted its calls give `UnknownTopicOrPartition`, and what would change it is refused
-    /// with
-    /// [`IllegalState`](crate::ErrorKind::IllegalState). A partition of `__consumer_offsets` that no group has needed yet is
-    /// empty, and stays so: ask for it again.
+    /// Returns a partition for reading by offset. Keep the result, because each call opens the files again.
+    ///
+    /// The partition sees the records that the owner appends later. Its calls fail with `UnknownTopicOrPartition` after the topic
+    /// is deleted. Calls that would change it fail with [`IllegalState`](crate::ErrorKind::IllegalState).
+    ///
+    /// A partition of `__consumer_offsets` that no group has used yet is empty, and the returned object stays empty. Call this
+    /// method again to see its later records.
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), and what the system refuses.
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or an error of the operating system.
     pub fn partition(&self, partition: &TopicPartition) -> Result<Arc<Partition>> {
         self.place.open_read_only(partition)
     }
 
-    /// All groups that are recorded, by id, share groups included: their `protocol_type` is `share`.
+    /// Lists all stored groups, sorted by id. Share groups are included, with the `protocol_type` `share`.
     ///
-    /// It reads all of the topic `__consumer_offsets`, which grows with the groups and what they have committed, and takes time and
-    /// memory for that. Whose member is still there, only the owner of the directory knows: members are recorded when the
-    /// group has shared out its partitions, and stay so when their process is killed, until the directory is opened again. Of share
-    /// groups no member is recorded, and the state is [`Unknown`](crate::GroupState::Unknown).
+    /// The call reads the whole topic `__consumer_offsets`. Its time and memory grow with the number of groups and commits.
+    ///
+    /// Only the owner knows which members are alive. Members are stored when the group has assigned its partitions. If their
+    /// process is killed, they stay stored until the directory is opened again. The members of share groups are not stored, and
+    /// the state of such a group is [`Unknown`](crate::GroupState::Unknown).
     ///
     /// ```
     /// use thalweg::{Broker, ConsumerConfig, ReadOnlyBroker, TopicConfig, TopicPartition};
@@ -169,49 +177,56 @@ impl ReadOnlyBroker {
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with partition and offset if a part of the topic is damaged, since groups
-    /// may be missing then, and what the system refuses.
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord), with partition and offset, if part of the topic is corrupt. Groups
+    ///   could be missing from the list in that case.
+    /// - An error of the operating system.
     pub fn groups(&self) -> Result<Vec<GroupListing>> {
         Ok(RecordedGroups::read_all(&self.place)?.list())
     }
 
-    /// A group as it is recorded, with what it has committed and how far that is from the end, in offsets. It can be printed.
+    /// Describes the stored state of a group: its members, committed offsets, and lag in offsets. The result implements
+    /// `Display`.
     ///
-    /// Members are there as [`groups`](ReadOnlyBroker::groups) says. `deleted_unread` is 0: only the owner counts that. It reads one
-    /// partition of `__consumer_offsets`, and looks for the end of each partition that the group has, which takes a pass over the
-    /// partition's last segment.
+    /// The members may be out of date, as [`groups`](ReadOnlyBroker::groups) explains. `deleted_unread` is 0, because only the
+    /// owner counts it.
+    ///
+    /// The call reads one partition of `__consumer_offsets`. It also scans the last segment of each of the group's partitions to
+    /// find its end.
     ///
     /// # Errors
     ///
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound); [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with partition and
-    /// offset if what is recorded of the group, or beside it, is damaged; and what the system refuses.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord), with partition and offset, if the group's records or others stored
+    ///   with them are corrupt.
+    /// - An error of the operating system.
     pub fn group(&self, group: &str) -> Result<GroupDescription> {
         RecordedGroups::read_one(&self.place, group)?.describe(group)
     }
 
-    /// All groups as [`group`](ReadOnlyBroker::group) describes one, but for share groups, with one pass over what is recorded.
+    /// Describes all groups except share groups, like [`group`](ReadOnlyBroker::group). The stored state is read only once.
     ///
     /// # Errors
     ///
-    /// Those of [`groups`](ReadOnlyBroker::groups).
+    /// The same as [`groups`](ReadOnlyBroker::groups).
     pub fn describe_groups(&self) -> Result<Vec<GroupDescription>> {
         Ok(RecordedGroups::read_all(&self.place)?.describe_all())
     }
 
-    /// All share groups as [`share_group`](ReadOnlyBroker::share_group) describes one, with one pass over what is recorded.
+    /// Describes all share groups, like [`share_group`](ReadOnlyBroker::share_group). The stored state is read only once.
     ///
     /// # Errors
     ///
-    /// Those of [`share_group`](ReadOnlyBroker::share_group), if one of them is damaged.
+    /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
         describe_all_recorded(&self.place)
     }
 
-    /// What [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would do, by what is recorded.
+    /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
+    /// stored state.
     ///
     /// # Errors
     ///
-    /// As [`Broker::plan_group_offsets`](crate::Broker::plan_group_offsets), and those of [`group`](ReadOnlyBroker::group).
+    /// The errors of [`Broker::plan_group_offsets`](crate::Broker::plan_group_offsets) and of [`group`](ReadOnlyBroker::group).
     pub fn plan_group_offsets(
         &self,
         group: &str,
@@ -231,20 +246,23 @@ impl ReadOnlyBroker {
         partitions.iter().map(plan).collect()
     }
 
-    /// A share group as it is recorded, or the group of a [`Queue`](crate::queue::Queue), and how far it has come. It can be printed.
+    /// Describes the stored progress of a share group, such as the group of a [`Queue`](crate::queue::Queue). The result
+    /// implements `Display`.
     ///
-    /// `in_hand` counts the records whose delivery has begun and not ended: after a kill of the owner they are in nobody's hands, and
-    /// come again. In a directory that a Kafka broker wrote, records that were given back count there, too. There are no
-    /// members, nor anything that is counted since the broker was opened, such as `accepted` and `lost`: those are 0 or `None`, and
-    /// `is_held_up` is false. A record that waits for another one with the same key counts as free.
+    /// `in_hand` counts the records whose delivery has started but not ended. If the owner was killed, no worker holds these
+    /// records, and they will be redelivered. In a directory written by a Kafka broker, it also counts released records. A record
+    /// that waits for another one with the same key counts as free.
     ///
-    /// It reads all of the topic `__share_group_state`.
+    /// The description has no members. Counters that start when the broker opens, such as `accepted` and `lost`, are 0 or `None`.
+    /// `is_held_up` is false.
+    ///
+    /// The call reads the whole topic `__share_group_state`.
     ///
     /// # Errors
     ///
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound), also for a group of another kind;
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with partition and offset if what is recorded of the group is damaged; and
-    /// what the system refuses.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist or is not a share group.
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord), with partition and offset, if the group's stored state is corrupt.
+    /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         describe_recorded(&self.place, group)
     }

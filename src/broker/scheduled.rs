@@ -5,9 +5,10 @@ use crate::error::Result;
 use crate::schedule::ScheduledId;
 
 impl Broker {
-    /// Cancels a record that was [scheduled](crate::Producer::schedule). Returns whether that came in time: if so, the record
-    /// never enters its topic. It is false once the time of the record has come, and for an id that no record has. Durable when
-    /// it returns.
+    /// Cancels a [scheduled](crate::Producer::schedule) record, and returns whether it was cancelled in time.
+    ///
+    /// If the result is true, the record never enters its topic. It is false if the record is already due, or if no record has
+    /// this id. The cancellation is durable when the call returns.
     ///
     /// ```
     /// use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig};
@@ -26,8 +27,9 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`StorageFull`](crate::ErrorKind::StorageFull) and what else the disk answers: then nobody knows whether the record is
-    /// cancelled, and the same call may be made again. [`Closed`](crate::ErrorKind::Closed).
+    /// - [`StorageFull`](crate::ErrorKind::StorageFull) or another disk error. The record may or may not be cancelled, and you
+    ///   can repeat the call.
+    /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
     pub fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
         self.engine().check_open()?;
         self.engine().schedule.cancel(id)

@@ -20,15 +20,17 @@ use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 impl Broker {
-    /// The schemas by which the records of this directory were written, for who reads or writes them without a
-    /// [`typed::Consumer`](crate::typed::Consumer) or a [`typed::Producer`](crate::typed::Producer).
+    /// Returns the schemas with which the records of this directory were written.
+    ///
+    /// You need them to read or write such records without a [`typed::Consumer`](crate::typed::Consumer) or a
+    /// [`typed::Producer`](crate::typed::Producer).
     pub fn schemas(&self) -> Arc<dyn Schemas> {
         Arc::clone(self.engine()) as Arc<dyn Schemas>
     }
 }
 
 impl ReadOnlyBroker {
-    /// The schemas by which the records of this directory were written.
+    /// Returns the schemas with which the records of this directory were written.
     ///
     #[cfg_attr(feature = "avro", doc = "```")]
     #[cfg_attr(not(feature = "avro"), doc = "```text")]

@@ -7,7 +7,7 @@ use crate::share::{ShareGroupDescription, ShareRecordDescription};
 use crate::types::{Offset, TopicPartition};
 
 impl Broker {
-    /// A share group with its members, and how far it has come. It can be printed.
+    /// Describes a share group: its members and its progress. The result implements `Display`.
     ///
     /// # Errors
     ///
@@ -17,7 +17,7 @@ impl Broker {
         self.engine().shares.describe(group)
     }
 
-    /// The records of a partition that members of a share group have in their hands, or that wait for their next delivery.
+    /// Lists the records of a partition that members of a share group currently hold, or that wait for redelivery.
     ///
     /// # Errors
     ///
@@ -28,8 +28,10 @@ impl Broker {
         self.engine().shares.records(group, partition)
     }
 
-    /// Has a share group without members go on elsewhere, and returns where, in the order of `partitions`. What was said of single
-    /// records is forgotten. Durable when it returns. An offset outside of what there is becomes the nearest that there is.
+    /// Resets the offsets of a share group that has no members, and returns the new offsets in the order of `partitions`.
+    ///
+    /// The delivery state of individual records is discarded. The change is durable when the call returns. An offset that is out
+    /// of range is replaced by the nearest valid one.
     ///
     /// ```
     /// use thalweg::queue::ShareConsumerConfig;
@@ -49,10 +51,10 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members,
-    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound),
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift where the group has nothing.
+    /// - [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift in a partition in which the group has no offset.
     pub fn reset_share_group_offsets(
         &self,
         group: &str,
@@ -64,11 +66,12 @@ impl Broker {
         Ok(plan)
     }
 
-    /// What [`reset_share_group_offsets`](Broker::reset_share_group_offsets) would do.
+    /// Returns the offsets that [`reset_share_group_offsets`](Broker::reset_share_group_offsets) would set, without changing
+    /// anything.
     ///
     /// # Errors
     ///
-    /// As there, but for the members.
+    /// The same as `reset_share_group_offsets`, except that the group may have members.
     pub fn plan_share_group_offsets(
         &self,
         group: &str,
@@ -86,7 +89,8 @@ impl Broker {
         partitions.iter().map(plan).collect()
     }
 
-    /// Has a share group without members forget how far it has come in a topic. Durable when it returns.
+    /// Deletes a share group's progress in a topic. The group must have no members. The deletion is durable when the call
+    /// returns.
     ///
     /// # Errors
     ///

@@ -9,55 +9,58 @@ use crate::schedule::ScheduleStats;
 use crate::sys::{SyncMethod, SyncStats};
 use crate::topic::CompactionStats;
 
-/// What a broker holds and uses at one moment. `Display` gives a line for a person.
+/// A snapshot of a broker's contents and resource usage. `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerStats {
-    /// Topics, internal ones included.
+    /// Number of topics, including internal ones.
     pub topics: usize,
-    /// Partitions of all topics, also those that did not open.
+    /// Number of partitions in all topics, including partitions that failed to open.
     pub partitions: usize,
-    /// Partitions of these that take no records: they did not open, are damaged, or the disk failed.
+    /// Number of partitions that reject appends, because they failed to open, are corrupt, or had a disk failure.
     pub read_only_partitions: usize,
-    /// Segments in all logs.
+    /// Number of segments in all logs.
     pub segments: usize,
-    /// Bytes of record batches in all logs: what `store.max.bytes` limits.
+    /// Bytes of record batches in all logs. `store.max.bytes` limits this number.
     pub bytes: u64,
-    /// Bytes of record batches that were appended since the broker was opened, those of internal topics included.
+    /// Bytes of record batches appended since the broker was opened, including internal topics.
     pub appended_bytes: u64,
     /// `store.max.bytes`; `None` for no limit.
     pub bytes_max: Option<u64>,
-    /// Bytes of segments that are deleted and still held by those who have fetched from them, or by a
-    /// [`Partition`](crate::Partition) of a deleted topic: the disk has them until the last one lets go. Not part of
-    /// `bytes`.
+    /// Bytes of deleted segments that fetched records, or a [`Partition`](crate::Partition) of a deleted topic, still refer to.
+    /// The disk space is freed when the last reference is dropped. These bytes are not included in `bytes`.
     pub pinned_bytes: u64,
-    /// Time since the first of these segments was removed, by the wall clock; `None` if there are none.
+    /// Wall-clock time since the oldest pinned segment was deleted, or `None` if no segment is pinned.
     pub oldest_pin: Option<Duration>,
-    /// Segments in the logs that are mapped. Those that are appended to since the broker was opened stay mapped; the
-    /// rest is bounded by `max.mapped.segments`. With [`ReadMode::Pread`](crate::ReadMode::Pread) it is those that are open
-    /// for reading instead.
+    /// Number of memory-mapped segments in the logs. Segments that were appended to since the broker was opened stay mapped.
+    /// `max.mapped.segments` limits the others. With [`ReadMode::Pread`](crate::ReadMode::Pread), this counts the segments that
+    /// are open for reading.
     pub mapped_segments: usize,
-    /// Open handles of files that are written to, bounded by `max.open.files`: not those that are open for reading only.
+    /// Number of files that are open for writing, limited by `max.open.files`. Files that are open only for reading are not
+    /// counted.
     pub open_files: usize,
-    /// Positions of consumers that were above the end of their log, and were reset: what they had read is gone, or they were
-    /// told to begin where nothing is. More than none after a crash means that a power cut took the end of a log.
+    /// Number of consumer positions that were reset because they were past the end of their log. Either records that were already
+    /// read are lost, or the consumer was set to an offset that does not exist. After a crash, a value above 0 means that a power
+    /// loss truncated a log.
     pub positions_above_log_end: u64,
-    /// What compaction has done, and what keeps it from more.
+    /// The progress of compaction, and anything that blocks it.
     pub compaction: CompactionStats,
-    /// What has become of [scheduled](crate::Producer::schedule) records.
+    /// Statistics of [scheduled](crate::Producer::schedule) records.
     pub schedule: ScheduleStats,
-    /// How many files are synced together; `None` in a simulation, where that is one after the other.
+    /// The method for syncing several files together. It is `None` in a simulation, which syncs one file at a time.
     pub sync_method: Option<SyncMethod>,
     /// How long the device takes to make records durable.
     pub syncs: SyncStats,
-    /// Panics on the background threads, each of which ended what the thread was at and not the thread. More than none is
-    /// a defect of this crate: partitions that it was about take no more records and say so.
+    /// Number of panics on background threads. A panic ends the current task, but not the thread. A value above 0 indicates a bug
+    /// in this crate. The affected partitions reject appends with an error.
     pub background_panics: u64,
 }
 
 impl Broker {
-    /// Counts what is there. Looks at every segment and takes no lock that an append takes, so the numbers of different
-    /// partitions can be of slightly different moments.
+    /// Returns the broker's current statistics.
+    ///
+    /// The call visits every segment, but does not block appends. The numbers of different partitions can therefore be from
+    /// slightly different moments.
     pub fn stats(&self) -> BrokerStats {
         self.engine().stats()
     }

@@ -2,22 +2,22 @@
 
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-/// Where an acknowledged record is.
+/// The partition, offset and other details of an acknowledged record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordMetadata {
-    /// The partition it was sent to.
+    /// The partition that the record was sent to.
     pub partition: TopicPartition,
-    /// Its offset there; -1 with [`acks=0`](crate::Acks::None), which does not wait until it has one.
+    /// The record's offset. It is -1 with [`acks=0`](crate::Acks::None), which does not wait for the offset.
     pub offset: Offset,
-    /// Its timestamp: that of the record, or that of the append where the topic stamps its records.
+    /// The record's timestamp, or the time of the append if the topic uses `LogAppendTime`.
     pub timestamp: Timestamp,
-    /// Bytes of the key, if there is one.
+    /// The size of the key in bytes, if there is a key.
     pub key_size: Option<usize>,
-    /// Bytes of the value, if there is one.
+    /// The size of the value in bytes, if there is a value.
     pub value_size: Option<usize>,
-    /// What it survives by now: what its topic promises, or more. With `acks` 0 and 1 the promise may be still to come.
+    /// The record's durability, which is at least that of its topic. With `acks` 0 and 1, the record may not have reached it yet.
     pub durability: Durability,
-    /// End (exclusive) of what is durable in its partition by now: records below it survive a power cut.
+    /// The end (exclusive) of the partition's durable records so far. Records below this offset survive a power loss.
     pub durable_offset: Offset,
 }

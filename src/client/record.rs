@@ -2,7 +2,7 @@
 
 use crate::types::{ConsumedRecord, Durability, Timestamp};
 
-/// A record to be sent. It borrows what it is made of; `send` copies that once.
+/// A record to send. It borrows its data, which `send` copies once.
 ///
 /// ```
 /// use thalweg::ProducerRecord;
@@ -22,7 +22,7 @@ pub struct ProducerRecord<'a> {
 }
 
 impl<'a> ProducerRecord<'a> {
-    /// A record with a value and, so far, nothing else.
+    /// Creates a record for `topic` that has only a value.
     pub fn new(topic: &'a str, value: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         let value = Some(value.as_ref());
         ProducerRecord {
@@ -36,7 +36,7 @@ impl<'a> ProducerRecord<'a> {
         }
     }
 
-    /// A record without a value, which deletes `key` from a compacted topic.
+    /// Creates a tombstone: a record without a value, which deletes `key` from a compacted topic.
     pub fn tombstone(topic: &'a str, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         let key = Some(key.as_ref());
         ProducerRecord {
@@ -50,7 +50,7 @@ impl<'a> ProducerRecord<'a> {
         }
     }
 
-    /// A record for `topic` with key, value, headers and time of one that was read.
+    /// Creates a record for `topic` with the key, value, headers and timestamp of a consumed record.
     ///
     /// ```
     /// use thalweg::{ConsumedRecord, ProducerRecord, TopicPartition};
@@ -71,29 +71,33 @@ impl<'a> ProducerRecord<'a> {
         }
     }
 
-    /// The key. Records of equal keys go to the same partition, as long as the number of partitions stays the same. An
-    /// empty key is a key.
+    /// Sets the key. Records with the same key go to the same partition, as long as the number of partitions does not change. An
+    /// empty key counts as a key.
     pub fn key(mut self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.key = Some(key.as_ref());
         self
     }
 
-    /// The partition, counted from 0. Without one the key decides, or without a key the producer.
+    /// Sets the partition, counted from 0. By default the key determines it, or the producer chooses one if there is no key.
     pub fn partition(mut self, partition: i32) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// The record's time, in milliseconds since the epoch, 0 or more. Without one it is the time of `send`; a topic with
-    /// [`LogAppendTime`](crate::TimestampType::LogAppendTime) replaces it.
+    /// Sets the timestamp, in milliseconds since the Unix epoch. It must not be negative.
+    ///
+    /// The default is the time of `send`. A topic with [`LogAppendTime`](crate::TimestampType::LogAppendTime) replaces the
+    /// timestamp.
     pub fn timestamp(mut self, timestamp: Timestamp) -> Self {
         self.timestamp = Some(timestamp);
         self
     }
 
-    /// What the record is to survive, where its topic promises less: with `Fsync` it is acknowledged after a sync, with
-    /// `Interval` the background syncs it within the topic's flush interval. It changes nothing about when consumers see
-    /// it, and nothing where the topic promises as much.
+    /// Requests a higher durability for this record than its topic provides.
+    ///
+    /// With `Fsync`, the record is acknowledged after a sync. With `Interval`, it is synced in the background within the topic's
+    /// flush interval. The request does not change when consumers see the record. It has no effect if the topic is already as
+    /// durable.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -113,7 +117,7 @@ impl<'a> ProducerRecord<'a> {
         self
     }
 
-    /// Adds a header behind those that are there. Names may repeat, and a header need not have a value.
+    /// Appends a header. Names may repeat, and the value is optional.
     pub fn header(mut self, name: &'a str, value: Option<&'a (impl AsRef<[u8]> + ?Sized)>) -> Self {
         self.headers.push((name, value.map(|value| value.as_ref())));
         self
@@ -130,37 +134,37 @@ impl<'a> ProducerRecord<'a> {
 /// assert!(record.get_headers().eq([("trace", Some(&b"7f3a"[..]))]));
 /// ```
 impl<'a> ProducerRecord<'a> {
-    /// The topic it is for.
+    /// Returns the topic.
     pub fn get_topic(&self) -> &'a str {
         self.topic
     }
 
-    /// The key, if it has one.
+    /// Returns the key, if there is one.
     pub fn get_key(&self) -> Option<&'a [u8]> {
         self.key
     }
 
-    /// The value; `None` for a tombstone.
+    /// Returns the value, or `None` for a tombstone.
     pub fn get_value(&self) -> Option<&'a [u8]> {
         self.value
     }
 
-    /// The headers, in their order.
+    /// Returns the headers in the order in which they were added.
     pub fn get_headers(&self) -> impl ExactSizeIterator<Item = (&'a str, Option<&'a [u8]>)> + '_ {
         self.headers.iter().copied()
     }
 
-    /// The partition, if it names one.
+    /// Returns the partition, if one was set.
     pub fn get_partition(&self) -> Option<i32> {
         self.partition
     }
 
-    /// The time, if it names one.
+    /// Returns the timestamp, if one was set.
     pub fn get_timestamp(&self) -> Option<Timestamp> {
         self.timestamp
     }
 
-    /// What it is to survive, where that is more than its topic promises.
+    /// Returns the requested durability. It applies only if it is higher than the topic's.
     pub fn get_durability(&self) -> Durability {
         self.durability
     }

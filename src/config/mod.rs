@@ -1,5 +1,5 @@
-//! Settings: of brokers, topics, producers and consumers, and the values that they take. The manual has a
-//! [table](crate::manual::settings) of all keys.
+//! The settings of brokers, topics, producers and consumers, and their values. The manual has a [table](crate::manual::settings)
+//! of all keys.
 
 // One struct for each thing that is configured, made from one entry for each of Kafka's keys (`keys`). Setters never fail: a
 // struct is checked once, where the engine takes it, or right away when it comes from properties.

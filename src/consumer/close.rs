@@ -5,36 +5,39 @@ use crate::config::CloseOptions;
 use crate::error::Result;
 
 impl Consumer {
-    /// Leaves the group and forgets subscription and assignment. Commits nothing, also where commits are automatic and where
-    /// partitions were assigned by hand: the listener, which is told that the partitions are revoked, has the last chance.
+    /// Leaves the group, and clears the subscription and the assignment.
     ///
-    /// Who comes to the partitions next goes on at what is committed. Where nothing is,
-    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) says where, but does not lead this consumer past the place
-    /// where it was.
+    /// The call commits nothing, even with automatic commits or manually assigned partitions. The listener is notified that the
+    /// partitions are revoked, which is the last chance to commit.
+    ///
+    /// The next consumer of a partition resumes at the committed offset. If there is none,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides, but never moves this consumer past its previous
+    /// position.
     ///
     /// # Errors
     ///
-    /// [`CallbackFailed`](crate::ErrorKind::CallbackFailed), if the listener failed. The group is left all the same.
+    /// [`CallbackFailed`](crate::ErrorKind::CallbackFailed) if the listener failed. The consumer still leaves the group.
     pub fn unsubscribe(&mut self) -> Result<()> {
         on_side!(&mut self.side, unsubscribe())
     }
 
-    /// Commits, if automatic commits are on, and leaves the group, which shares out its partitions at once. A consumer with a
-    /// `group.instance.id` stays in for the case that it comes back before its session ends. Where the disk refuses the commit for
-    /// a reason that can pass, it tries again for 30 seconds.
+    /// Closes the consumer and leaves the group. It commits first if automatic commits are on.
+    ///
+    /// The group reassigns the partitions immediately. A consumer with a `group.instance.id` stays a member instead, so that it
+    /// can return before its session expires. After a transient disk error, the commit is retried for 30 seconds.
     ///
     /// # Errors
     ///
-    /// The first that occurs: of the commit, or of the listener. The group is left all the same.
+    /// The first error of the commit or the listener. The consumer still leaves the group.
     pub fn close(self) -> Result<()> {
         self.close_with(CloseOptions::new())
     }
 
-    /// As [`close`](Consumer::close), with a choice of whether the group is left.
+    /// Closes the consumer like [`close`](Consumer::close). The options determine whether it leaves the group.
     ///
     /// # Errors
     ///
-    /// As [`close`](Consumer::close).
+    /// The same as [`close`](Consumer::close).
     pub fn close_with(mut self, options: CloseOptions) -> Result<()> {
         on_side!(&mut self.side, close_now(options))
     }

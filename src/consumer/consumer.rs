@@ -21,14 +21,18 @@ use crate::sync::Arc;
 use crate::topic::check_topic_name;
 use crate::types::TopicPartition;
 
-/// Reads records, remembers how far it has come, and commits that for its group. Made by [`Broker::consumer`].
+/// Reads records, and commits its progress for its group. [`Broker::consumer`] creates a consumer.
 ///
-/// Three numbers per partition, never to be mixed up: the *position*, where the next poll goes on, moved by polls and
-/// seeks and kept in memory; the *committed offset*, one more than that of the last record that was processed, which
-/// survives; and the end of the partition. Delivery is at least once: what was returned and not committed comes again
-/// after a restart.
+/// Each partition has three offsets that matter to a consumer:
 ///
-/// One thread uses it at a time. Dropping it leaves the group; use [`close`](Consumer::close) to see errors.
+/// - The *position* is the offset that the next poll reads. Polls and seeks change it, and it is kept in memory.
+/// - The *committed offset* is the offset of the last processed record plus one. It survives a restart.
+/// - The *end* is the offset up to which the partition can be read.
+///
+/// Delivery is at least once. After a restart, records that were returned but not committed are delivered again.
+///
+/// One thread uses a consumer at a time. Dropping the consumer leaves the group. Call [`close`](Consumer::close) instead to see
+/// errors.
 pub struct Consumer {
     pub(super) side: Side,
 }
@@ -62,7 +66,7 @@ impl fmt::Debug for Consumer {
 }
 
 impl Broker {
-    /// Makes a consumer.
+    /// Creates a consumer.
     ///
     /// # Errors
     ///
@@ -76,26 +80,30 @@ impl Broker {
 }
 
 impl Consumer {
-    /// Reads these topics as a member of the group, instead of those subscribed to before. It takes effect at the next poll:
-    /// the group shares out the partitions among its members, and again whenever members or partitions come or go. A topic
-    /// that is not there yet is read as soon as it is, and the log says that it is missing. An empty list
+    /// Subscribes to these topics as a member of the group, replacing the previous subscription.
+    ///
+    /// The subscription takes effect at the next poll. The group assigns the partitions to its members, and rebalances when
+    /// members or partitions change. A missing topic is logged, and is read once it exists. An empty list
     /// [unsubscribes](Consumer::unsubscribe).
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupId`](ErrorKind::InvalidGroupId) without a `group.id`, [`IllegalState`](ErrorKind::IllegalState)
-    /// while partitions are assigned by hand, [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty name,
-    /// [`InvalidTopic`](ErrorKind::InvalidTopic) if no topic can have any of the names; where one can, the next
-    /// [`poll`](Consumer::poll) says so of the others. [`Closed`](ErrorKind::Closed).
+    /// - [`InvalidGroupId`](ErrorKind::InvalidGroupId) without a `group.id`.
+    /// - [`IllegalState`](ErrorKind::IllegalState) while partitions are assigned manually.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty name.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) if all names are invalid. If only some are, the next [`poll`](Consumer::poll)
+    ///   reports them.
+    /// - [`Closed`](ErrorKind::Closed) if the broker is closed.
     pub fn subscribe<S: AsRef<str>>(&mut self, topics: &[S]) -> Result<()> {
         self.subscribe_with(topics, ())
     }
 
-    /// As [`subscribe`](Consumer::subscribe), with somebody who is told when partitions come and go.
+    /// Subscribes like [`subscribe`](Consumer::subscribe), with a listener that is notified when partitions are assigned or
+    /// revoked.
     ///
     /// # Errors
     ///
-    /// As [`subscribe`](Consumer::subscribe).
+    /// The same as [`subscribe`](Consumer::subscribe).
     pub fn subscribe_with<S: AsRef<str>>(
         &mut self,
         topics: &[S],
@@ -116,79 +124,87 @@ impl Consumer {
         on_side!(&mut self.side, subscribe(names, Box::new(listener)))
     }
 
-    /// As [`subscribe_with`](Consumer::subscribe_with), for all topics whose whole name matches a regular expression, also those
-    /// that are created later. Internal topics match
-    /// only without [`exclude_internal_topics`](ConsumerConfig::exclude_internal_topics). A listener that does nothing is `()`.
+    /// Subscribes like [`subscribe_with`](Consumer::subscribe_with) to all topics whose whole name matches a regular expression.
     ///
-    /// The syntax is that of the crate `regex`, which has neither look-around nor references back.
+    /// This includes topics that are created later. Internal topics match only if
+    /// [`exclude_internal_topics`](ConsumerConfig::exclude_internal_topics) is off. Pass `()` if you need no listener.
+    ///
+    /// The pattern uses the syntax of the `regex` crate, which has no look-around and no backreferences.
     ///
     /// # Errors
     ///
-    /// As [`subscribe`](Consumer::subscribe), and [`IllegalArgument`](ErrorKind::IllegalArgument) for a pattern that is empty or
-    /// cannot be understood.
+    /// The errors of [`subscribe`](Consumer::subscribe), and [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or
+    /// invalid pattern.
     pub fn subscribe_pattern(&mut self, pattern: &str, listener: impl RebalanceListener + 'static) -> Result<()> {
         let pattern = understand(pattern)?;
         on_side!(&mut self.side, subscribe_pattern(pattern, Box::new(listener)))
     }
 
-    /// As [`subscribe_pattern`](Consumer::subscribe_pattern), but the group compares the names of topics, once for all members with
-    /// the same pattern, instead of each consumer. For [`GroupProtocol::Consumer`] only; internal topics never match.
+    /// Subscribes like [`subscribe_pattern`](Consumer::subscribe_pattern), but the group matches the topic names instead of each
+    /// consumer.
     ///
-    /// Rule: KIP-848, `SubscriptionPattern`.
+    /// The group matches them once for all members with the same pattern. The call requires [`GroupProtocol::Consumer`]. Internal
+    /// topics never match.
+    ///
+    /// This corresponds to Kafka's `SubscriptionPattern` (KIP-848).
     ///
     /// # Errors
     ///
-    /// As [`subscribe_pattern`](Consumer::subscribe_pattern), and [`IllegalState`](ErrorKind::IllegalState) with the other
-    /// protocol.
+    /// The errors of [`subscribe_pattern`](Consumer::subscribe_pattern), and [`IllegalState`](ErrorKind::IllegalState) with the
+    /// classic protocol.
     pub fn subscribe_group_pattern(&mut self, pattern: &str, listener: impl RebalanceListener + 'static) -> Result<()> {
         on_side!(&mut self.side, subscribe_group_pattern(pattern, Box::new(listener)))
     }
 
-    /// Reads exactly these partitions, without being a member of a group, instead of those assigned before. Offsets can
-    /// be committed all the same, if there is a `group.id`; two consumers that do so need different ones. An empty list
+    /// Assigns exactly these partitions to the consumer, replacing the previous assignment. The consumer does not join a group.
+    ///
+    /// It can still commit if it has a `group.id`. Two consumers that commit this way need different group ids. An empty list
     /// [unsubscribes](Consumer::unsubscribe).
     ///
-    /// Commits what was read of the former ones, if automatic commits are on. Who assigns a partition again goes on at what is
-    /// committed. Where nothing is, [`auto_offset_reset`](ConsumerConfig::auto_offset_reset) says where, but does not lead past the
-    /// place where the consumer was: what has come meanwhile is read.
+    /// If automatic commits are on, the call commits the positions of the previous partitions. A partition that is assigned again
+    /// resumes at its committed offset. If it has none, [`auto_offset_reset`](ConsumerConfig::auto_offset_reset) decides, but
+    /// never moves the consumer past its previous position. Records that arrived in between are therefore read.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) while topics are subscribed to,
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition).
+    /// - [`IllegalState`](ErrorKind::IllegalState) while the consumer is subscribed to topics.
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
     pub fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, assign(partitions))
     }
 
-    /// The partitions that it reads now, sorted. After `subscribe` there are none until the first poll.
+    /// Returns the currently assigned partitions, sorted. After `subscribe`, the list is empty until the first poll.
     pub fn assignment(&self) -> Vec<TopicPartition> {
         on_side!(&self.side, assignment())
     }
 
-    /// Returns records as soon as there are any, at most `max.poll.records`, or none after `timeout`. Zero looks once. It
-    /// returns early and without records where it has passed over batches that have none for applications, such as the markers
-    /// of transactions.
+    /// Waits up to `timeout` for records, and returns at most `max.poll.records` of them.
     ///
-    /// Commits what earlier polls returned, if automatic commits are on and one is due.
+    /// The call returns as soon as records are available. It returns no records when the timeout expires, and a zero timeout
+    /// checks once. It also returns early without records after it has skipped batches without application records, such as
+    /// transaction markers.
+    ///
+    /// If an automatic commit is due, the call commits the records that earlier polls returned.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) without subscription or assignment,
-    /// [`InvalidTopic`](ErrorKind::InvalidTopic) if no topic can have a name that was subscribed to: once, and again when topics
-    /// have come or gone,
-    /// [`CallbackFailed`](ErrorKind::CallbackFailed) if the listener or an assignor failed,
-    /// [`GroupMaxSizeReached`](ErrorKind::GroupMaxSizeReached),
-    /// [`InconsistentGroupProtocol`](ErrorKind::InconsistentGroupProtocol) if the group's members have no assignor in common,
-    /// [`InvalidSessionTimeout`](ErrorKind::InvalidSessionTimeout),
-    /// [`FencedInstanceId`](ErrorKind::FencedInstanceId) if a newer consumer has its `group.instance.id`,
-    /// [`UnreleasedInstanceId`](ErrorKind::UnreleasedInstanceId) and [`UnsupportedAssignor`](ErrorKind::UnsupportedAssignor) with
-    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer),
-    /// [`NoOffsetForPartition`](ErrorKind::NoOffsetForPartition), [`OffsetOutOfRange`](ErrorKind::OffsetOutOfRange) and
-    /// [`LogTruncation`](ErrorKind::LogTruncation) if the reset policy is `None`,
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) for a partition that was assigned by hand and deleted,
-    /// [`CorruptRecord`](ErrorKind::CorruptRecord) at a damaged place, again at each poll until the application seeks
-    /// past it, [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed). Records before the error have been returned by
-    /// then.
+    /// - [`IllegalState`](ErrorKind::IllegalState) without a subscription or assignment.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) if a subscribed name is invalid. It is reported once, and again after topics
+    ///   are created or deleted.
+    /// - [`CallbackFailed`](ErrorKind::CallbackFailed) if the listener or an assignor failed.
+    /// - [`GroupMaxSizeReached`](ErrorKind::GroupMaxSizeReached) if the group is full.
+    /// - [`InconsistentGroupProtocol`](ErrorKind::InconsistentGroupProtocol) if the members have no assignor in common.
+    /// - [`InvalidSessionTimeout`](ErrorKind::InvalidSessionTimeout) if the broker does not allow the session timeout.
+    /// - [`FencedInstanceId`](ErrorKind::FencedInstanceId) if a newer consumer has the same `group.instance.id`.
+    /// - [`UnreleasedInstanceId`](ErrorKind::UnreleasedInstanceId) or [`UnsupportedAssignor`](ErrorKind::UnsupportedAssignor)
+    ///   with [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer).
+    /// - [`NoOffsetForPartition`](ErrorKind::NoOffsetForPartition), [`OffsetOutOfRange`](ErrorKind::OffsetOutOfRange) or
+    ///   [`LogTruncation`](ErrorKind::LogTruncation) if the reset policy is `None`.
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a manually assigned partition was deleted.
+    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) at a corrupt batch. Every poll fails until you seek past it.
+    /// - [`Wakeup`](ErrorKind::Wakeup) or [`Closed`](ErrorKind::Closed).
+    ///
+    /// The records before an error are returned first.
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         on_side!(&mut self.side, poll(timeout))
     }

@@ -8,7 +8,8 @@ use crate::error::{Error, Result};
 use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// A record that was found by its time: [`Consumer::offsets_for_times`]. It can be [sought](Consumer::seek) as it is.
+/// The offset and timestamp of a record that [`Consumer::offsets_for_times`] found. You can [seek](Consumer::seek) to it
+/// directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetAndTimestamp {
     offset: Offset,
@@ -44,10 +45,11 @@ impl From<OffsetAndTimestamp> for OffsetAndMetadata {
 }
 
 impl Consumer {
-    /// The first record, in offset order, with this timestamp (milliseconds) or a later one, for each partition; `None` where
-    /// there is none. The answers are in the order of the questions. Positions stay as they are.
+    /// Finds the first record of each partition, in offset order, whose timestamp is at least the given one (in milliseconds).
     ///
-    /// To read again what came since a moment in the past, after a bug or an outage:
+    /// The results are in the order of the arguments, with `None` if there is no such record. Positions do not change.
+    ///
+    /// This example rereads all records since a point in time, for example after a bug or an outage:
     ///
     /// ```
     /// # use std::time::Duration;
@@ -79,9 +81,10 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative timestamp,
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), [`CorruptRecord`](ErrorKind::CorruptRecord) where
-    /// batches do not hold that have to be looked at, [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed).
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative timestamp.
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
+    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) if the search has to read a corrupt batch.
+    /// - [`Wakeup`](ErrorKind::Wakeup) or [`Closed`](ErrorKind::Closed).
     pub fn offsets_for_times(
         &self,
         times: &[(TopicPartition, Timestamp)],
@@ -93,38 +96,38 @@ impl Consumer {
         on_side!(&self.side, offsets_for_times(times))
     }
 
-    /// The first offset that can be read, for each of these partitions, in their order. Positions stay as they are.
+    /// Returns the first readable offset of each partition, in the given order. Positions do not change.
     ///
     /// # Errors
     ///
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), [`Wakeup`](ErrorKind::Wakeup),
-    /// [`Closed`](ErrorKind::Closed), and why a partition cannot be read.
+    /// [`Closed`](ErrorKind::Closed), or the error from reading a partition.
     pub fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
         on_side!(&self.side, beginning_offsets(partitions))
     }
 
-    /// The end (exclusive) of what can be read, for each of these partitions, in their order: the offset of the next record.
-    /// Positions stay as they are.
+    /// Returns the readable end (exclusive) of each partition, in the given order. Positions do not change.
     ///
-    /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted) it is where the oldest open transaction begins, if there is one.
+    /// This is the offset of the next record that will become readable. At
+    /// [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), it is the start of the oldest open transaction, if there is one.
     ///
     /// # Errors
     ///
-    /// As [`beginning_offsets`](Consumer::beginning_offsets).
+    /// The same as [`beginning_offsets`](Consumer::beginning_offsets).
     pub fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
         on_side!(&self.side, end_offsets(partitions))
     }
 
-    /// The partitions of a topic, by number; none if there is no such topic.
+    /// Returns the partitions of a topic, sorted by number. The list is empty if the topic does not exist.
     ///
     /// # Errors
     ///
-    /// [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed), and why a topic that is there could not be opened.
+    /// [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed), or the error from opening an existing topic.
     pub fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         on_side!(&self.side, partitions_for(topic))
     }
 
-    /// All topics, by name, internal ones included.
+    /// Describes all topics, including internal ones, sorted by name.
     ///
     /// # Errors
     ///

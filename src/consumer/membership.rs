@@ -7,9 +7,11 @@ use crate::config::GroupProtocol;
 use crate::error::Result;
 
 impl Consumer {
-    /// Has the group share out anew, at the next poll: for an assignor that goes by something which has changed and the group
-    /// does not know. Nothing happens where the group is at it already, nor with
-    /// [`GroupProtocol::Consumer`], whose coordinator knows when to. `reason` is for the log.
+    /// Triggers a rebalance at the next poll. `reason` is logged.
+    ///
+    /// Use this if your assignor depends on something that has changed without the group's knowledge. The call does nothing
+    /// during a rebalance. It also does nothing with [`GroupProtocol::Consumer`], where the coordinator decides when to
+    /// rebalance.
     ///
     /// # Errors
     ///
@@ -18,7 +20,7 @@ impl Consumer {
         on_side!(&mut self.side, enforce_rebalance(reason))
     }
 
-    /// What the consumer is in its group at this moment.
+    /// Returns the consumer's current identity in its group.
     ///
     /// # Errors
     ///

@@ -46,8 +46,10 @@ impl Counters {
     }
 }
 
-/// What a consumer has done so far, and how far behind it is now: [`Consumer::metrics`]. The fields are Kafka's metrics.
-/// Averages, rates and largest values are over the consumer's whole life, where Kafka's are over the last minute.
+/// A consumer's activity and current lag, as returned by [`Consumer::metrics`].
+///
+/// The fields are Kafka's metrics. Averages, rates and maximums cover the consumer's whole lifetime, whereas Kafka's cover the
+/// last minute.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -73,21 +75,21 @@ impl Counters {
 pub struct ConsumerMetrics {
     /// `records-consumed-total`: records that polls have returned.
     pub records_consumed_total: u64,
-    /// `records-consumed-rate`: these, for each second since the first poll.
+    /// `records-consumed-rate`: records per second since the first poll.
     pub records_consumed_rate: f64,
     /// `bytes-consumed-total`: bytes of the batches that were fetched, as they are stored.
     pub bytes_consumed_total: u64,
-    /// `bytes-consumed-rate`: these, for each second since the first poll.
+    /// `bytes-consumed-rate`: bytes per second since the first poll.
     pub bytes_consumed_rate: f64,
-    /// `fetch-total`: fetches that found something.
+    /// `fetch-total`: fetches that returned data.
     pub fetch_total: u64,
-    /// `fetch-rate`: these, for each second since the first poll.
+    /// `fetch-rate`: such fetches per second since the first poll.
     pub fetch_rate: f64,
-    /// `fetch-size-avg`: bytes of a fetch.
+    /// `fetch-size-avg`: average bytes per fetch.
     pub fetch_size_avg: f64,
     /// `fetch-size-max`: bytes of the largest fetch.
     pub fetch_size_max: u64,
-    /// `records-per-request-avg`: records for each fetch.
+    /// `records-per-request-avg`: average records per fetch.
     pub records_per_request_avg: f64,
     /// `records-lag-max`: the largest [lag](PartitionMetrics::records_lag) of a partition; `None` while no position is known.
     pub records_lag_max: Option<u64>,
@@ -96,23 +98,22 @@ pub struct ConsumerMetrics {
     pub records_lead_min: Option<u64>,
     /// `last-poll-seconds-ago`: time since the last poll began; `None` before the first.
     pub last_poll_ago: Option<Duration>,
-    /// `time-between-poll-avg`: time from the beginning of a poll to that of the next one.
+    /// `time-between-poll-avg`: average time from the start of one poll to the start of the next.
     pub time_between_poll_avg: Duration,
-    /// `time-between-poll-max`: the longest such time. A group takes a member for dead that needs longer than
-    /// `max.poll.interval.ms`.
+    /// `time-between-poll-max`: the longest such time. A group removes a member that exceeds `max.poll.interval.ms`.
     pub time_between_poll_max: Duration,
-    /// `poll-idle-ratio-avg`: the part of the time since the first poll that was spent in polls, 0 to 1. Near 0 the application
-    /// is what is slow.
+    /// `poll-idle-ratio-avg`: the fraction of time spent in polls since the first poll, 0 to 1. A value near 0 means that the
+    /// application is the bottleneck.
     pub poll_idle_ratio_avg: f64,
     /// Commits, heartbeats and rebalances.
     pub group: GroupMetrics,
-    /// Time since the first poll, which rates are over.
+    /// Time since the first poll. The rates are averages over this time.
     pub elapsed: Duration,
     /// The assigned partitions, sorted.
     pub partitions: Vec<PartitionMetrics>,
 }
 
-/// How far a consumer has come in a partition.
+/// A consumer's progress in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionMetrics {
@@ -123,13 +124,13 @@ pub struct PartitionMetrics {
     /// `records-lag`: number of records from the position, not from the committed offset, to the end; `None` while the position
     /// is not known.
     pub records_lag: Option<u64>,
-    /// `records-lead`: number of records from the first one to the position. When it comes near 0, retention is about to delete
-    /// what was not read yet.
+    /// `records-lead`: number of records from the log start to the position. A value near 0 means that retention is about to
+    /// delete unread records.
     pub records_lead: Option<u64>,
 }
 
 impl Consumer {
-    /// What it has done so far, and how far behind it is now.
+    /// Returns the consumer's metrics, including its current lag.
     pub fn metrics(&self) -> ConsumerMetrics {
         on_side!(&self.side, metrics())
     }
@@ -174,8 +175,9 @@ impl Counters {
 }
 
 impl ConsumerMetrics {
-    /// Those of the whole consumer by Kafka's names, in Kafka's units: times are milliseconds, but for `last-poll-seconds-ago`.
-    /// What is not known is left out.
+    /// Iterates over the metrics of the whole consumer, with Kafka's names and units.
+    ///
+    /// Times are in milliseconds, except for `last-poll-seconds-ago`. Unknown values are omitted.
     pub fn metrics(&self) -> impl Iterator<Item = (&'static str, f64)> {
         let millis = |time: Duration| time.as_secs_f64() * 1e3;
         let count = |number: Option<u64>| number.map(|number| number as f64);

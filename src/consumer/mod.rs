@@ -1,5 +1,5 @@
-//! Reading as a member of a group, or from partitions of one's choice: the [`Consumer`], what its polls return, who is told of
-//! rebalances, and who shares out the partitions.
+//! Consuming records, as a group member or from chosen partitions: the [`Consumer`], its poll results, rebalance listeners and
+//! partition assignors.
 
 // The consumer: reads the partitions that it was assigned or that its group gave it, and commits how far it has come.
 //

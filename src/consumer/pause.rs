@@ -5,32 +5,35 @@ use crate::error::Result;
 use crate::types::TopicPartition;
 
 impl Consumer {
-    /// Has polls return no records of these partitions until they are [resumed](Consumer::resume). They stay assigned, and
-    /// what was fetched of them is kept. For an application that has enough to do: it goes on polling, so that its group does
-    /// not take it for dead, and gets nothing it has no room for.
+    /// Stops polls from returning records of these partitions until they are [resumed](Consumer::resume).
     ///
-    /// They stay paused through a rebalance that leaves them here. A partition that was elsewhere meanwhile, or was lost, is not
-    /// paused when it comes back; nor is one whose topic was deleted and made anew.
+    /// The partitions stay assigned, and their fetched records are kept. Use this when your application cannot take more records.
+    /// It can then keep polling, and so stays in its group.
+    ///
+    /// A partition stays paused if the consumer keeps it in a rebalance. It is no longer paused if it returns after it was lost
+    /// or assigned to another member, or if its topic was deleted and recreated.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) if one of them is not assigned,
-    /// [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if its topic was deleted and made anew since the last poll:
-    /// poll first. Then nothing changes.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if a partition is not assigned.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll.
+    ///   Poll first in that case.
+    ///
+    /// Nothing changes after an error.
     pub fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, pause(partitions))
     }
 
-    /// Has polls return records of these partitions again, from where they were.
+    /// Resumes paused partitions. Polls continue at their positions.
     ///
     /// # Errors
     ///
-    /// As [`pause`](Consumer::pause).
+    /// The same as [`pause`](Consumer::pause).
     pub fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, resume(partitions))
     }
 
-    /// The partitions that are paused, sorted.
+    /// Returns the paused partitions, sorted.
     pub fn paused(&self) -> Vec<TopicPartition> {
         on_side!(&self.side, paused())
     }

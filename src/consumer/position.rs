@@ -7,23 +7,27 @@ use crate::error::Result;
 use crate::types::{Offset, TopicPartition};
 
 impl Consumer {
-    /// The offset of the next record that `poll` returns, at least. Looks it up if it is not known yet: what the group has
-    /// committed, else where [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) leads.
+    /// Returns the offset at which the next `poll` reads. The next record has this offset or a higher one.
+    ///
+    /// If the position is not known yet, the call looks up the group's committed offset. If there is none,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) if the partition is not assigned,
-    /// [`NoOffsetForPartition`](ErrorKind::NoOffsetForPartition) and [`LogTruncation`](ErrorKind::LogTruncation) if the
-    /// policy is `None`, [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if the topic was deleted and made anew since the
-    /// last poll, [`Wakeup`](ErrorKind::Wakeup), and why the partition or the group's records cannot be read.
+    /// - [`IllegalState`](ErrorKind::IllegalState) if the partition is not assigned.
+    /// - [`NoOffsetForPartition`](ErrorKind::NoOffsetForPartition) or [`LogTruncation`](ErrorKind::LogTruncation) if the reset
+    ///   policy is `None`.
+    /// - [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if the topic was deleted and recreated since the last poll.
+    /// - [`Wakeup`](ErrorKind::Wakeup), or the error from reading the partition or the group's records.
     pub fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
         on_side!(&mut self.side, position(partition))
     }
 
-    /// Number of records between the position and the end of what can be read, which are still to come; `None` while the
-    /// position is not known. Neither waits nor looks a position up.
+    /// Returns the number of records between the position and the readable end of the partition.
     ///
-    /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted) some of them may be passed over.
+    /// The result is `None` while the position is unknown. The call does not block, and does not look up the position.
+    ///
+    /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), polls may skip some of the counted records.
     ///
     /// # Errors
     ///

@@ -9,8 +9,9 @@ use crate::log::{Records, RecordsIter};
 use crate::record::Record;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
-/// The records of one poll, by partition. It borrows nothing from the consumer: it can be kept, or sent to another
-/// thread, while polling goes on.
+/// The records of one poll, grouped by partition.
+///
+/// They do not borrow from the consumer. You can keep them, or send them to another thread, while you continue to poll.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerRecords {
     /// There can be partitions without records, whose position has moved all the same.
@@ -59,25 +60,26 @@ impl ConsumerRecords {
         self.by_partition.retain(|(records, _)| !records.is_empty());
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.by_partition.iter().map(|(records, _)| records.len()).sum()
     }
 
-    /// Whether the poll returned nothing.
+    /// Returns whether the poll returned no records.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The partitions that have records, each with its records in offset order.
+    /// Iterates over the partitions that have records. The records of each partition are in offset order.
     pub fn partitions(&self) -> impl Iterator<Item = (&TopicPartition, &Records)> {
         let records = self.by_partition.iter().map(|(records, _)| records).filter(|records| !records.is_empty());
         records.map(|records| (records.partition(), records))
     }
 
-    /// What to commit when these records have been processed, and where to [seek](crate::Consumer::seek) to when they are to be
-    /// read from here on later: the offset behind the records of each partition, and behind batches that were passed over
-    /// after them because they have none for applications.
+    /// Returns the offsets to commit after these records are processed.
+    ///
+    /// Each offset follows the last record of its partition, and any skipped batches without application records after it. You
+    /// can also [seek](crate::Consumer::seek) to these offsets later, to continue after these records.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -106,7 +108,7 @@ impl ConsumerRecords {
         self.by_partition.iter().map(next).collect()
     }
 
-    /// All records, partition by partition. The order between partitions means nothing.
+    /// Iterates over all records, one partition after another. The order of the partitions is unspecified.
     #[inline]
     pub fn iter(&self) -> ConsumerRecordsIter<'_> {
         ConsumerRecordsIter { at: None, behind: self.by_partition.iter() }
@@ -161,7 +163,7 @@ pub(super) fn to_commit(offset: Offset, leader_epoch: Option<i32>) -> OffsetAndM
     OffsetAndMetadata::new(offset).with_leader_epoch(leader_epoch.unwrap_or(-1)) // negative: none
 }
 
-/// A record, and the partition it comes from. Key, value and the rest are those of [`Record`].
+/// A record together with its partition. [`Record`] provides the key, the value and the other fields.
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerRecord<'a> {
     partition: &'a TopicPartition,
@@ -174,22 +176,23 @@ impl<'a> ConsumerRecord<'a> {
         ConsumerRecord { partition, record, delivery_count: None }
     }
 
-    /// The topic.
+    /// Returns the topic's name.
     pub fn topic(&self) -> &'a str {
         self.partition.topic()
     }
 
-    /// The partition's number.
+    /// Returns the partition's number.
     pub fn partition(&self) -> i32 {
         self.partition.partition()
     }
 
-    /// How often it has been delivered, this time included, by a [share group](crate::queue); `None` for other consumers.
+    /// Returns how often a [share group](crate::queue) has delivered the record, including this time. It is `None` for other
+    /// consumers.
     pub fn delivery_count(&self) -> Option<i16> {
         self.delivery_count
     }
 
-    /// Topic and partition.
+    /// Returns the topic and partition.
     pub fn topic_partition(&self) -> &'a TopicPartition {
         self.partition
     }

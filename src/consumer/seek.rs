@@ -6,14 +6,16 @@ use crate::error::{Error, Result};
 use crate::types::TopicPartition;
 
 impl Consumer {
-    /// Has the next poll read `partition` from an offset on, which may also be what was [committed](Consumer::committed),
-    /// what a poll has said to [go on with](crate::ConsumerRecords::next_offsets), or what was [found by
-    /// time](Consumer::offsets_for_times). Nothing is committed by it. Whether there is such an offset shows at the next poll.
+    /// Sets the offset at which the next poll reads `partition`. Seeking commits nothing.
     ///
-    /// An [`OffsetAndMetadata`] with a leader epoch says what the offset was found behind. If a crash has taken those records
-    /// since, the next poll goes on at the first offset that is not what it was; or, if the epoch is not one of this log,
-    /// where [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) leads; or it fails with
-    /// [`LogTruncation`](crate::ErrorKind::LogTruncation) if that is `None`.
+    /// You can pass a plain offset, a [committed](Consumer::committed) offset, one of a poll's
+    /// [next offsets](crate::ConsumerRecords::next_offsets), or an offset [found by time](Consumer::offsets_for_times). The next
+    /// poll checks whether the offset exists.
+    ///
+    /// An [`OffsetAndMetadata`] can carry the leader epoch of the preceding record. If a crash has since lost that record, the
+    /// next poll resumes at the first offset that changed. If the log does not know the epoch,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides. If that policy is `None`, the poll fails with
+    /// [`LogTruncation`](crate::ErrorKind::LogTruncation) instead.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -36,10 +38,10 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) if the partition is not assigned,
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a negative offset,
-    /// [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) for one that was found in an earlier topic of the name, and
-    /// for any if the topic was deleted and made anew since the last poll: poll first.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if the partition is not assigned.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a negative offset.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) for an offset from an earlier topic with the same name.
+    ///   Any offset fails this way if the topic was deleted and recreated since the last poll. Poll first in that case.
     pub fn seek(&mut self, partition: &TopicPartition, to: impl Into<OffsetAndMetadata>) -> Result<()> {
         let to = to.into();
         if to.offset() < 0 {
@@ -48,25 +50,29 @@ impl Consumer {
         on_side!(&mut self.side, seek(partition, to))
     }
 
-    /// Has the next poll read these partitions from their first record on; all assigned ones if there are none in the list.
-    /// The first record is the one that is first by then.
+    /// Seeks to the log start of these partitions, or of all assigned partitions if the list is empty.
+    ///
+    /// The log start is looked up when the position is next needed, not during this call.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) if one of them is not assigned,
-    /// [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if its topic was deleted and made anew since the last poll:
-    /// poll first. Then none is moved.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if a partition is not assigned.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll.
+    ///   Poll first in that case.
+    ///
+    /// No position changes after an error.
     pub fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, seek_to_beginning(partitions))
     }
 
-    /// Has these partitions return what comes from now on; all assigned ones if there are none in the list. "Now" is the next
-    /// [`poll`](Consumer::poll), or the next time that the [`position`](Consumer::position) is asked for: what is sent
-    /// before is passed over.
+    /// Seeks to the end of these partitions, or of all assigned partitions if the list is empty.
+    ///
+    /// The end is looked up at the next call of [`poll`](Consumer::poll) or [`position`](Consumer::position). Records that are
+    /// sent before then are skipped.
     ///
     /// # Errors
     ///
-    /// As [`seek_to_beginning`](Consumer::seek_to_beginning).
+    /// The same as [`seek_to_beginning`](Consumer::seek_to_beginning).
     pub fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         on_side!(&mut self.side, seek_to_end(partitions))
     }

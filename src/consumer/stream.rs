@@ -7,18 +7,19 @@ use super::records::ConsumerRecords;
 use crate::error::Result;
 
 impl Consumer {
-    /// As [`poll`](Consumer::poll), for asynchronous code: the task is not blocked while it waits. It needs no particular
-    /// runtime. Dropping the future ends the wait, and no record is lost by it.
+    /// Polls like [`poll`](Consumer::poll), but waits without blocking the task.
     ///
-    /// Records that are not in memory are read from the disk by whoever looks at them, and a rebalance syncs the disk where it
-    /// has something to commit or to record: rare, and milliseconds. What the first group of a store has made for it, in the
-    /// topic of offsets, is made elsewhere meanwhile. The group takes the consumer for alive as long as the task waits here;
-    /// between two polls it has `max.poll.interval.ms`, as everywhere.
+    /// The future works with any runtime. Dropping it cancels the wait and loses no records. The consumer stays in its group
+    /// while the task waits here. Between two polls, `max.poll.interval.ms` applies as usual.
     ///
-    /// Where there are records the future is ready at once: a task that has much to catch up with, and awaits nothing else, has
-    /// to yield now and then to let others on its thread go on.
+    /// Two things can still block the thread. Records that are not in memory are read from disk by the thread that accesses them.
+    /// A rebalance syncs if it has offsets or group state to store, which is rare and takes milliseconds. The files of the
+    /// offsets topic that a store's first group needs are created on another thread.
     ///
-    /// With feature `async` the consumer is a `Stream` of polls as well.
+    /// The future is ready immediately if records are available. A task with a large backlog that awaits nothing else must yield
+    /// occasionally, so that other tasks on its thread can run.
+    ///
+    /// With the feature `async`, the consumer is also a `Stream` of poll results.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -48,7 +49,7 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// As [`poll`](Consumer::poll).
+    /// The same as [`poll`](Consumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         match &mut self.side {
             Side::Local(consumer) => consumer.poll_async(timeout).await,
@@ -57,12 +58,12 @@ impl Consumer {
         }
     }
 
-    /// As [`close`](Consumer::close), for asynchronous code: it waits for commits without blocking the task. Dropping the
-    /// future drops the consumer.
+    /// Closes the consumer like [`close`](Consumer::close), but waits for commits without blocking the task. Dropping the future
+    /// drops the consumer.
     ///
     /// # Errors
     ///
-    /// As [`close`](Consumer::close).
+    /// The same as [`close`](Consumer::close).
     pub async fn close_async(mut self) -> Result<()> {
         match &mut self.side {
             Side::Local(consumer) => consumer.close_async().await,
@@ -81,8 +82,8 @@ mod polls {
 
     use super::*;
 
-    /// Each item is what a [poll](Consumer::poll_async) without a time limit returns, and has records, or its error, after which
-    /// the stream goes on. It ends when the broker is closed.
+    /// Each item is the result of a [poll](Consumer::poll_async) without a timeout: either at least one record, or an error. The
+    /// stream continues after an error, and ends when the broker is closed.
     ///
     /// ```
     /// use futures_util::StreamExt;

@@ -4,10 +4,11 @@ use super::consumer::{Consumer, on_side};
 use crate::topic::Waker;
 
 impl Consumer {
-    /// What ends a wait from outside: to stop a loop of polls from another thread, such as the one that is told of Ctrl-C.
-    /// It works on [`poll`](Consumer::poll), on [`commit_sync`](Consumer::commit_sync), which commits all the same, on
-    /// [`position`](Consumer::position) where that has to be looked up, and on what looks up offsets and topics; not on
-    /// [`close`](Consumer::close).
+    /// Returns a waker that interrupts the consumer from another thread, for example to stop a poll loop on Ctrl-C.
+    ///
+    /// It interrupts [`poll`](Consumer::poll), [`commit_sync`](Consumer::commit_sync), lookups of offsets and topics, and
+    /// [`position`](Consumer::position) if that needs a lookup. An interrupted commit still completes. The waker does not
+    /// interrupt [`close`](Consumer::close).
     ///
     /// ```
     /// # use std::time::Duration;

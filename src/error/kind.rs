@@ -6,26 +6,27 @@ use std::path::PathBuf;
 use super::Error;
 use crate::types::{ConsumedRecord, Offset, RecordPart, TopicPartition};
 
-/// The kinds of [`Error`], with the data a caller acts on. The names are Kafka's where Kafka has the thing. Of a name or text
-/// longer than 600 bytes only the ends are kept.
+/// The kinds of [`Error`], with the data that a caller needs to handle them.
+///
+/// A kind has Kafka's name if Kafka has the same error. Names and texts longer than 600 bytes are shortened in the middle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// An argument that can never be right, such as a negative offset.
+    /// An argument is invalid, such as a negative offset.
     IllegalArgument {
-        /// What is wrong with it.
+        /// Why the argument is invalid.
         reason: String,
     },
-    /// A call that does not fit the object's state, such as `poll` without a subscription.
+    /// The call is not allowed in the object's current state, such as `poll` without a subscription.
     IllegalState {
-        /// What the call needs.
+        /// The state that the call requires.
         reason: String,
     },
-    /// A Kafka cluster could not be reached, or refused something.
+    /// A Kafka cluster is unreachable, or rejected a request.
     Cluster {
-        /// What happened, with what the cluster says.
+        /// A description of the failure, including the cluster's message.
         reason: String,
-        /// Whether another try can succeed.
+        /// Whether a retry can succeed.
         is_retriable: bool,
     },
     /// The broker, producer or consumer has been closed.
@@ -34,24 +35,24 @@ pub enum ErrorKind {
     DirectoryLocked {
         /// The data directory.
         directory: PathBuf,
-        /// The process that holds it, where it could be read from the lock file.
+        /// The id of the process that holds the lock, if the lock file could be read.
         pid: Option<u32>,
     },
-    /// The directory holds something, but not a thalweg or Kafka data directory.
+    /// The directory is not empty, and is not a thalweg or Kafka data directory.
     NotADataDirectory {
         /// The directory.
         directory: PathBuf,
-        /// The first name found in it that does not belong to a data directory.
+        /// The first entry found that does not belong in a data directory.
         found: String,
     },
-    /// A topic name that Kafka would refuse.
+    /// The topic name is invalid by Kafka's rules.
     InvalidTopic {
         /// The name.
         topic: String,
-        /// Which rule it breaks.
+        /// The rule that the name breaks.
         reason: &'static str,
     },
-    /// The topic is there already.
+    /// The topic already exists.
     TopicAlreadyExists {
         /// The topic's name.
         topic: String,
@@ -63,132 +64,129 @@ pub enum ErrorKind {
         /// The partition, if one was named.
         partition: Option<i32>,
     },
-    /// The topic was deleted and made anew since an offset was found in it: the offset means nothing in the new one.
+    /// The topic was deleted and recreated after the offset was obtained. The offset is not valid in the new topic.
     InconsistentTopicId {
         /// The topic's name.
         topic: String,
     },
-    /// A number of partitions outside 1 to [`MAX_PARTITIONS`](crate::MAX_PARTITIONS), or not larger than the one that the
-    /// topic has.
+    /// The number of partitions is outside 1 to [`MAX_PARTITIONS`](crate::MAX_PARTITIONS), or is not larger than the topic's
+    /// current number.
     InvalidPartitions {
-        /// The number asked for.
+        /// The requested number.
         requested: i32,
     },
-    /// A setting outside its range.
+    /// A setting has a value outside its range.
     InvalidConfig {
         /// Kafka's key.
         key: String,
         /// The value given.
         value: String,
-        /// What would be accepted.
+        /// The values that are allowed.
         expected: &'static str,
     },
-    /// A record larger than the producer or the topic accepts.
+    /// A record is larger than the producer or the topic accepts.
     RecordTooLarge {
-        /// Size of the record, in bytes, with everything its batch adds to it.
+        /// The size of the record in bytes, including the overhead of its batch.
         size: usize,
         /// The limit that it exceeds, in bytes.
         limit: usize,
     },
-    /// The topic's settings rule the call out.
+    /// The topic's settings do not allow the call.
     PolicyViolation {
-        /// Which setting, and why.
+        /// The setting, and why it forbids the call.
         reason: &'static str,
     },
-    /// A record that its topic refuses, such as one without a key in a compacted topic.
+    /// The topic rejected a record, such as a record without a key in a compacted topic.
     InvalidRecord {
-        /// Why.
+        /// Why the record was rejected.
         reason: &'static str,
     },
-    /// A batch that was handed in is not what its checksum was computed for, or its compressed records are damaged. Nothing
-    /// of it is in the log.
+    /// A submitted batch does not match its checksum, or its compressed records are corrupt. None of its records is stored.
     CorruptMessage {
-        /// What does not hold.
+        /// The check that failed.
         reason: String,
     },
-    /// A record's timestamp lies outside what its topic accepts.
+    /// A record's timestamp is outside the topic's limits.
     InvalidTimestamp {
         /// The timestamp.
         timestamp: i64,
-        /// Why it is refused.
+        /// Why the timestamp was rejected.
         reason: &'static str,
     },
-    /// Bytes in a log that are not what was written: a checksum, a length or an order does not hold.
+    /// A log contains corrupt data: a checksum, a length or an ordering is wrong.
     CorruptRecord {
-        /// The first offset that cannot be read; a consumer goes on by seeking past it.
+        /// The first unreadable offset. A consumer can continue by seeking past it.
         offset: Offset,
-        /// What does not hold.
+        /// The check that failed.
         reason: String,
     },
-    /// A batch is compressed with a codec that this build cannot inflate.
+    /// A batch uses a compression codec that this build cannot decompress.
     UnsupportedCompression {
         /// Kafka's number of the codec.
         codec: u8,
     },
-    /// The offset is not in the log. The valid range is `log_start..=log_end`; for deleting records, up to the high watermark.
-    /// One that lies below it is of records that are gone. One above it has never been, or a power cut took the end of the
-    /// log.
+    /// The offset is outside the log.
+    ///
+    /// The valid range is `log_start..=log_end`. For deleting records, it ends at the high watermark. A lower offset belongs to
+    /// deleted records. A higher offset never existed, or a power loss truncated the log.
     OffsetOutOfRange {
-        /// The offset asked for.
+        /// The requested offset.
         requested: Offset,
-        /// The first offset there is.
+        /// The lowest offset that has not been deleted.
         log_start: Offset,
-        /// End (exclusive) of what can be read.
+        /// The end (exclusive) of the readable records.
         high_watermark: Offset,
         /// The offset that the next record will get.
         log_end: Offset,
     },
-    /// What was read before this position is not in the log any more: a crash took it, and other records have the same offsets
-    /// now, or will have them.
+    /// A crash lost records that were already read before this position. Other records now have their offsets, or will get them.
     LogTruncation {
         /// The position.
         requested: Offset,
         /// The leader epoch of the record before it.
         leader_epoch: i32,
-        /// The first offset that is not what it was; `None` if the log knows nothing of the epoch.
+        /// The first offset that changed, or `None` if the log does not know the epoch.
         diverges_at: Option<Offset>,
     },
-    /// Another thread has ended the call: [`Waker::wake`](crate::consumer::Waker::wake).
+    /// Another thread interrupted the call with [`Waker::wake`](crate::consumer::Waker::wake).
     Wakeup,
-    /// Something did not happen in the time that it was given. The cause, if there is one, says why.
+    /// An operation timed out. The error's source, if there is one, gives the cause.
     Timeout {
-        /// What was waited for.
+        /// The operation that timed out.
         what: String,
     },
-    /// A producer's memory was in use up for `max.block.ms`, or a call that does not wait met it so. The record was not
-    /// taken.
+    /// A producer's buffer stayed full for `max.block.ms`, or was full during a call that does not wait. The record was not sent.
     BufferExhausted {
-        /// Bytes asked for.
+        /// The requested number of bytes.
         requested: u64,
         /// `buffer.memory`.
         limit: u64,
     },
-    /// A serializer refused a key or a value. Nothing was sent. What the serializer said is the error's source.
+    /// A serializer rejected a key or a value. Nothing was sent. The error's source is the serializer's error.
     Serialization {
-        /// Which of both, and for which topic.
+        /// Whether the key or the value failed, and for which topic.
         reason: String,
     },
-    /// A deserializer refused a key or a value, or panicked. What it said is the error's source.
+    /// A deserializer rejected a key or a value, or panicked. The error's source is the deserializer's error.
     ///
-    /// The position of the consumer is on the record, so that the error comes again until the application does something
-    /// about it: as a rule it keeps the record somewhere and [seeks](crate::Consumer::seek) to the offset behind it.
+    /// The consumer's position stays at the record, so the error repeats until the application handles it. Usually the
+    /// application saves the record elsewhere, and [seeks](crate::Consumer::seek) to the next offset.
     RecordDeserialization {
-        /// Which of both.
+        /// Whether the key or the value failed.
         origin: RecordPart,
-        /// The record in bytes, with its partition, offset and timestamp.
+        /// The raw record, with its partition, offset and timestamp.
         record: Box<ConsumedRecord>,
     },
-    /// The sequence number of an idempotent producer's batch is not the one that follows, and the batch is none of the
-    /// last five.
+    /// A batch of an idempotent producer has an unexpected sequence number, and does not repeat one of the last five batches.
     OutOfOrderSequence {
         /// The producer.
         producer_id: i64,
         /// The batch's first sequence number.
         sequence: i32,
-        /// The one that would follow.
+        /// The expected sequence number.
         expected: i32,
     },
-    /// A later producer with the same id has written to the partition.
+    /// A newer producer with the same id has written to the partition.
     InvalidProducerEpoch {
         /// The producer.
         producer_id: i64,
@@ -197,55 +195,56 @@ pub enum ErrorKind {
         /// The epoch known to the partition.
         current: i16,
     },
-    /// The state of the producer's transaction does not allow it: a batch outside the one that is open, or for a partition that is
-    /// not in it, or an end other than the one that is decided.
+    /// The state of the producer's transaction does not allow the operation. A batch is outside the open transaction, or is for a
+    /// partition that is not part of it, or a commit or abort contradicts the decided outcome.
     InvalidTxnState {
         /// The producer.
         producer_id: i64,
     },
-    /// A newer producer has the same `transactional.id`. This one is out for good: close it.
+    /// A newer producer has the same `transactional.id`. This producer is permanently fenced. Close it.
     ProducerFenced {
         /// `transactional.id`.
         transactional_id: String,
     },
-    /// The `transactional.id` is not this producer's, as after `transactional.id.expiration.ms` without use. Close the producer.
+    /// The `transactional.id` no longer belongs to this producer, for example because it was unused for
+    /// `transactional.id.expiration.ms`. Close the producer.
     InvalidProducerIdMapping {
         /// `transactional.id`.
         transactional_id: String,
     },
-    /// A transaction of this `transactional.id` is being ended, or waits for a backup to be over. Call again.
+    /// A transaction with this `transactional.id` is still completing, or is waiting for a backup to finish. Repeat the call.
     ConcurrentTransactions {
         /// `transactional.id`.
         transactional_id: String,
     },
     /// `transaction.timeout.ms` is 0, or above the broker's `transaction.max.timeout.ms`.
     InvalidTransactionTimeout,
-    /// The transaction cannot be committed: [abort](crate::Producer::abort_transaction) it, and begin another. What has failed in
-    /// it is the error's source.
+    /// The transaction cannot be committed. [Abort](crate::Producer::abort_transaction) it, and begin a new one. The error's
+    /// source is the failure that caused this.
     TransactionAbortable {
-        /// Why.
+        /// Why the transaction cannot be committed.
         reason: &'static str,
     },
-    /// The record was not written, because its transaction was aborted before.
+    /// The record was not written, because its transaction was aborted first.
     TransactionAborted,
-    /// This version cannot do that.
+    /// This version does not support the requested feature.
     UnsupportedVersion {
-        /// What was asked for.
+        /// The requested feature.
         feature: &'static str,
     },
-    /// No committed offset, and `auto.offset.reset` is `none`.
+    /// A partition has no committed offset, and `auto.offset.reset` is `none`.
     NoOffsetForPartition {
-        /// The partitions without one.
+        /// The partitions without a committed offset.
         partitions: Vec<TopicPartition>,
     },
     /// The call needs a `group.id`, or the one given is empty.
     InvalidGroupId,
-    /// The group does not know the member: it left, or was never in.
+    /// The group does not know the member. It has left, or has never joined.
     UnknownMemberId {
         /// The group's id.
         group: String,
     },
-    /// Nothing is known of the group: no offset is committed, and nobody is a member.
+    /// The group does not exist: it has no committed offsets and no members.
     GroupIdNotFound {
         /// The group's id.
         group: String,
@@ -262,41 +261,41 @@ pub enum ErrorKind {
         /// The group's id.
         group: String,
     },
-    /// The record is not in the hands of this delivery any more: it was acknowledged before, its time was over, or it has been
-    /// delivered again.
+    /// This delivery no longer holds the record. The record was already acknowledged, its time limit expired, or it was
+    /// redelivered.
     InvalidRecordState {
         /// The record, or the first of several.
         offset: Offset,
     },
-    /// The group has as many members as it may have.
+    /// The group has reached its maximum number of members.
     GroupMaxSizeReached {
         /// The group's id.
         group: String,
-        /// The largest number of members.
+        /// The maximum number of members.
         limit: usize,
     },
-    /// The commit was refused because the consumer is not a member of its group, or not any more: others have its partitions.
-    /// The error's source says why.
+    /// The commit was rejected because the consumer is not, or is no longer, a member of its group. Other consumers own its
+    /// partitions. The error's source gives the cause.
     CommitFailed {
         /// The group's id.
         group: String,
     },
-    /// The group is about to share out its partitions anew. Poll, which takes part in it, and commit again.
+    /// The group is rebalancing. Poll to take part in the rebalance, then commit again.
     RebalanceInProgress {
         /// The group's id.
         group: String,
     },
-    /// A commit that nobody waited for failed for a reason that can pass, which is the error's source. It is not tried again:
-    /// that could undo a newer one.
+    /// An asynchronous commit failed with a transient error, which is this error's source. The commit is not retried, because
+    /// that could undo a newer commit.
     RetriableCommitFailed,
-    /// A newer consumer has the same `group.instance.id`. This one is out for good.
+    /// A newer consumer has the same `group.instance.id`. This consumer is permanently fenced.
     FencedInstanceId {
         /// The group's id.
         group: String,
     },
-    /// Another consumer has the same `group.instance.id` and has not left. With
-    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer) the later one is refused: it can join when the other has
-    /// closed, or its session has ended.
+    /// Another consumer has the same `group.instance.id` and has not left the group.
+    /// [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer) rejects the newer consumer. It can join after the other one
+    /// has closed, or after that one's session has expired.
     UnreleasedInstanceId {
         /// The group's id.
         group: String,
@@ -306,19 +305,19 @@ pub enum ErrorKind {
         /// The group's id.
         group: String,
     },
-    /// The members of the group have no assignor in common with this one, or another `group.protocol`.
+    /// The group's members have no assignor in common with this consumer, or use a different `group.protocol`.
     InconsistentGroupProtocol {
         /// The group's id.
         group: String,
     },
-    /// `session.timeout.ms` is outside of what the broker allows.
+    /// `session.timeout.ms` is outside the range that the broker allows.
     InvalidSessionTimeout {
         /// The group's id.
         group: String,
     },
-    /// A function of the application failed that a call of the consumer had to run. What it said is the error's source.
+    /// An application callback failed during a call of the consumer. The error's source is the callback's error.
     CallbackFailed {
-        /// The function.
+        /// The callback that failed.
         callback: &'static str,
     },
     /// The metadata of a committed offset is longer than `offset.metadata.max.bytes`.
@@ -328,24 +327,24 @@ pub enum ErrorKind {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The file system has no more space or inodes, or a quota is used up: the error's text says which. The log is unharmed;
-    /// the call can be tried again once there is room.
+    /// The file system is out of space or inodes, or a quota is exhausted. The message says which. The log is intact, and you can
+    /// repeat the call once there is room.
     StorageFull,
-    /// The store has as many bytes as `store.max.bytes` allows. The record is in no log; the call can be tried again once
-    /// records have been deleted.
+    /// The store has reached `store.max.bytes`. The record was not stored. You can repeat the call after records have been
+    /// deleted.
     StoreFull {
         /// Bytes of record batches in all logs.
         used: u64,
         /// The limit, in bytes.
         limit: u64,
     },
-    /// The disk failed. A partition that saw a failed sync takes no more appends; what readers saw stays readable, and
-    /// opening the broker again finds out what is really stored.
+    /// The disk failed. After a failed sync, a partition rejects further appends. Records that were visible stay readable. Reopen
+    /// the broker to determine which records are stored.
     Storage {
         /// What failed and what to do.
         reason: String,
     },
-    /// The operating system refused an operation on a file or directory.
+    /// An operation on a file or directory failed in the operating system.
     Io {
         /// The operation, such as `open` or `create directory`.
         operation: &'static str,

@@ -20,13 +20,16 @@ use crate::topic::Outcome;
 use crate::topic::{OpenBatches, Waiter};
 use crate::types::{Durability, Timestamp};
 
-/// The acknowledgement of one record: [`wait`](Ack::wait) for it, `await` it, [look](Ack::try_wait) at it, have a
-/// [function called](Ack::on_complete), or [`detach`](Ack::detach) it.
+/// The acknowledgement of one record.
 ///
-/// With [`acks=all`](crate::Acks::All) it resolves when consumers can see the record, which is when the promise of its topic's
-/// [`Durability`] holds, and that which the record [asked for](crate::ProducerRecord::durability): in mode `fsync` after a
-/// successful `fdatasync` that covers it. With [`acks=1`](crate::Acks::Leader) it resolves when the record is in the log,
-/// with [`acks=0`](crate::Acks::None) at once.
+/// You can [`wait`](Ack::wait) for it, `await` it, [check it](Ack::try_wait) without blocking,
+/// [attach a callback](Ack::on_complete), or [`detach`](Ack::detach) it. The setting `acks` determines when it resolves:
+///
+/// - [`acks=all`](crate::Acks::All): when consumers can see the record. The record is then as durable as its topic's
+///   [`Durability`] and its [own durability](crate::ProducerRecord::durability) require. In mode `fsync`, this is after a
+///   successful `fdatasync` that covers the record.
+/// - [`acks=1`](crate::Acks::Leader): when the record is in the log.
+/// - [`acks=0`](crate::Acks::None): immediately.
 #[derive(Debug)]
 #[must_use = "a record can be lost without anybody noticing: wait, await or detach"]
 pub struct Ack {
@@ -139,25 +142,31 @@ impl Ack {
         Ack { state: self.state.clone(), waiter: None }
     }
 
-    /// Blocks until the record is as durable as its topic promises. Its batch is written as soon as it can be synced,
-    /// however long it was meant to linger, and the calling thread does the syncing if nobody else is at it.
+    /// Blocks until the record is acknowledged. With `acks=all`, it is then as durable as its topic requires.
     ///
-    /// A batch that is refused for a passing reason, such as a full disk, is tried again until `delivery.timeout.ms` is
-    /// over.
+    /// The record's batch stops lingering, and is written as soon as it can be synced. The calling thread performs the sync
+    /// unless another thread is already syncing.
+    ///
+    /// After a transient error, such as a full disk, the batch is retried until `delivery.timeout.ms` expires.
     ///
     /// # Errors
     ///
-    /// Why the record is not in the log, or why nothing can be said about it:
-    /// [`Timeout`](crate::ErrorKind::Timeout) with its cause,
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge), [`InvalidRecord`](crate::ErrorKind::InvalidRecord),
-    /// [`InvalidTimestamp`](crate::ErrorKind::InvalidTimestamp), [`InvalidTopic`](crate::ErrorKind::InvalidTopic),
-    /// [`BufferExhausted`](crate::ErrorKind::BufferExhausted), [`StorageFull`](crate::ErrorKind::StorageFull),
-    /// [`StoreFull`](crate::ErrorKind::StoreFull), [`Closed`](crate::ErrorKind::Closed): the record is not in the log, unless
-    /// a timeout says otherwise.
-    /// [`Storage`](crate::ErrorKind::Storage), [`Io`](crate::ErrorKind::Io): it may be, and sending it again can store it
-    /// twice. [`IllegalState`](crate::ErrorKind::IllegalState) in a callback of a producer, where the record is not
-    /// acknowledged yet: it would wait for itself.
+    /// The record is not in the log after these errors:
+    ///
+    /// - [`Timeout`](crate::ErrorKind::Timeout), with its cause, unless the message says that the record may be stored.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) or
+    ///   [`InvalidTopic`](crate::ErrorKind::InvalidTopic).
+    /// - [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge), [`InvalidRecord`](crate::ErrorKind::InvalidRecord) or
+    ///   [`InvalidTimestamp`](crate::ErrorKind::InvalidTimestamp).
+    /// - [`BufferExhausted`](crate::ErrorKind::BufferExhausted), [`StorageFull`](crate::ErrorKind::StorageFull) or
+    ///   [`StoreFull`](crate::ErrorKind::StoreFull).
+    /// - [`Closed`](crate::ErrorKind::Closed).
+    ///
+    /// The record may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io). Sending it
+    /// again can store it twice.
+    ///
+    /// Inside a producer's callback, the call fails with [`IllegalState`](crate::ErrorKind::IllegalState) if the record is not
+    /// acknowledged yet, because it would deadlock.
     #[inline]
     pub fn wait(self) -> Result<RecordMetadata> {
         if let AckState::Written(alone, facts) = &self.state {
@@ -197,12 +206,13 @@ impl Ack {
         self.metadata()
     }
 
-    /// As [`wait`](Ack::wait), for at most `timeout`, and without doing the syncing. The record is written whatever comes of
-    /// the wait, and it can be waited for again.
+    /// Blocks like [`wait`](Ack::wait), but for at most `timeout`. The calling thread does not perform the sync.
+    ///
+    /// A timeout does not cancel the write, and you can wait again.
     ///
     /// # Errors
     ///
-    /// As [`wait`](Ack::wait); [`Timeout`](crate::ErrorKind::Timeout) without a cause if the time was too short.
+    /// The errors of [`wait`](Ack::wait), and [`Timeout`](crate::ErrorKind::Timeout) without a cause if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<RecordMetadata> {
         self.hurry();
         if let Some(found) = self.look()? {
@@ -229,18 +239,20 @@ impl Ack {
         })
     }
 
-    /// What became of the record, if that is known by now. Does not wait, nor does it have anything written.
+    /// Returns the record's result, or `None` if it is not known yet. The call does not block, and does not trigger a write.
     pub fn try_wait(&self) -> Option<Result<RecordMetadata>> {
         self.look().transpose()
     }
 
-    /// Has `callback` called when this resolves, on the thread that brings it about: one that sends or waits, or one of
-    /// the broker's. Callbacks of one partition are called one after the other, in the order in which its records were sent.
-    /// One that is added when its record is acknowledged already is called now; one that is called for inside another one,
-    /// behind that.
+    /// Registers a callback that runs when the acknowledgement resolves.
     ///
-    /// It should be quick: the writing of others may wait for it. It may send; [`flush`](crate::Producer::flush) and waiting
-    /// are refused there, and [`close`](crate::Producer::close) does not wait. If it panics, that is logged.
+    /// The callback runs on the thread that completes the record: a sending thread, a waiting thread, or a background thread. The
+    /// callbacks of one partition run one at a time, in the order of sending. If the record is already acknowledged, the callback
+    /// runs immediately. A callback that becomes due inside another callback runs after that one.
+    ///
+    /// Keep callbacks short, because they can delay other writes. A callback may send. Inside a callback,
+    /// [`flush`](crate::Producer::flush) and waits for unacknowledged records fail, and [`close`](crate::Producer::close) does
+    /// not wait. A panic in a callback is logged.
     pub fn on_complete(self, callback: impl FnOnce(Result<RecordMetadata>) + Send + 'static) {
         match &self.state {
             AckState::Refused(error) => {
@@ -264,7 +276,7 @@ impl Ack {
         }
     }
 
-    /// Lets go of the acknowledgement. The record is written all the same, and an error is lost.
+    /// Discards the acknowledgement. The record is still written, but you do not receive its error.
     pub fn detach(self) {}
 
     /// The record, unless it is refused, or nobody waits for what becomes of it.
@@ -436,7 +448,7 @@ fn waits_for_itself() -> Error {
     Error::illegal_state("a callback cannot wait for a record that is not acknowledged: it may wait for itself")
 }
 
-/// The future never blocks on the disk's sync: the broker's background thread does that.
+/// The future never blocks on a sync. The broker's background thread performs the sync.
 impl Future for Ack {
     type Output = Result<RecordMetadata>;
 

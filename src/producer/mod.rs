@@ -1,4 +1,4 @@
-//! Writing: the [`Producer`], what its acknowledgements say, and who chooses the partitions.
+//! Producing records: the [`Producer`], its acknowledgements, and partitioners.
 
 // The producer: records go into one open batch per partition and from there, on the sender's own thread, into the log.
 //

@@ -15,10 +15,11 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Compression, Durability, Offset, TopicPartition};
 
-/// Appends records to one partition, for one thread, which waits for each of them. Made by [`Broker::partition_writer`].
+/// Appends records to one partition from one thread, and waits for each. [`Broker::partition_writer`] creates a writer.
 ///
-/// It does what [`send`](Producer::send) and [`wait`](crate::Ack::wait) of a producer of its own do, without what sharing costs.
-/// That matters where the disk need not confirm, in topics with [`Durability::Os`]. Others may write to the partition, too.
+/// It works like [`send`](Producer::send) followed by [`wait`](crate::Ack::wait) on a dedicated producer, without the cost of
+/// sharing between threads. This matters in topics with [`Durability::Os`], where appends do not wait for the disk. Other writers
+/// can use the same partition.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -53,12 +54,12 @@ struct Target {
 }
 
 impl Broker {
-    /// Makes a writer for one partition.
+    /// Creates a writer for one partition.
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
-    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal one, [`Closed`](crate::ErrorKind::Closed).
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), [`InvalidTopic`](crate::ErrorKind::InvalidTopic)
+    /// for an internal topic, or [`Closed`](crate::ErrorKind::Closed).
     pub fn partition_writer(&self, partition: &TopicPartition) -> Result<PartitionWriter> {
         self.engine().check_open()?;
         let producer = LocalProducer::new(self.engine(), ProducerConfig::new());

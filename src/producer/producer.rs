@@ -19,16 +19,17 @@ use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Sends records. Made by [`Broker::producer`]; share one among threads.
+/// Sends records to topics. [`Broker::producer`] creates a producer, and threads can share it.
 ///
-/// `send` copies the record into its partition's open batch and returns; a full batch is written by the thread that
-/// filled it. Records that one thread sends to one partition are in the log in that order.
+/// `send` copies the record into its partition's open batch and returns. The thread that fills a batch writes it. Records that
+/// one thread sends to one partition are stored in the order of sending.
 ///
-/// All batches together take at most `buffer.memory`. Where the disk does not keep up, [`send`](Producer::send) waits for
-/// memory, [`try_send`](Producer::try_send) gives the record back, [`send_async`](Producer::send_async) is a future.
+/// `buffer.memory` limits the total size of all batches. The buffer fills up if the disk is too slow. [`send`](Producer::send)
+/// then blocks, [`try_send`](Producer::try_send) returns the record, and [`send_async`](Producer::send_async) waits without
+/// blocking.
 ///
-/// Dropping it writes what it holds, without waiting for syncs, and for no more than half a second for other threads that are
-/// writing; what the disk refuses then has failed. [`close`](Producer::close) waits.
+/// Dropping a producer writes its buffered records, but does not wait for syncs. It waits at most half a second for other threads
+/// that are writing. Records that the disk rejects at that point fail. Use [`close`](Producer::close) to wait for all records.
 #[derive(Debug)]
 pub struct Producer {
     pub(super) side: Side,
@@ -57,7 +58,7 @@ macro_rules! on_side {
 pub(super) use on_side;
 
 impl Broker {
-    /// Makes a producer.
+    /// Creates a producer.
     ///
     /// # Errors
     ///
@@ -69,13 +70,13 @@ impl Broker {
     }
 }
 
-/// A record that [`try_send`](Producer::try_send) did not take.
+/// The error of [`try_send`](Producer::try_send), with the record that was not sent.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TrySendError<'a> {
-    /// The record, as it was.
+    /// The unchanged record.
     pub record: ProducerRecord<'a>,
-    /// Why: [`BufferExhausted`](ErrorKind::BufferExhausted), or what [`send`](Producer::send) returns.
+    /// The cause: [`BufferExhausted`](ErrorKind::BufferExhausted), or an error of [`send`](Producer::send).
     pub error: Error,
 }
 
@@ -92,26 +93,32 @@ impl std::error::Error for TrySendError<'_> {
 }
 
 impl Producer {
-    /// Sends a record. What the topic or a full store refuses, and what goes wrong later, comes with the acknowledgement.
+    /// Sends a record, and returns its acknowledgement.
     ///
-    /// It waits, for up to `max.block.ms` in all, until there is such a topic and partition, and until its batch has memory
-    /// of `buffer.memory`; batches that can be written are, by this thread or another one. The log says at once which topic or
-    /// partition is not there. Where the store is full and its `store.full.policy` is
-    /// [`block`](crate::StoreFullPolicy::Block), it waits for room as long; with
-    /// [`drop-oldest`](crate::StoreFullPolicy::DropOldest) it removes records. Otherwise it does not wait for more than the
-    /// writing of batches.
+    /// The acknowledgement reports whether the topic or a full store rejected the record, and any later error.
+    ///
+    /// The call blocks for up to `max.block.ms` in total in these cases:
+    ///
+    /// - The topic or partition does not exist yet. Its name is logged immediately.
+    /// - `buffer.memory` has no room for the record's batch. Meanwhile this thread or another one writes the pending batches.
+    /// - The store is full, and `store.full.policy` is [`block`](crate::StoreFullPolicy::Block). With
+    ///   [`drop-oldest`](crate::StoreFullPolicy::DropOldest), the call deletes records instead.
+    ///
+    /// Otherwise it blocks only while batches are written.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative partition or timestamp,
-    /// [`Closed`](ErrorKind::Closed). With a `transactional.id`: [`IllegalState`](ErrorKind::IllegalState) outside a
-    /// transaction, and the error of one that has failed.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative partition or timestamp.
+    /// - [`Closed`](ErrorKind::Closed) if the producer is closed.
+    /// - With a `transactional.id`: [`IllegalState`](ErrorKind::IllegalState) outside a transaction, or the error of a failed
+    ///   transaction.
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         on_side!(&self.side, send(record))
     }
 
-    /// As [`send`](Producer::send), without waiting for memory, a topic or room in a full store: where there is no memory
-    /// the record comes back, and the other two are refused by the acknowledgement.
+    /// Sends a record like [`send`](Producer::send), but does not wait for memory, a missing topic, or room in a full store.
+    ///
+    /// If the buffer is full, the error contains the record. In the other two cases the acknowledgement fails.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -131,19 +138,20 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// The record, with [`BufferExhausted`](ErrorKind::BufferExhausted) or an error of [`send`](Producer::send).
+    /// [`BufferExhausted`](ErrorKind::BufferExhausted) or an error of [`send`](Producer::send), together with the record.
     pub fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
         on_side!(&self.side, try_send(record))
     }
 
-    /// As [`send`](Producer::send), as a future: what `send` blocks for, it awaits, but for room in a full store, which
-    /// is refused. Nothing is sent before it is polled, and dropped before it is ready it sends nothing. It needs no
-    /// runtime; `max.block.ms` counts from the first poll.
+    /// Sends a record like [`send`](Producer::send), but waits asynchronously instead of blocking.
+    ///
+    /// It does not wait for room in a full store, which rejects the record. Nothing is sent before the future is polled, or if it
+    /// is dropped before it is ready. The future works with any runtime. `max.block.ms` counts from the first poll.
     pub fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
         on_side!(&self.side, send_async(record))
     }
 
-    /// Sends records, in order, with one acknowledgement for all. A record that is refused, or fails, harms no other.
+    /// Sends records in order, with one acknowledgement for all. A record that is rejected or fails does not affect the others.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -162,18 +170,19 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// [`Closed`](ErrorKind::Closed) if no record was taken. What else [`send`](Producer::send) returns comes with the
-    /// acknowledgement, in the place of its record. A topic that is not there is waited for once, not for each of its records.
+    /// [`Closed`](ErrorKind::Closed) if no record was accepted. The acknowledgement reports the other errors of
+    /// [`send`](Producer::send) for each record. The call waits only once for a missing topic, not once for each of its records.
     pub fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
         on_side!(&self.side, send_all(records))
     }
 
-    /// The partitions of a topic, by number. Waits for the topic as [`send`](Producer::send) does.
+    /// Returns the partitions of a topic, sorted by number. The call waits for a missing topic like [`send`](Producer::send).
     ///
     /// # Errors
     ///
-    /// [`Timeout`](ErrorKind::Timeout) if there is no such topic within `max.block.ms`,
-    /// [`InvalidTopic`](ErrorKind::InvalidTopic) for a name that no topic can have, [`Closed`](ErrorKind::Closed).
+    /// - [`Timeout`](ErrorKind::Timeout) if the topic does not exist within `max.block.ms`.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for an invalid topic name.
+    /// - [`Closed`](ErrorKind::Closed) if the producer is closed.
     pub fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         on_side!(&self.side, partitions_for(topic))
     }
@@ -183,38 +192,41 @@ impl Producer {
         on_side!(&self.side, schemas())
     }
 
-    /// What it has done so far.
+    /// Returns the producer's statistics.
     pub fn stats(&self) -> ProducerStats {
         on_side!(&self.side, stats())
     }
 
-    /// Writes everything sent so far, without lingering, and waits until it is as durable as its topics promise. What
-    /// became of single records is told by their acknowledgements.
+    /// Writes all records sent so far without lingering, and waits until they are as durable as their topics require.
+    ///
+    /// The acknowledgements report the results of individual records.
     ///
     /// # Errors
     ///
-    /// [`Storage`](ErrorKind::Storage) for the first partition that could not be synced;
-    /// [`IllegalState`](ErrorKind::IllegalState) in a callback, which it would wait for.
+    /// - [`Storage`](ErrorKind::Storage) for the first partition that could not be synced.
+    /// - [`IllegalState`](ErrorKind::IllegalState) inside a callback, because the call would wait for that callback.
     pub fn flush(&self) -> Result<()> {
         on_side!(&self.side, flush())
     }
 
-    /// Takes no more records and [flushes](Producer::flush). In a callback it does not wait: what is not written yet fails.
-    /// A second call does nothing.
+    /// Stops accepting records, and [flushes](Producer::flush) the producer.
+    ///
+    /// Inside a callback it does not wait, and unwritten records fail. A second call does nothing.
     ///
     /// # Errors
     ///
-    /// As [`flush`](Producer::flush).
+    /// The same as [`flush`](Producer::flush).
     pub fn close(&self) -> Result<()> {
         on_side!(&self.side, close())
     }
 
-    /// As [`close`](Producer::close), for at most about `timeout`: what is not written by then fails with
-    /// [`Closed`](ErrorKind::Closed), but for a batch whose write goes on.
+    /// Closes the producer like [`close`](Producer::close), but waits for at most about `timeout`.
+    ///
+    /// Records that are unwritten by then fail with [`Closed`](ErrorKind::Closed), unless their batch is already being written.
     ///
     /// # Errors
     ///
-    /// As [`close`](Producer::close), and [`Timeout`](ErrorKind::Timeout) if something was left.
+    /// The errors of [`close`](Producer::close), and [`Timeout`](ErrorKind::Timeout) if records were still pending.
     pub fn close_timeout(&self, timeout: Duration) -> Result<()> {
         on_side!(&self.side, close_timeout(timeout))
     }

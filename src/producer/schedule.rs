@@ -10,14 +10,17 @@ use crate::schedule::ScheduleAck;
 use crate::types::Timestamp;
 
 impl Producer {
-    /// Has a record enter its topic at a later time, `at`, in milliseconds since 1970. It has that time as its timestamp then.
-    /// Until then nobody sees it, and it may be [cancelled](crate::Broker::cancel_scheduled). A time in the past has come already.
+    /// Schedules a record to enter its topic at the time `at`, in milliseconds since the Unix epoch.
     ///
-    /// It is in the log when this returns, and durable when the acknowledgement says so: [wait](ScheduleAck::wait) for it, `await`
-    /// it, or [let go of it](ScheduleAck::detach). The [manual](crate::manual::schedule) says what survives what.
+    /// The record gets `at` as its timestamp. Until then it is invisible, and can be
+    /// [cancelled](crate::Broker::cancel_scheduled). A time in the past is due immediately.
     ///
-    /// The partition is chosen when the time has come, by the key; a [partitioner](crate::ProducerConfig::partitioner) of the
-    /// application chooses now. Interceptors see the record now, and are not told what becomes of it.
+    /// The scheduled record is written when the call returns, and durable when the acknowledgement resolves. You can
+    /// [wait](ScheduleAck::wait) for the acknowledgement, `await` it, or [detach](ScheduleAck::detach) it. The
+    /// [manual](crate::manual::schedule) describes what survives a crash.
+    ///
+    /// The key determines the partition when the record is due. A custom [partitioner](crate::ProducerConfig::partitioner)
+    /// chooses it during this call instead. Interceptors see the record during this call, but are not notified of its result.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
@@ -37,12 +40,18 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// The record is not scheduled: [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), at once and not after
-    /// `max.block.ms`; [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a negative time or partition, and for a header
-    /// whose name begins with `__schedule.`; [`InvalidTopic`](crate::ErrorKind::InvalidTopic),
-    /// [`InvalidRecord`](crate::ErrorKind::InvalidRecord), [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge),
-    /// [`StorageFull`](crate::ErrorKind::StorageFull), [`StoreFull`](crate::ErrorKind::StoreFull),
-    /// [`Closed`](crate::ErrorKind::Closed). It may be: [`Storage`](crate::ErrorKind::Storage), [`Io`](crate::ErrorKind::Io).
+    /// The record is not scheduled after these errors:
+    ///
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition). The call does not wait `max.block.ms` for the
+    ///   topic.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a negative time or partition, or a header whose name starts
+    ///   with `__schedule.`.
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic), [`InvalidRecord`](crate::ErrorKind::InvalidRecord) or
+    ///   [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge).
+    /// - [`StorageFull`](crate::ErrorKind::StorageFull), [`StoreFull`](crate::ErrorKind::StoreFull) or
+    ///   [`Closed`](crate::ErrorKind::Closed).
+    ///
+    /// The record may be scheduled after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
     pub fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         on_side!(&self.side, schedule(record, at))
     }

@@ -9,8 +9,9 @@ use super::ack::{Ack, Sizes};
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::error::Result;
 
-/// The acknowledgement of the records of one [`send_all`](crate::Producer::send_all), in their order. As a future it is ready
-/// when all of them are settled.
+/// The acknowledgement of all records of one [`send_all`](crate::Producer::send_all), in the order of sending.
+///
+/// As a future, it is ready when every record has succeeded or failed.
 #[derive(Debug)]
 #[must_use = "records can be lost without anybody noticing: wait, await or detach"]
 pub struct SentAll {
@@ -42,26 +43,26 @@ impl SentAll {
         self.runs.push_back(Run { ack, behind: behind.iter().map(Sizes::of).collect() });
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there was no record.
+    /// Returns whether there are no records.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Blocks until all records are settled, and returns where each one is, in their order.
+    /// Blocks until every record has succeeded or failed, and returns their metadata in the order of sending.
     ///
     /// # Errors
     ///
-    /// Those of [`Ack::wait`], of the first record that failed; the others may be in the log.
+    /// The error of the first record that failed, as in [`Ack::wait`]. The other records may be in the log.
     pub fn wait(self) -> Result<Vec<RecordMetadata>> {
         self.wait_each().into_iter().collect()
     }
 
-    /// As [`wait`](SentAll::wait), with what became of each record.
+    /// Blocks like [`wait`](SentAll::wait), and returns a separate result for each record.
     pub fn wait_each(mut self) -> Vec<Result<RecordMetadata>> {
         self.settled.reserve(self.len - self.settled.len());
         while let Some(run) = self.runs.pop_front() {
@@ -71,7 +72,7 @@ impl SentAll {
         self.settled
     }
 
-    /// Lets go of the acknowledgement. The records are written all the same, and errors are lost.
+    /// Discards the acknowledgement. The records are still written, but you do not receive their errors.
     pub fn detach(self) {}
 
     /// Takes note of what became of the first record of a run.

@@ -16,8 +16,10 @@ use crate::sync::Arc;
 use crate::topic::{Ticket, Waiter};
 use crate::types::Timestamp;
 
-/// A record that is sent when this is polled, as soon as there is memory for it: see
-/// [`send_async`](crate::Producer::send_async). What it was granted it keeps until it is polled or dropped.
+/// The future of [`send_async`](crate::Producer::send_async). It sends its record when it is polled and buffer memory is
+/// available.
+///
+/// Memory that was granted to the future stays reserved until it is polled or dropped.
 #[must_use = "nothing is sent before it is polled"]
 pub struct SendFuture<'a>(Sending<'a>);
 

@@ -16,39 +16,47 @@ pub(crate) enum Step<'a> {
 }
 
 impl Producer {
-    /// Takes over the producer's [`transactional.id`](crate::ProducerConfig::transactional_id): earlier producers of that name are
-    /// fenced, and what they left open is aborted. Call it once, before anything else. Durable when it returns. The
-    /// [manual](crate::manual::transactions) has examples.
+    /// Prepares the producer for transactions by taking over its [`transactional.id`](crate::ProducerConfig::transactional_id).
+    ///
+    /// Earlier producers with that id are fenced, and their open transaction is aborted. Call this once, before any other call.
+    /// The change is durable when the call returns. The [manual](crate::manual::transactions) has examples.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) without a `transactional.id`, and for a second call;
-    /// [`InvalidTransactionTimeout`](ErrorKind::InvalidTransactionTimeout); what the disk answers. After one that
-    /// [is retriable](Error::is_retriable), call it again.
+    /// - [`IllegalState`](ErrorKind::IllegalState) without a `transactional.id`, and for a second call.
+    /// - [`InvalidTransactionTimeout`](ErrorKind::InvalidTransactionTimeout), or a disk error.
+    ///
+    /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn init_transactions(&self) -> Result<()> {
         on_side!(&self.side, transact(Step::Init))
     }
 
-    /// Begins a transaction: all that is sent until its end belongs to it, from whichever thread. It writes nothing.
-    /// `transaction.timeout.ms` counts from its first write.
+    /// Begins a transaction. It includes all records that any thread sends through this producer until it ends.
+    ///
+    /// The call writes nothing. `transaction.timeout.ms` counts from the transaction's first write.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) before [`init_transactions`](Producer::init_transactions) and in a transaction;
-    /// [`ProducerFenced`](ErrorKind::ProducerFenced).
+    /// - [`IllegalState`](ErrorKind::IllegalState) before [`init_transactions`](Producer::init_transactions), and inside a
+    ///   transaction.
+    /// - [`ProducerFenced`](ErrorKind::ProducerFenced) if a newer producer has the same `transactional.id`.
     pub fn begin_transaction(&self) -> Result<()> {
         on_side!(&self.side, transact(Step::Begin))
     }
 
-    /// Has a consumer's offsets committed with the transaction, or not at all. Each is that of the next record to read. `group` is
-    /// the consumer's [`group_metadata`](crate::Consumer::group_metadata); the consumer must not commit by itself.
+    /// Adds a consumer's offsets to the transaction. They are committed only if the transaction commits.
+    ///
+    /// Each offset is that of the next record to read. `group` is the consumer's
+    /// [`group_metadata`](crate::Consumer::group_metadata). The consumer must not commit offsets itself.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) outside a transaction, [`ProducerFenced`](ErrorKind::ProducerFenced). After any
-    /// other, abort the transaction: [`CommitFailed`](ErrorKind::CommitFailed) if the group has gone on without the consumer,
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if only one of consumer and producer is a cluster's, and what else refuses
-    /// a commit of offsets.
+    /// [`IllegalState`](ErrorKind::IllegalState) outside a transaction, and [`ProducerFenced`](ErrorKind::ProducerFenced). Abort
+    /// the transaction after any other error:
+    ///
+    /// - [`CommitFailed`](ErrorKind::CommitFailed) if the group has rebalanced without the consumer.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if only one of the consumer and the producer is connected to a cluster.
+    /// - Any other error of an offset commit.
     pub fn send_offsets_to_transaction(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -57,34 +65,40 @@ impl Producer {
         on_side!(&self.side, transact(Step::SendOffsets(offsets, group)))
     }
 
-    /// Writes what was sent and commits it, so that no acknowledgement has to be looked at. When it returns, records and offsets
-    /// survive a power cut, whatever their topics promise, and can be read unless an older transaction is open. A cluster shows
-    /// them a moment later.
+    /// Writes the transaction's records and commits them. You do not need to check their acknowledgements.
+    ///
+    /// When the call returns, the records and offsets survive a power loss, regardless of their topics' durability. They are
+    /// readable unless an older transaction is still open. On a cluster they become visible a moment later.
     ///
     /// # Errors
     ///
-    /// Nothing is committed: [`TransactionAbortable`](ErrorKind::TransactionAbortable) if a record has failed or the time is over,
-    /// [`IllegalState`](ErrorKind::IllegalState) outside a transaction and in a callback.
+    /// Nothing is committed after these errors:
     ///
-    /// All may be committed, or nothing: after one that [is retriable](Error::is_retriable), call it again; after
-    /// [`Storage`](ErrorKind::Storage) or [`Closed`](ErrorKind::Closed), the next open of the broker finds out.
+    /// - [`TransactionAbortable`](ErrorKind::TransactionAbortable) if a record has failed or the transaction has timed out.
+    /// - [`IllegalState`](ErrorKind::IllegalState) outside a transaction, and inside a callback.
+    /// - [`ProducerFenced`](ErrorKind::ProducerFenced), unless this call repeats a failed commit. That commit may have succeeded.
     ///
-    /// After [`ProducerFenced`](ErrorKind::ProducerFenced) nothing is committed, unless the call repeats one that failed: that one
-    /// may have committed all.
+    /// After the following errors, the transaction may be committed completely or not at all:
+    ///
+    /// - If the error [is retriable](Error::is_retriable), repeat the call.
+    /// - After [`Storage`](ErrorKind::Storage) or [`Closed`](ErrorKind::Closed), the next open of the broker determines the
+    ///   outcome.
     pub fn commit_transaction(&self) -> Result<()> {
         on_side!(&self.side, transact(Step::Commit))
     }
 
-    /// Takes the transaction back. Records that are not written yet fail with
-    /// [`TransactionAborted`](ErrorKind::TransactionAborted); the others stay in the log, and readers at
-    /// [`ReadCommitted`](crate::IsolationLevel::ReadCommitted) pass over them. Durable when it returns.
+    /// Aborts the transaction. The abort is durable when the call returns.
+    ///
+    /// Unwritten records fail with [`TransactionAborted`](ErrorKind::TransactionAborted). Written records stay in the log, and
+    /// readers at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted) skip them.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) outside a transaction and in a callback;
-    /// [`InvalidTxnState`](ErrorKind::InvalidTxnState) if a commit that failed had decided it already;
-    /// [`ProducerFenced`](ErrorKind::ProducerFenced); what the disk answers. After one that [is retriable](Error::is_retriable),
-    /// call it again.
+    /// - [`IllegalState`](ErrorKind::IllegalState) outside a transaction, and inside a callback.
+    /// - [`InvalidTxnState`](ErrorKind::InvalidTxnState) if a failed commit has already decided the outcome.
+    /// - [`ProducerFenced`](ErrorKind::ProducerFenced), or a disk error.
+    ///
+    /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn abort_transaction(&self) -> Result<()> {
         on_side!(&self.side, transact(Step::Abort))
     }

@@ -33,7 +33,7 @@ pub struct DeadLetter {
     pub letter: ConsumedRecord,
 }
 
-/// What came of [`Broker::redrive`].
+/// The result of [`Broker::redrive`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redriven {
@@ -66,10 +66,10 @@ impl DeadLetter {
 const LETTERS_AT_A_TIME: usize = 500;
 
 impl Broker {
-    /// The dead letters of a share group, or queue, that nobody has dealt with, in the order in which they came. Reading them
-    /// changes nothing.
+    /// Returns the unhandled dead letters of a share group or queue, in the order of arrival. Reading them changes nothing.
     ///
-    /// They are in the topic `dlq.<group>`. Of a group with another `errors.deadletterqueue.topic.name` give that name.
+    /// They are in the topic `dlq.<group>`. If the group has a different `errors.deadletterqueue.topic.name`, pass that name
+    /// instead.
     ///
     /// ```
     /// use std::time::Duration;
@@ -93,7 +93,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// What reading the topic gives.
+    /// The error from reading the topic.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group) else { return Ok(Vec::new()) };
@@ -118,17 +118,19 @@ impl Broker {
         Ok(letters)
     }
 
-    /// Sends those dead letters again that `filter` chooses: to their topic, or to topic `to`, with a new offset and no
-    /// deliveries behind them. The others stay. What was sent is durable when this returns; a crash in the middle can send a
-    /// record twice.
+    /// Resends the dead letters that `filter` selects, to their original topic or to the topic `to`. The others are kept.
     ///
-    /// Other groups that read the topic see the record again: give another topic where that hurts. Of each partition with dead
-    /// letters it looks no further once 100,000 have to stay.
+    /// A resent record gets a new offset, and its delivery count starts again. It is durable when the call returns. A crash
+    /// during the call can send a record twice.
+    ///
+    /// Other groups that read the topic also see the record again. Pass a different topic to avoid that. In each partition of
+    /// dead letters, the call stops searching after 100,000 that it has to keep.
     ///
     /// # Errors
     ///
-    /// As [`Producer::send`], for the first that could not be sent: it stays, and the others are sent.
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic is not there.
+    /// - The error of [`Producer::send`] for the first record that could not be sent. That record is kept, and the others are
+    ///   sent.
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let producer = self.producer(ProducerConfig::new().max_request_size(i32::MAX as usize))?; // its topic had room
         let (mut redriven, mut failed) = (Redriven::default(), None);
@@ -152,12 +154,13 @@ impl Broker {
         Ok(redriven)
     }
 
-    /// Drops those dead letters that `filter` chooses, and returns their number. Durable when it returns.
-    /// As [`redrive`](Broker::redrive) it looks no further once 100,000 of a partition have to stay.
+    /// Discards the dead letters that `filter` selects, and returns their number. The change is durable when the call returns.
+    ///
+    /// Like [`redrive`](Broker::redrive), the call stops searching a partition after 100,000 dead letters that it has to keep.
     ///
     /// # Errors
     ///
-    /// What the disk answers.
+    /// A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
         self.deal_with(group, filter, |letters| {

@@ -1,8 +1,11 @@
-//! Job queues: each record goes to one worker, is acknowledged by itself, tried again when that fails, and put aside when it keeps
-//! failing. [`manual::queue`](crate::manual::queue) begins with an example.
+//! Job queues with retries and dead-letter topics.
 //!
-//! - [`Queue`] is the short way: [`Broker::queue`](crate::Broker::queue).
-//! - [`Deliveries`] are for pools of workers on any topics, [`ShareConsumer`] is Kafka's share consumer.
+//! Each record goes to one worker, and is acknowledged individually. A failed record is retried, and is set aside if it keeps
+//! failing. [`manual::queue`](crate::manual::queue) starts with an example.
+//!
+//! - [`Queue`] is the simplest interface. [`Broker::queue`](crate::Broker::queue) opens one.
+//! - [`Deliveries`] serves a pool of workers from any topics.
+//! - [`ShareConsumer`] is Kafka's share consumer.
 
 mod dead_letters;
 mod deliveries;

@@ -16,13 +16,13 @@ use crate::sync::Arc;
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp};
 
-/// A durable queue of jobs. Made by [`Broker::queue`]; clones are the same queue.
+/// A durable job queue. [`Broker::queue`] opens a queue, and clones refer to the same queue.
 ///
-/// Each job goes to one worker at a time, and stays until a worker has said that it is done: no limit of age or size takes it.
-/// A job that fails is tried again later, five times, and is then put aside into the topic `dlq.<name>`. The space of jobs that
-/// are done comes back.
+/// Each job goes to one worker at a time. The queue keeps it until a worker marks it as done, regardless of age or size limits. A
+/// failed job is retried later. After five tries by default, it is moved to the topic `dlq.<name>`. The disk space of finished
+/// jobs is freed.
 ///
-/// A queue is a topic with a share group of the same name, so that everything else works on it as well.
+/// A queue is a topic with a share group of the same name, so all calls for topics and share groups also work on it.
 #[derive(Clone, Debug)]
 pub struct Queue {
     name: Arc<str>,
@@ -31,7 +31,7 @@ pub struct Queue {
     engine: Arc<Engine>,
 }
 
-/// Settings of a [`Queue`]. All who have it open at the same time need the same.
+/// The settings of a [`Queue`]. All users that have a queue open at the same time must use the same settings.
 ///
 /// ```
 /// use std::time::Duration;
@@ -56,53 +56,56 @@ pub struct QueueConfig {
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl QueueConfig {
-    /// Five tries in six minutes, five minutes for each, and jobs that survive a power cut.
+    /// Returns the defaults: five tries within six minutes, up to five minutes per try, and jobs that survive a power loss.
     pub fn new() -> Self {
         let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
         QueueConfig { group: ShareConsumerConfig::new(), topic }
     }
 
-    /// How often a job is tried before it is put aside: 1 to 32767, default 5.
+    /// Sets how often a job is tried before it goes to the dead-letter topic. The range is 1 to 32767, and the default is 5.
     pub fn tries(mut self, count: i32) -> Self {
         self.group = self.group.share_delivery_count_limit(count);
         self
     }
 
-    /// How long a job waits after its first try has failed; after the nth it waits n⁴ times as long, at most a day. Default a
-    /// second.
+    /// Sets the delay after a job's first failed try. The default is one second.
+    ///
+    /// The delay after the nth try is n⁴ times as long, up to one day.
     pub fn first_retry_after(mut self, wait: Duration) -> Self {
         self.group = self.group.share_retry_backoff(wait);
         self
     }
 
-    /// How long a job may take before it goes to another worker, unless its worker [renews](Delivery::renew) that. Default five
-    /// minutes.
+    /// Sets how long a worker may take for a job. The default is five minutes.
+    ///
+    /// The job then goes to another worker, unless its worker [renews](Delivery::renew) the time limit.
     pub fn time_for_a_job(mut self, time: Duration) -> Self {
         self.group = self.group.max_poll_interval(time);
         self
     }
 
-    /// Has jobs with the same key done one after the other, in the order in which they were sent.
+    /// Makes jobs with the same key run one at a time, in the order of sending.
     pub fn one_at_a_time_by_key(mut self) -> Self {
         self.group = self.group.share_order(ShareOrder::Key);
         self
     }
 
-    /// What a job survives once its acknowledgement has been waited for. Default [`Fsync`](Durability::Fsync). It counts when
-    /// the queue is made.
+    /// Sets what an acknowledged job survives. The default is [`Fsync`](Durability::Fsync). The setting applies only when the
+    /// queue is created.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.topic = self.topic.durability(durability);
         self
     }
 
-    /// All settings of the group, in the place of those made so far. `group.id` is the queue's name in any case.
+    /// Replaces all settings of the share group, including those set so far. `group.id` is always the queue's name.
     pub fn group(mut self, config: ShareConsumerConfig) -> Self {
         self.group = config;
         self
     }
 
-    /// All settings of the topic, in the place of those made so far, but it keeps what is not done in any case. They count when the
-    /// queue is made. With a larger `max_message_bytes` it takes jobs of more than a MiB.
+    /// Replaces all settings of the topic, including those set so far. They apply only when the queue is created.
+    ///
+    /// The topic always keeps unfinished jobs. Raise `max_message_bytes` for jobs larger than 1 MiB.
     pub fn topic(mut self, config: TopicConfig) -> Self {
         self.topic = config;
         self
@@ -116,8 +119,10 @@ impl Default for QueueConfig {
 }
 
 impl Broker {
-    /// Opens a queue, which is made if it is not there. From then on it keeps every job until it is done, also while nobody works:
-    /// a topic of that name that is there already gets [`retention_share_hold`](TopicConfig::retention_share_hold).
+    /// Opens a queue, and creates it if it does not exist.
+    ///
+    /// From then on the queue keeps every job until it is done, even while no worker runs. If a topic with this name already
+    /// exists, the call turns on its [`retention_share_hold`](TopicConfig::retention_share_hold).
     ///
     /// ```
     /// use std::time::Duration;
@@ -138,16 +143,16 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// As [`create_topic`](Broker::create_topic) and [`share_consumer`](Broker::share_consumer).
+    /// The errors of [`create_topic`](Broker::create_topic) and [`share_consumer`](Broker::share_consumer).
     pub fn queue(&self, name: &str) -> Result<Queue> {
         self.queue_with(name, QueueConfig::new())
     }
 
-    /// As [`queue`](Broker::queue), with settings.
+    /// Opens a queue like [`queue`](Broker::queue), with the given settings.
     ///
     /// # Errors
     ///
-    /// As [`queue`](Broker::queue).
+    /// The same as [`queue`](Broker::queue).
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
         let QueueConfig { group, topic } = config;
         check_topic_name(name)?;
@@ -177,30 +182,30 @@ impl Broker {
 }
 
 impl Queue {
-    /// Its name, which is that of its topic and of its group.
+    /// Returns the queue's name, which is also the name of its topic and its group.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What adds its jobs: for records with headers, or for other topics.
+    /// Returns the producer that adds the queue's jobs. Use it for records with headers, or for other topics.
     pub fn producer(&self) -> &Arc<Producer> {
         &self.producer
     }
 
-    /// Adds a job. [`wait`](Ack::wait) returns when it is on the disk; workers see it then.
+    /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk and workers can see it.
     ///
     /// # Errors
     ///
-    /// As [`Producer::send`].
+    /// The same as [`Producer::send`].
     pub fn push(&self, job: impl AsRef<[u8]>) -> Result<Ack> {
         self.producer.send(ProducerRecord::new(&self.name, &job))
     }
 
-    /// Adds a job with a key: see [`one_at_a_time_by_key`](QueueConfig::one_at_a_time_by_key).
+    /// Adds a job with a key. See [`one_at_a_time_by_key`](QueueConfig::one_at_a_time_by_key).
     ///
     /// # Errors
     ///
-    /// As [`Producer::send`].
+    /// The same as [`Producer::send`].
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: impl AsRef<[u8]>) -> Result<Ack> {
         self.producer.send(ProducerRecord::new(&self.name, &job).key(&key))
     }
@@ -209,14 +214,16 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// As [`Producer::send_all`].
+    /// The same as [`Producer::send_all`].
     pub fn push_all<J: AsRef<[u8]>>(&self, jobs: impl IntoIterator<Item = J>) -> Result<SentAll> {
         let jobs: Vec<J> = jobs.into_iter().collect();
         self.producer.send_all(jobs.iter().map(|job| ProducerRecord::new(&self.name, job)))
     }
 
-    /// Adds a job that workers get after `delay`. It can be [cancelled](Broker::cancel_scheduled) until then, by the id that its
-    /// acknowledgement returns. It does not count as waiting in the queue before.
+    /// Adds a job that workers receive after `delay`.
+    ///
+    /// Until then, the job does not count as waiting in the queue. It can be [cancelled](Broker::cancel_scheduled) with the id
+    /// that its acknowledgement returns.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -232,7 +239,7 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// As [`Producer::schedule`].
+    /// The same as [`Producer::schedule`].
     pub fn push_after(&self, delay: Duration, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
         self.push_at(self.time_after(delay), job)
     }
@@ -241,45 +248,50 @@ impl Queue {
         self.engine.clock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
     }
 
-    /// The same, at a time in milliseconds since 1970.
+    /// Adds a job that workers receive at `time`, in milliseconds since the Unix epoch. Otherwise it works like `push_after`.
     ///
     /// # Errors
     ///
-    /// As [`Producer::schedule`].
+    /// The same as [`Producer::schedule`].
     pub fn push_at(&self, time: Timestamp, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
         self.producer.schedule(ProducerRecord::new(&self.name, &job), time)
     }
 
-    /// The next job, as soon as there is one; `None` after `timeout`, and after [`close`](Queue::close). Dropping it gives it back.
+    /// Waits up to `timeout` for the next job. Dropping the job returns it to the queue.
+    ///
+    /// The result is `None` if the timeout expires, and after [`close`](Queue::close).
     ///
     /// # Errors
     ///
-    /// As [`Deliveries::take`].
+    /// The same as [`Deliveries::take`].
     pub fn take(&self, timeout: Duration) -> Result<Option<Delivery>> {
         self.deliveries.take(timeout)
     }
 
-    /// As [`take`](Queue::take) without a limit, for asynchronous code.
+    /// Waits for the next job like [`take`](Queue::take), but asynchronously and without a timeout.
     ///
     /// # Errors
     ///
-    /// As [`Deliveries::take`].
+    /// The same as [`Deliveries::take`].
     pub async fn take_async(&self) -> Result<Option<Delivery>> {
         self.deliveries.take_async().await
     }
 
-    /// Works on `workers` jobs at a time, on as many threads, until another thread calls [`close`](Queue::close). An error or a
-    /// panic of the handler has the job tried again later: see [`Deliveries::work`].
+    /// Runs `handler` for each job on `workers` threads, until another thread calls [`close`](Queue::close).
+    ///
+    /// If the handler returns an error or panics, the job is retried later. See [`Deliveries::work`].
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for no worker, and as [`Deliveries::work`]: the others end as well then.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if `workers` is 0, and the errors of [`Deliveries::work`]. Such an error
+    /// in one worker stops all workers.
     pub fn work<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
         self.on_threads(workers, || self.deliveries.work(&handler))
     }
 
-    /// As [`work`](Queue::work), until all jobs are done or put aside, those that wait for another try included: for tests, and for
-    /// programs that run now and then.
+    /// Runs jobs like [`work`](Queue::work), until every job is done or has moved to the dead-letter topic.
+    ///
+    /// This includes jobs that wait for a retry. Use it in tests, and in programs that run periodically.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -295,7 +307,7 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// As [`work`](Queue::work).
+    /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
         self.on_threads(workers, || self.deliveries.work_until(&handler, PAUSE, || self.is_empty()))
     }
@@ -319,52 +331,53 @@ impl Queue {
         })
     }
 
-    /// Ends the work: nothing more is handed out, and who has a job gets `grace` to finish it. Returns how many jobs were given
-    /// back. You can still push jobs. Who works again opens the queue again.
+    /// Stops handing out jobs, and waits up to `grace` for running jobs to finish.
     ///
-    /// A handler that calls it would wait for itself: have another thread do it.
+    /// The result is the number of jobs that were returned to the queue. You can still push jobs afterwards. To work on jobs
+    /// again, reopen the queue.
+    ///
+    /// Do not call this from a handler, which would wait for itself. Call it from another thread.
     ///
     /// # Errors
     ///
-    /// As [`Deliveries::close`].
+    /// The same as [`Deliveries::close`].
     pub fn close(&self, grace: Duration) -> Result<u64> {
         self.deliveries.close(grace)
     }
 
-    /// As [`close`](Queue::close), for asynchronous code.
+    /// Closes the queue like [`close`](Queue::close), but waits without blocking the task.
     ///
     /// # Errors
     ///
-    /// As [`Deliveries::close`].
+    /// The same as [`Deliveries::close`].
     pub async fn close_async(&self, grace: Duration) -> Result<u64> {
         self.deliveries.close_async(grace).await
     }
 
-    /// Number of jobs that are not done, those in somebody's hands and those that wait for another try included.
+    /// Returns the number of unfinished jobs, including running jobs and jobs that wait for a retry.
     ///
     /// # Errors
     ///
-    /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if somebody has deleted the queue's
-    /// group.
+    /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
         let backlog = self.describe()?.partitions.iter().filter_map(|partition| partition.backlog).sum::<i64>();
         Ok(backlog.unsigned_abs())
     }
 
-    /// Whether all jobs are done.
+    /// Returns whether all jobs are done.
     ///
     /// # Errors
     ///
-    /// As [`len`](Queue::len).
+    /// The same as [`len`](Queue::len).
     pub fn is_empty(&self) -> Result<bool> {
         self.len().map(|len| len == 0)
     }
 
-    /// The age of the oldest job that is not done.
+    /// Returns the age of the oldest unfinished job.
     ///
     /// # Errors
     ///
-    /// As [`len`](Queue::len).
+    /// The same as [`len`](Queue::len).
     pub fn oldest(&self) -> Result<Option<Duration>> {
         let now = self.engine.clock.now();
         let sent = self.describe()?.partitions.iter().filter_map(|partition| partition.oldest).min();
@@ -372,11 +385,11 @@ impl Queue {
         Ok(sent.map(age))
     }
 
-    /// All that is known of it. It can be printed.
+    /// Describes the queue's share group. The result implements `Display`.
     ///
     /// # Errors
     ///
-    /// As [`len`](Queue::len).
+    /// The same as [`len`](Queue::len).
     pub fn describe(&self) -> Result<ShareGroupDescription> {
         self.engine.check_open()?;
         self.engine.shares.describe(&self.name)

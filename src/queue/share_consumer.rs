@@ -59,13 +59,14 @@ pub enum AcknowledgeType {
 }
 
 impl Broker {
-    /// Makes a member of a share group, which is made if it is not there.
+    /// Creates a member of a share group. The group is created if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](ErrorKind::InvalidConfig), [`InvalidGroupId`](ErrorKind::InvalidGroupId),
-    /// [`InconsistentGroupProtocol`](ErrorKind::InconsistentGroupProtocol) if the name is that of a group of another kind,
-    /// [`IllegalState`](ErrorKind::IllegalState) if the group has members with other settings, or is being reset or deleted.
+    /// - [`InvalidConfig`](ErrorKind::InvalidConfig) or [`InvalidGroupId`](ErrorKind::InvalidGroupId).
+    /// - [`InconsistentGroupProtocol`](ErrorKind::InconsistentGroupProtocol) if a group of another kind has this name.
+    /// - [`IllegalState`](ErrorKind::IllegalState) if the group has members with different settings, or is being reset or
+    ///   deleted.
     pub fn share_consumer(&self, config: ShareConsumerConfig) -> Result<ShareConsumer> {
         config.check()?;
         self.engine().check_open()?;

@@ -1,10 +1,10 @@
-//! How keys and values become bytes and are read again: the traits [`Serializer`] and [`Deserializer`], and those that write
-//! and read what those of Apache Kafka's clients do.
+//! Converting keys and values to and from bytes: the traits [`Serializer`] and [`Deserializer`], and implementations that are
+//! compatible with Apache Kafka's clients.
 //!
-//! They are used by [`typed::Producer`](crate::typed::Producer) and [`typed::Consumer`](crate::typed::Consumer). Each mirrors
-//! the one of the same name of the Java client, so that any Kafka consumer reads what is written, and what any Kafka producer
-//! has written is read. For each serializer there is a deserializer of the same bytes: [`LongDeserializer`] reads what
-//! [`LongSerializer`] writes.
+//! [`typed::Producer`](crate::typed::Producer) and [`typed::Consumer`](crate::typed::Consumer) use them. Each matches the class
+//! of the same name in the Java client, so Kafka's consumers can read its output, and it can read the output of Kafka's
+//! producers. Each serializer has a matching deserializer. For example, [`LongDeserializer`] reads what [`LongSerializer`]
+//! writes.
 //!
 //! | `...Serializer`, `...Deserializer` | writes | reads | bytes |
 //! |---|---|---|---|

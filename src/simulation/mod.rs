@@ -1,7 +1,7 @@
-//! For tests of applications: power cuts and failing disks, as often as one likes and always the same.
+//! Reproducible power cuts and disk failures, for testing applications.
 //!
-//! A [`SimulatedDisk`] remembers what was written and what was synced. A broker that is opened on it works in a real
-//! directory; a [`Cut`] says what a power cut at some moment would have left of that directory, and lays it out elsewhere.
+//! A [`SimulatedDisk`] records which data was written and which was synced. A broker on such a disk uses a real directory. A
+//! [`Cut`] describes the state of that directory after a power cut at a given moment, and writes that state to another directory.
 //!
 //! ```
 //! use thalweg::simulation::{Cut, SimulatedDisk, Survival};

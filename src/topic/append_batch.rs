@@ -9,7 +9,7 @@ use crate::record::{Rejection, Rules, validate};
 use crate::sync::Arc;
 use crate::types::{Durability, Offset, Timestamp};
 
-/// Where a batch is that was appended as a whole.
+/// The offsets of a batch that was appended as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AppendedBatch {
@@ -17,23 +17,24 @@ pub struct AppendedBatch {
     pub base_offset: Offset,
     /// Offset of its last record.
     pub last_offset: Offset,
-    /// The time that all its records carry, if the topic stamps them.
+    /// The timestamp of all its records, if the topic uses `LogAppendTime`.
     pub log_append_time: Option<Timestamp>,
-    /// Whether the log had it already, from an earlier attempt of the same idempotent producer: the offsets are those
-    /// that it got then.
+    /// Whether the same idempotent producer had already appended this batch. The offsets are then those of the original.
     pub is_duplicate: bool,
 }
 
 impl Partition {
-    /// Appends one finished batch, such as a mirror reads elsewhere or a server gets from a producer: the bytes of
-    /// Kafka's format version 2, with base offset 0, as producers send them. All its records are appended, or none.
+    /// Appends one encoded batch, such as a batch that a mirror has read or a server has received.
     ///
-    /// The batch is checked down to its last record, whoever sends it, and gets its offsets. It is stored as it is if its
-    /// codec is that of the topic's `compression.type`, and compressed anew if not.
+    /// The batch must be in Kafka's format version 2 with base offset 0, as producers send it. Either all its records are
+    /// appended, or none.
     ///
-    /// With [`Acks::All`] it returns when the promise of the topic's [`Durability`] holds and consumers can see the
-    /// records; threads that wait at the same time share one sync. With the others it returns when the batch is in the
-    /// log; the [high watermark](Partition::high_watermark) says when it can be seen.
+    /// The call always validates every record, and assigns the offsets. The batch is stored as it is if its codec matches the
+    /// topic's `compression.type`. Otherwise it is recompressed.
+    ///
+    /// With [`Acks::All`], the call returns when the records are as durable as the topic's [`Durability`] requires, and consumers
+    /// can see them. Concurrent calls share one sync. With other values, it returns when the batch is in the log. The
+    /// [high watermark](Partition::high_watermark) then shows when the batch is visible.
     ///
     /// ```
     /// use thalweg::{Acks, Broker, TopicConfig, TopicPartition};
@@ -56,16 +57,19 @@ impl Partition {
     ///
     /// # Errors
     ///
-    /// The batch is not in the log: [`CorruptMessage`](ErrorKind::CorruptMessage) if it was damaged on its way;
-    /// [`InvalidRecord`](ErrorKind::InvalidRecord) and [`InvalidTimestamp`](ErrorKind::InvalidTimestamp) if the format or
-    /// the topic refuses it, with [the records](Error::record_errors) that it was refused for;
-    /// [`RecordTooLarge`](ErrorKind::RecordTooLarge), [`UnsupportedCompression`](ErrorKind::UnsupportedCompression);
-    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a transaction's or one in an older format;
-    /// [`InvalidTopic`](ErrorKind::InvalidTopic) for an internal topic; [`StoreFull`](ErrorKind::StoreFull), whatever the
-    /// `store.full.policy`; [`StorageFull`](ErrorKind::StorageFull); [`Closed`](ErrorKind::Closed);
-    /// [`IllegalState`](ErrorKind::IllegalState) where the directory was opened for reading only.
+    /// The batch is not in the log after these errors:
     ///
-    /// It may be in the log: [`Storage`](ErrorKind::Storage), [`Io`](ErrorKind::Io).
+    /// - [`CorruptMessage`](ErrorKind::CorruptMessage) if it was corrupted in transit.
+    /// - [`InvalidRecord`](ErrorKind::InvalidRecord) or [`InvalidTimestamp`](ErrorKind::InvalidTimestamp) if it violates the
+    ///   format or the topic's rules. The error lists [the rejected records](Error::record_errors).
+    /// - [`RecordTooLarge`](ErrorKind::RecordTooLarge) or [`UnsupportedCompression`](ErrorKind::UnsupportedCompression).
+    /// - [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a transactional batch, or a batch in an older format.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`StoreFull`](ErrorKind::StoreFull), regardless of `store.full.policy`.
+    /// - [`StorageFull`](ErrorKind::StorageFull) or [`Closed`](ErrorKind::Closed).
+    /// - [`IllegalState`](ErrorKind::IllegalState) if the directory was opened read-only.
+    ///
+    /// The batch may be in the log after [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io).
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;

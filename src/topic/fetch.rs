@@ -183,25 +183,27 @@ impl<P: Borrow<Partition>> Place<P> {
 }
 
 impl Partition {
-    /// Reads whole batches from `offset` on: what is there up to the high watermark, within the limits of `options`.
-    /// Nothing is copied. If that is less than [`min_bytes`](FetchOptions::min_bytes), it waits for more, at most for
-    /// [`max_wait`](FetchOptions::max_wait).
+    /// Reads whole batches from `offset` up to the high watermark, within the limits of `options`. Nothing is copied.
     ///
-    /// With enough there at once it takes no lock, makes no system call (but to open a segment that is not open) and
-    /// allocates nothing (but for the pieces of a third segment and those behind). Pages that are not in memory are read
-    /// from the disk, as the records are looked at: [`is_cached`](Partition::is_cached) tells,
-    /// [`warm_up`](Partition::warm_up) sees to it.
+    /// If fewer than [`min_bytes`](FetchOptions::min_bytes) are available, the call waits up to
+    /// [`max_wait`](FetchOptions::max_wait) for more. An offset from the high watermark to the log end gives an empty result
+    /// after the wait.
     ///
-    /// An offset at the log end, or between high watermark and log end, gives an empty answer after the wait.
+    /// If enough data is available, the call takes no lock. It makes a system call only to open a segment, and allocates only if
+    /// the result spans more than two segments.
+    ///
+    /// Pages that are not in memory are read from disk when you access the records. [`is_cached`](Partition::is_cached) checks
+    /// whether they are in memory, and [`warm_up`](Partition::warm_up) loads them.
     ///
     /// # Errors
     ///
-    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) outside `log_start..=log_end`, with these numbers, also if
-    /// the log start moves above `offset` meanwhile; [`CorruptRecord`](crate::ErrorKind::CorruptRecord) where the batch
-    /// headers do not hold; [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) when the topic is
-    /// deleted. Where nothing is left to be read, instead of waiting for what will not come:
-    /// [`Closed`](crate::ErrorKind::Closed) after the broker's close, and the error that keeps the log from being appended
-    /// to.
+    /// - [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) if `offset` is outside `log_start..=log_end`, also if the log
+    ///   start passes it during the call. The error contains these offsets.
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if a batch header is corrupt.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic is deleted.
+    ///
+    /// If nothing is left to read and no more records can arrive, the call fails instead of waiting. It returns
+    /// [`Closed`](crate::ErrorKind::Closed) if the broker is closed, or the error that prevents appends to the log.
     pub fn fetch(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
         let mut look = Look::new(options, self.fetch_limits());
         let fetched = look.read(self, offset, options)?;
@@ -211,29 +213,32 @@ impl Partition {
         }
     }
 
-    /// Whether a fetch of `bytes` from `offset` on is known to find everything in memory, the way there included: then
-    /// neither the fetch nor a look at its records waits for a device. One system call or few; nothing of the log is
-    /// touched.
+    /// Returns whether a fetch of `bytes` bytes from `offset` is known to need no disk read.
     ///
-    /// False where it is not known: for a segment that is not open, where [nothing is mapped](crate::ReadMode::Pread), and
-    /// where the system does not tell, as of files that belong to another user and that this one may not write. What is in
-    /// memory now can be gone a moment later, if the system needs the memory.
+    /// This covers both finding the records and accessing them. The check takes one or a few system calls, and does not read the
+    /// log.
+    ///
+    /// The result is false if the answer is unknown. That is the case if a segment is not open, if
+    /// [nothing is mapped](crate::ReadMode::Pread), or if the operating system does not tell. It does not tell for files that
+    /// belong to another user and that this user cannot write. The operating system can evict cached pages at any time if it
+    /// needs the memory.
     ///
     /// # Errors
     ///
-    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) as [`fetch`](Partition::fetch), and the errors of
+    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) as in [`fetch`](Partition::fetch), and the errors of
     /// [`log_start`](Partition::log_start).
     pub fn is_cached(&self, offset: Offset, bytes: usize) -> Result<bool> {
         self.log()?.is_cached(offset, bytes)
     }
 
-    /// Reads what a fetch of `bytes` from `offset` on looks at into memory, as far as it is there, and waits until it is: for
-    /// a thread that may block, on behalf of one that may not.
+    /// Loads the existing data for a fetch of `bytes` bytes from `offset` into memory, and blocks until it is loaded.
+    ///
+    /// Call it on a thread that may block, on behalf of one that must not.
     ///
     /// # Errors
     ///
-    /// As [`is_cached`](Partition::is_cached), and [`Io`](crate::ErrorKind::Io) if the device does not give the bytes, which
-    /// a look at them in a map would end the process for (SIGBUS).
+    /// The errors of [`is_cached`](Partition::is_cached), and [`Io`](crate::ErrorKind::Io) if the device cannot read the data.
+    /// Accessing such data through a memory map would kill the process with SIGBUS.
     pub fn warm_up(&self, offset: Offset, bytes: usize) -> Result<()> {
         self.log()?.warm_up(offset, bytes)
     }

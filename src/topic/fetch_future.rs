@@ -14,8 +14,7 @@ use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::types::Offset;
 
-/// A fetch of one partition, to be awaited: made by [`Partition::fetch_async`]. It needs no particular runtime. Dropping it
-/// ends the wait.
+/// The future of [`Partition::fetch_async`]. It works with any runtime. Dropping it cancels the wait.
 #[derive(Debug)]
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct FetchFuture {
@@ -82,17 +81,18 @@ impl Wait {
 }
 
 impl Partition {
-    /// As [`fetch`](Partition::fetch), for asynchronous code: the task is not blocked while it waits. The time to wait
-    /// begins when the future is first polled and has not found enough.
+    /// Reads like [`fetch`](Partition::fetch), but waits without blocking the task.
     ///
-    /// What is not in memory has to be read from the disk all the same, by the thread that polls or looks at the records:
-    /// where that must not happen, ask [`is_cached`](Partition::is_cached) first, and let a thread that may block
-    /// [`warm_up`](Partition::warm_up) what is not.
+    /// The wait starts when the future is first polled and finds too little data.
+    ///
+    /// Data that is not in memory is still read from disk, by the thread that polls the future or accesses the records. To avoid
+    /// this, check [`is_cached`](Partition::is_cached) first, and call [`warm_up`](Partition::warm_up) on a thread that may
+    /// block.
     ///
     /// # Errors
     ///
-    /// As [`fetch`](Partition::fetch); [`IllegalState`](crate::ErrorKind::IllegalState) for a partition of a
-    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker), if it would have to wait.
+    /// The errors of [`fetch`](Partition::fetch), and [`IllegalState`](crate::ErrorKind::IllegalState) if a partition of a
+    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker) would have to wait.
     pub fn fetch_async(self: &Arc<Self>, offset: Offset, options: &FetchOptions) -> FetchFuture {
         FetchFuture { partition: Arc::clone(self), offset, options: options.clone(), wait: Wait::default() }
     }

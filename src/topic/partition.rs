@@ -22,9 +22,9 @@ use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, Weak};
 use crate::sys::Process;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-/// A partition of a topic, for reading by offset without a consumer. Made by [`Broker::partition`].
+/// A partition of a topic, for reading by offset without a consumer. [`Broker::partition`] returns one.
 ///
-/// Any number of threads may read at the same time; reading takes no lock and never waits for a writer.
+/// Any number of threads can read at the same time. Reading takes no lock, and never waits for a writer.
 ///
 /// [`Broker::partition`]: crate::Broker::partition
 #[derive(Debug)]
@@ -145,7 +145,7 @@ impl Partition {
         self.topic_id
     }
 
-    /// Topic and number.
+    /// Returns the topic's name and the partition's number.
     pub fn name(&self) -> &TopicPartition {
         &self.name
     }

@@ -1,4 +1,4 @@
-//! Producers and consumers of types: a thin layer that turns keys and values into bytes, and bytes into them, with
+//! Producers and consumers for your own types. They are a thin layer that converts keys and values to and from bytes with
 //! [serializers and deserializers](crate::serialization).
 //!
 //! ```

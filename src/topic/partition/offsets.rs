@@ -7,33 +7,33 @@ use crate::log::{Log, OffsetSpec, TimestampOffset};
 use crate::types::Offset;
 
 impl Partition {
-    /// The first offset that can be read.
+    /// Returns the first readable offset.
     ///
     /// # Errors
     ///
-    /// This and all other calls return the error with which the partition could not be opened, if it could not, and
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) once its topic was deleted, also when a new
-    /// one has its name.
+    /// If the partition failed to open, this and all other calls return that error. After its topic is deleted, they return
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), even if a new topic has the same name.
     pub fn log_start(&self) -> Result<Offset> {
         Ok(self.looked_at()?.log_start())
     }
 
-    /// End (exclusive) of what can be read: records below it keep the promise of the topic's durability.
+    /// Returns the end (exclusive) of the readable records. Records below it are as durable as the topic requires.
     ///
     /// # Errors
     ///
-    /// As [`log_start`](Partition::log_start).
+    /// The same as [`log_start`](Partition::log_start).
     pub fn high_watermark(&self) -> Result<Offset> {
         Ok(self.looked_at()?.high_watermark())
     }
 
-    /// End (exclusive) of what can be read at [`ReadCommitted`](IsolationLevel::ReadCommitted): where the oldest open
-    /// [transaction](crate::manual::transactions) begins, else the high watermark. For a
-    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker) the first call reads all batch headers of the partition.
+    /// Returns the end (exclusive) of the records that are readable at [`ReadCommitted`](IsolationLevel::ReadCommitted).
+    ///
+    /// This is the start of the oldest open [transaction](crate::manual::transactions), or the high watermark if there is none.
+    /// With a [`ReadOnlyBroker`](crate::ReadOnlyBroker), the first call reads all batch headers of the partition.
     ///
     /// # Errors
     ///
-    /// As [`log_start`](Partition::log_start).
+    /// The same as [`log_start`](Partition::log_start).
     pub fn last_stable_offset(&self) -> Result<Offset> {
         self.looked_at()?.last_stable_offset()
     }
@@ -46,21 +46,22 @@ impl Partition {
         }
     }
 
-    /// The offset that the next record will get.
+    /// Returns the offset that the next record will get.
     ///
     /// # Errors
     ///
-    /// As [`log_start`](Partition::log_start).
+    /// The same as [`log_start`](Partition::log_start).
     pub fn log_end(&self) -> Result<Offset> {
         Ok(self.looked_at()?.log_end())
     }
 
-    /// Looks an offset up, by time or at the ends of the log, within what can be read now; `None` if there is no such
-    /// record.
+    /// Looks up an offset by time, or at either end of the log.
+    ///
+    /// Only currently readable records are searched. The result is `None` if no record matches.
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) where batches do not hold that have to be looked at.
+    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the search has to read a corrupt batch.
     pub fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
         self.looked_at()?.list_offset(spec)
     }
@@ -70,22 +71,24 @@ impl Partition {
         self.log().ok()?.leader_epoch_at(offset)
     }
 
-    /// Bytes of record batches on the disk.
+    /// Returns the size of the record batches on disk, in bytes.
     ///
     /// # Errors
     ///
-    /// As [`log_start`](Partition::log_start).
+    /// The same as [`log_start`](Partition::log_start).
     pub fn size(&self) -> Result<u64> {
         Ok(self.looked_at()?.size())
     }
 
-    /// Refuses a partition of a [`ReadOnlyBroker`](crate::ReadOnlyBroker) that ends where something is damaged, or before what was
-    /// durable: there are more records, which cannot be read. A batch that is being written, or that its process did not come to
-    /// finish, is no damage. Of a partition that this process has open for writing, a fetch says the same.
+    /// Checks that a partition of a [`ReadOnlyBroker`](crate::ReadOnlyBroker) can be read to its end.
+    ///
+    /// The check fails if the readable records end at corrupt data, or before the durable offset. More records then exist, but
+    /// cannot be read. A batch that is still being written, or that its process never finished, does not count as corrupt. If
+    /// this process has the partition open for writing, a fetch reports the same error.
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with the place, and what the system refuses.
+    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with the location, or an error of the operating system.
     pub fn check_end(&self) -> Result<()> {
         self.log()?.check_end()
     }

@@ -10,15 +10,19 @@ use crate::topic::read_marks::{ReadMark, Unread};
 use crate::types::Offset;
 
 impl Partition {
-    /// Deletes the records below `before` and returns the new first offset, which is larger than `before` if the log
-    /// started behind it already. Durable when it returns. Readers keep what they have fetched; the space of whole
-    /// segments comes back when the last of them lets go, that of a part when the rest of its segment goes.
+    /// Deletes the records below the offset `before`, and returns the new log start.
+    ///
+    /// The result is larger than `before` if the log already started after it. The deletion is durable when the call returns.
+    ///
+    /// Records that were already fetched stay readable. The space of a deleted segment is freed when its last reader drops it. A
+    /// partly deleted segment keeps its space until the rest of it is deleted.
     ///
     /// # Errors
     ///
-    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) for an offset that is negative or behind the high
-    /// watermark, [`PolicyViolation`](crate::ErrorKind::PolicyViolation) for a topic that is only compacted,
-    /// [`Closed`](crate::ErrorKind::Closed) after the broker's close, and what the disk answers.
+    /// - [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) for an offset that is negative or above the high watermark.
+    /// - [`PolicyViolation`](crate::ErrorKind::PolicyViolation) for a topic that is only compacted.
+    /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
+    /// - A disk error.
     pub fn delete_records(&self, before: Offset) -> Result<Offset> {
         let log_start = self.log()?.delete_records(before, self.clock.now());
         self.wake_all(); // who waits below the new start has to look again
