@@ -208,7 +208,7 @@ impl Log {
     /// whole, the active segment like the others.
     fn remove_below(&self, to: Offset, now: Timestamp) -> Result<Removed> {
         let log_start = self.log_start();
-        let moves_start = log_start < to;
+        let (moves_start, to) = (log_start < to, to.max(log_start));
         let has_rolled = match self.leave_active_below(to) {
             Err(error) if error.is_retriable() => false, // its records go all the same, and the file with the next run
             has_rolled => has_rolled?,
