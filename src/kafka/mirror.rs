@@ -342,11 +342,7 @@ impl Mirror {
     /// What a session does from time to time, between two transactions.
     fn look(&self, link: &Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
         self.follow_topics()?;
-        let followed = source.follow_topics(&self.engine, &self.config, link.cluster(), &self.backlog.lock());
-        if source.needs_new_id {
-            self.backlog.lock().give_up(&self.engine);
-        }
-        followed?;
+        source.follow_topics(&self.engine, &self.config, link.cluster(), &self.backlog.lock())?;
         if source.batch_bytes < refusals.batch_bytes {
             refusals.batch_bytes = source.batch_bytes;
             return Err(Failure::Refused(Vec::new())); // the next session sends smaller ones

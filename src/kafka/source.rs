@@ -112,8 +112,6 @@ pub(super) struct Source {
     pub(super) lost: u64,
     /// The least that a topic of the cluster takes as a batch.
     pub(super) batch_bytes: i64,
-    /// Whether the two sides have turned out not to fit, so that only another id helps.
-    pub(super) needs_new_id: bool,
 }
 
 impl Source {
@@ -121,15 +119,7 @@ impl Source {
         let options = FetchOptions::new().max_bytes(FETCH).max_partition_bytes(FETCH_PARTITION);
         let at_once = options.isolation_level(IsolationLevel::ReadCommitted);
         let fetcher = Fetcher::new(at_once.clone().max_wait(WAIT));
-        Source {
-            parts: HashMap::new(),
-            fetcher,
-            at_once,
-            places,
-            lost: 0,
-            batch_bytes: BATCH_BYTES,
-            needs_new_id: false,
-        }
+        Source { parts: HashMap::new(), fetcher, at_once, places, lost: 0, batch_bytes: BATCH_BYTES }
     }
 
     pub(super) fn waker(&self) -> Waker {
@@ -178,11 +168,10 @@ impl Source {
                         );
                     }
                     if part.last_handed_over.is_some() && cluster.ends(&target, name.partition())?.1 == 0 {
-                        self.needs_new_id = true;
                         // Nothing may be deleted here that is not there.
                         let text = format!(
-                            "topic {target} has had records of {name} on the cluster, and is empty: it was deleted, and made again. \
-                             Give the mirror another id to hand over once more what is still here"
+                            "topic {target} has had records of {name} on the cluster, and is empty: it was deleted, and made again. {}",
+                            backlog.advise_new_id()
                         );
                         return Err(Failure::Lasting(cluster_error(text, false)));
                     }
@@ -202,19 +191,20 @@ impl Source {
     ) -> Result<()> {
         let topic: String = topic_id.iter().map(|byte| format!("{byte:02x}")).collect();
         let key = format!("{topic}-{}", partition.name().partition());
-        let (place, last) = self.places.get(&key).map_or((0, None), |text| read_place(text));
+        let there = self.places.get(&key).map(|text| read_place(text));
+        let (place, last) = there.unwrap_or((0, None));
         let (start, end) = (partition.log_start()?, partition.log_end()?);
         let is_other =
             end < place || last.is_some_and(|last| mark_at(partition, last.offset).is_some_and(|here| here != last));
         if is_other {
-            self.needs_new_id = true;
             let text = format!(
                 "the cluster has other records below {place} than the log: the directory is an older copy, or a power cut took \
-                 the end of the log. Give the mirror another id to hand its records over once more"
+                 the end of the log. {}",
+                backlog.advise_new_id()
             );
             return Err(Error::illegal_state(text).in_partition(partition.name()));
         }
-        let accounted = backlog.place(partition.name()).unwrap_or(start).max(place);
+        let accounted = backlog.accounted(partition, there.map(|(place, _)| place));
         self.lost += (start - accounted).max(0).unsigned_abs();
         let goal = partition.last_stable_offset()?;
         let place = place.max(start);

@@ -174,6 +174,90 @@ fn mirrors_to_two_clusters_leave_each_other_their_records() {
 }
 
 #[test]
+fn a_mirror_holds_topics_that_come_while_it_has_none() {
+    let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
+    // One has never had a topic, and the other loses its only one.
+    let mirrors = ["later", "t"].map(|topic| broker.mirror(to(&other).id(topic).topics(topic)).unwrap());
+    broker.delete_topic("t").unwrap();
+    for topic in ["later", "t"] {
+        broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+        put(&broker, topic, &["dropped", "a"]);
+        broker.partition(&first(topic)).unwrap().delete_records(1).unwrap();
+    }
+    once(&broker, to(&one));
+    for mirror in mirrors {
+        mirror.run_once().unwrap();
+        assert_eq!((mirror.stats().handed_over, mirror.stats().lost), (1, 1));
+    }
+}
+
+#[test]
+fn a_mirror_holds_topics_that_come_after_a_restart() {
+    let (one, other, (dir, broker)) = (server().unwrap(), server().unwrap(), local());
+    drop(broker.mirror(to(&other).topics("later")).unwrap());
+    drop(broker);
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().store_reserve_bytes(0)).unwrap();
+    broker.create_topic("later", 1, TopicConfig::new()).unwrap();
+    put(&broker, "later", &["a"]);
+    once(&broker, to(&one));
+    assert_eq!(values(&broker, "later"), ["a"]);
+}
+
+fn group_of(id: &str, cluster: &TestServer) -> String {
+    format!("thalweg-mirror-{id}@{}", cluster.bootstrap_servers())
+}
+
+#[test]
+fn a_mirror_that_needs_another_id_holds_its_records_until_its_group_is_deleted() {
+    let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
+    put(&broker, "t", &["a"]);
+    let old = once(&broker, to(&other).id("old"));
+    other.broker().delete_topic("t").unwrap();
+    put(&broker, "t", &["b"]);
+    let (error, group) = (old.run_once().unwrap_err(), group_of("old", &other));
+    assert!(error.to_string().contains(&group), "{error}");
+    once(&broker, to(&one));
+    let new = once(&broker, to(&other).id("new"));
+    eventually(|| values(other.broker(), "t") == ["b"]);
+    broker.delete_group(&group).unwrap();
+    new.run_once().unwrap();
+    assert!(values(&broker, "t").is_empty());
+}
+
+#[test]
+fn a_mirror_without_its_group_counts_a_loss_from_the_clusters_place() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    put(&broker, "t", &["a"]);
+    once(&broker, to(&cluster).id("m"));
+    broker.delete_group(&group_of("m", &cluster)).unwrap();
+    put(&broker, "t", &["b", "c"]);
+    broker.partition(&first("t")).unwrap().delete_records(3).unwrap();
+    drop(broker.mirror(to(&cluster).id("m")).unwrap()); // which commits its guess
+    assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 2);
+    assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 0);
+}
+
+#[test]
+fn the_place_in_a_deleted_topic_counts_for_no_other_and_keeps_none_from_being_committed() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    for topic in ["gone", "again"] {
+        broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+    }
+    ["t", "gone", "again"].into_iter().for_each(|topic| put(&broker, topic, &["a"]));
+    let mirror = broker.mirror(to(&cluster).id("m")).unwrap();
+    let ended = running(&mirror, |_| {
+        eventually(|| mirror.stats().handed_over == 3);
+        ["gone", "again"].into_iter().for_each(|topic| broker.delete_topic(topic).unwrap());
+        broker.create_topic("again", 1, TopicConfig::new()).unwrap();
+    });
+    ended.unwrap();
+    let offsets = broker.group(&group_of("m", &cluster)).unwrap().offsets;
+    let place =
+        |topic| offsets.iter().find(|at| at.partition == first(topic))?.committed.as_ref().map(|at| at.offset());
+    assert_eq!(["t", "gone", "again"].map(|topic| place(topic).unwrap_or(0)), [1, 0, 0]);
+}
+
+#[test]
 fn the_later_of_two_mirrors_with_one_id_goes_on() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let earlier = broker.mirror(to(&cluster)).unwrap();
@@ -381,6 +465,7 @@ fn a_copy_counts_its_backlog_and_once_what_the_cluster_has_deleted() {
         mirror.run_once().unwrap();
         assert_eq!((mirror.stats().lost, mirror.stats().backlog), (2, 0));
     }
+    assert!(broker.groups().iter().all(|listing| !listing.group.contains('@')), "a copy holds no local records");
     // The copy takes no more records, so that they stay in the backlog.
     broker.alter_topic("t", TopicConfig::new().max_message_bytes(1)).unwrap();
     put(there, "t", &["d", "e", "f"]);
