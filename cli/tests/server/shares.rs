@@ -518,6 +518,38 @@ fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
 }
 
 #[test]
+fn a_refusal_that_was_told_does_not_end_a_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("rules");
+    std::fs::write(&file, "allow ANONYMOUS read group g\nallow ANONYMOUS read topic t\n").unwrap();
+    let server = serve(ServerConfig::new().acl_file(&file));
+    server.broker().create_topic("denied", 1, TopicConfig::new()).unwrap();
+    let mut a = Member::join(&server, "a");
+    let denied = m!(share_fetch_request::FetchTopic {
+        topic_id: topic_id(server.broker(), "denied"),
+        partitions: vec![Default::default()]
+    });
+    // The refusals and the ranges of records.
+    let count = |answer: k::ShareFetchResponseData| {
+        let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
+        let refused = parts.clone().filter(|part| Code::from(part.error_code) == Code::TopicAuthorizationFailed);
+        (refused.count(), parts.map(|part| part.acquired_records.len()).sum::<usize>())
+    };
+    let told = a.fetch(1, |request| {
+        request.max_wait_ms = 600_000;
+        request.topics.push(denied.clone());
+    });
+    assert_eq!(count(told), (1, 0));
+    for topics in [Vec::new(), vec![denied]] {
+        let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, topics, ..a.next_fetch(1) };
+        a.wire.send(2, &waiting);
+        std::thread::sleep(Duration::from_millis(100)); // for an answer that comes too early
+        send(server.broker(), 1);
+        assert_eq!(count(a.wire.receive::<k::ShareFetchRequestData>(2)), (1, 1));
+    }
+}
+
+#[test]
 #[cfg(unix)]
 fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
     if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {

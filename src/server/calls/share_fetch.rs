@@ -205,12 +205,15 @@ impl Begun {
         settled.await;
     }
 
-    /// Takes records. Waits for some, unless there is an error to be told. The rules are asked at each look: they can change.
+    /// Takes records. Waits for some, unless there is a new error to be told. The rules are asked at each look: they can change.
     async fn take(&mut self, client: &Arc<Client>) -> Result<Result<(), Refused>, Closing> {
         let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
-        let may_wait =
-            self.parts.values().all(|part| part.fetched.error_code == 0 && part.acknowledged.error_code == 0);
+        // A refusal is in every answer. If it ended every wait, the member would ask without a pause.
+        let told = self.session.refused();
+        let may_wait = self.parts.iter().all(|(key, part)| {
+            (part.fetched.error_code == 0 || told.contains(key)) && part.acknowledged.error_code == 0
+        });
         loop {
             if let Err(refused) = client.check(Operation::Read, Resource::Group(self.session.group_name())) {
                 return Ok(Err(refused));
@@ -220,11 +223,12 @@ impl Begun {
             let looked =
                 client.wait_for(Lane::Members, move |client| (session.watch(&same), look(client, &session, demand)));
             let (_watch, found) = looked.await?;
-            let is_over = !found.is_empty() || !may_wait || !self.session.is_open() || deadline <= Instant::now();
+            let has_news = found.iter().any(|(key, outcome)| outcome.is_ok() || !told.contains(key));
+            let is_over = has_news || !may_wait || !self.session.is_open() || deadline <= Instant::now();
             for (key, outcome) in found {
                 let part = self.parts.entry(key).or_default();
                 match outcome {
-                    Ok(taken) => part.taken = taken,
+                    Ok(taken) => (part.taken, part.fetched) = (taken, Refused::default()), // it may have been refused before
                     Err(refused) => part.fetched = refused,
                 }
             }

@@ -65,6 +65,8 @@ pub(crate) struct Session {
     next_epoch: Mutex<i32>,
     /// Locked while records are taken, so that none are taken behind the close.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
+    /// The partitions that the last look has refused.
+    refused: Mutex<BTreeSet<PartitionKey>>,
     /// Where the next look begins: partitions take turns.
     turn: AtomicUsize,
     is_open: AtomicBool,
@@ -79,6 +81,7 @@ impl RemoteMembers {
             holder: self.groups.shared.next_number(),
             next_epoch: Mutex::new(1),
             partitions: Mutex::default(),
+            refused: Mutex::default(),
             turn: AtomicUsize::new(0),
             is_open: AtomicBool::new(true),
         });
@@ -123,6 +126,12 @@ impl Session {
 
     pub(crate) fn forget(&self, key: PartitionKey) {
         self.partitions.lock().remove(&key);
+        self.refused.lock().remove(&key);
+    }
+
+    /// The partitions that the last look has refused, and that are still in the session.
+    pub(crate) fn refused(&self) -> BTreeSet<PartitionKey> {
+        self.refused.lock().clone()
     }
 
     /// How long it has the records that it takes.
@@ -167,10 +176,11 @@ impl Session {
             let stays = exists.is_ok();
             if let Err(error) = check(partition.name().topic()).and_then(|()| Ok(exists?)) {
                 found.push((*key, Err(error)));
-                refused.insert(*key);
+                refused.extend(stays.then_some(*key));
             }
             stays
         });
+        self.refused.lock().clone_from(&refused);
         let _rules = member.group.keep_rules();
         let Demand { count, bytes, is_whole } = demand;
         let mut want = Want { member: self.holder, count, bytes, is_whole, is_first: true, lock: self.lock_duration() };
