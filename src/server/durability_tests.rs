@@ -53,9 +53,14 @@ fn ask_for_offset(server: &Server, timestamp: i64) -> TcpStream {
     let topics = vec![wire::ListOffsetsTopic { name: text("t"), partitions, ..Default::default() }];
     let mut frame = BytesMut::from(&[0, 2, 0, 1, 0, 0, 0, 0, 0, 0][..]);
     wire::ListOffsetsRequestData { topics, ..Default::default() }.write(&mut frame, 1).unwrap();
+    send(server, &frame)
+}
+
+/// Sends a connection's only request.
+fn send(server: &Server, frame: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(server.local_addr()).unwrap();
     stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), &*frame].concat()).unwrap();
+    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), frame].concat()).unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     stream
 }
@@ -81,4 +86,35 @@ fn questions_for_the_end_wait_for_the_sync_and_keep_no_other_question_waiting() 
     faults.release();
     assert_eq!(earliest, Some(0));
     assert!(latest.into_iter().all(|stream| offset_in(stream) == Some(2)));
+}
+
+#[test]
+fn a_large_commit_that_waits_for_the_sync_keeps_no_large_fetch_waiting() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let faults = disk.faults();
+    let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    broker.alter_group_offsets("g", &[(crate::types::TopicPartition::new("t", 0), 0.into())]).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+
+    let partition =
+        wire::OffsetCommitRequestPartition { committed_metadata: Some(text(&"x".repeat(4000))), ..Default::default() };
+    let topics =
+        vec![wire::OffsetCommitRequestTopic { name: text("t"), partitions: vec![partition; 20], ..Default::default() }];
+    let mut commit = BytesMut::from(&[0, 8, 0, 2, 0, 0, 0, 0, 0, 0][..]);
+    wire::OffsetCommitRequestData { group_id: text("g"), topics, ..Default::default() }.write(&mut commit, 2).unwrap();
+    let partitions = vec![wire::fetch_request::FetchPartition::default(); 5000];
+    let topics = vec![wire::fetch_request::FetchTopic { topic: text("t"), partitions, ..Default::default() }];
+    let mut fetch = BytesMut::from(&[0, 1, 0, 4, 0, 0, 0, 0, 0, 0][..]);
+    wire::FetchRequestData { topics, ..Default::default() }.write(&mut fetch, 4).unwrap();
+
+    faults.hold_syncs();
+    let mut committing = send(&server, &commit);
+    std::thread::sleep(std::time::Duration::from_millis(200)); // for the commit to reach the sync
+    let fetched = send(&server, &fetch).read_exact(&mut [0; 4]);
+    faults.release();
+    fetched.unwrap();
+    let mut answer = Vec::new();
+    committing.read_to_end(&mut answer).unwrap();
+    assert!(answer.ends_with(&[0, 0]), "the commit is made");
 }

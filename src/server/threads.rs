@@ -68,6 +68,8 @@ pub(super) enum Lane {
     Changes,
     /// Requests that take much memory once they are decoded, one at a time.
     Large,
+    /// Large requests that are only decoded here, one at a time. Nothing waits for a sync in this lane.
+    Decoding,
     /// Passwords, which anybody can send and which are slow on purpose.
     Passwords,
     /// Batches that are decompressed to be checked, or for which room has to be made.
@@ -76,11 +78,11 @@ pub(super) enum Lane {
 
 /// The free places of each lane.
 #[derive(Debug)]
-pub(super) struct Lanes([Arc<Semaphore>; 8]);
+pub(super) struct Lanes([Arc<Semaphore>; 9]);
 
 impl Lanes {
     pub(super) fn new(config: &ServerConfig) -> Self {
-        Lanes([64, 16, 1, 16, 1, 1, 1, count(config)].map(|places| Arc::new(Semaphore::new(places))))
+        Lanes([64, 16, 1, 16, 1, 1, 1, 1, count(config)].map(|places| Arc::new(Semaphore::new(places))))
     }
 
     /// Has another thread do `work`. What has begun is finished, whether anybody waits or not.

@@ -39,7 +39,7 @@ use crate::sync::Arc;
 /// An answer on its way. It is dropped if its client goes.
 pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Closing>> + Send>>;
 
-/// Requests above this size are decoded one at a time.
+/// Requests above this size are decoded in lanes that have one place.
 const LARGE: usize = 64 << 10;
 
 /// Begins with a request. What a producer sends is in the log when this returns.
@@ -121,7 +121,7 @@ impl Request<'_> {
     /// Calls `decode`, which returns nothing larger than the request. The other connections do not wait for a large one.
     async fn apart<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
         match LARGE < self.body.len() {
-            true => self.client.node.lanes.run_here(Lane::Large, || decode(self)).await,
+            true => self.client.node.lanes.run_here(Lane::Decoding, || decode(self)).await,
             false => decode(self),
         }
     }
