@@ -128,6 +128,7 @@ impl Consumer {
     }
 
     /// Describes all topics, including internal ones, sorted by name.
+    /// On a cluster, a topic shows default settings if the consumer may not read its real ones.
     ///
     /// # Errors
     ///

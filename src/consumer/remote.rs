@@ -68,7 +68,7 @@ pub(super) struct RemoteConsumer {
     /// When to look for topics that match a pattern.
     next_match: Option<Instant>,
     places: BTreeMap<TopicPartition, Place>,
-    /// What a look has brought behind records.
+    /// What a look has brought behind records, or what waits for commits.
     next: Option<Taken>,
     /// Whether the group waits for an answer to the partitions that it has given.
     must_read: bool,
@@ -86,6 +86,8 @@ pub(super) struct RemoteConsumer {
     commits: SentCommits,
     /// The last one that was sent.
     last_commit: Option<Arc<Outcome<Result<()>>>>,
+    /// Until when the rebalance in `next` waits for it.
+    commits_until: Option<Instant>,
     /// The last automatic one, until its outcome is known.
     last_auto_commit: Option<Arc<Outcome<Result<()>>>>,
     interceptors: Interceptors,
@@ -161,6 +163,7 @@ impl RemoteConsumer {
             auto_commit: AutoCommit::new(config.get_auto_commit(), OFFSETS_RETENTION, now()),
             commits: SentCommits::default(),
             last_commit: None,
+            commits_until: None,
             last_auto_commit: None,
             interceptors: Interceptors::new(&config),
             is_closing: Arc::default(),
@@ -222,6 +225,7 @@ impl RemoteConsumer {
     /// Gives all partitions up while a pattern has no match: the cluster's client cannot subscribe to nothing.
     fn leave_group(&mut self) -> Result<()> {
         let told = if self.places.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
+        self.end_generation(COMMITS_MAX);
         self.paused.clear();
         (self.next, self.must_read) = (None, false);
         self.reader.unsubscribe().and(told)
@@ -400,8 +404,13 @@ impl RemoteConsumer {
                 Some(Taken::Assigned(_) | Taken::Revoked(..)) if matches!(self.mode, Mode::Assigned) => {
                     self.must_read = true; // an old group's, whose answer has ended all reading
                 }
+                Some(event) if self.is_behind_commits(&event) && self.waits_for_commits() => {
+                    self.next = Some(event);
+                    return Ok(records);
+                }
+                Some(Taken::Released(partitions)) => self.release(&partitions)?,
                 Some(Taken::Assigned(partitions)) => self.take_partitions(&partitions)?,
-                Some(Taken::Revoked(partitions, is_lost)) => self.give_back(&partitions, is_lost)?,
+                Some(Taken::Revoked(partitions, is_lost)) => self.give_back(partitions, is_lost)?,
             }
         }
     }
@@ -445,9 +454,19 @@ impl RemoteConsumer {
         Ok(records)
     }
 
+    /// Whether the commits that are under way go out before the consumer acts on `event`.
+    fn is_behind_commits(&self, event: &Taken) -> bool {
+        match event {
+            Taken::Assigned(_) => !self.places.is_empty(),
+            Taken::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // its commit would block behind them
+            Taken::Released(_) => true,
+            _ => false,
+        }
+    }
+
     fn take_partitions(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.counters.group.begin_rebalance(now());
-        self.end_generation(if self.places.is_empty() { Duration::ZERO } else { COMMITS_MAX });
+        self.end_generation(Duration::ZERO);
         for name in partitions {
             let is_paused = self.paused.remove(name);
             self.places.insert(name.clone(), Place { is_paused, ..Place::NEW });
@@ -460,15 +479,25 @@ impl RemoteConsumer {
         told
     }
 
-    fn give_back(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
-        let told = self.revoke(partitions, is_lost);
-        self.reader.give_back(partitions).and(told)
+    fn give_back(&mut self, partitions: Vec<TopicPartition>, is_lost: bool) -> Result<()> {
+        let told = self.revoke(&partitions, is_lost);
+        if !is_lost && self.waits_for_commits() {
+            self.next = Some(Taken::Released(partitions));
+            return told;
+        }
+        self.release(&partitions).and(told)
+    }
+
+    /// Lets the group have the partitions.
+    fn release(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.end_generation(Duration::ZERO);
+        self.reader.give_back(partitions)
     }
 
     /// Commits, tells the listener, and forgets the partitions.
     fn revoke(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
         self.counters.group.begin_rebalance(now());
-        let told = if is_lost {
+        if is_lost {
             self.places.retain(|name, _| !partitions.contains(name));
             self.tell_listener(Event::Lost, partitions)
         } else {
@@ -482,9 +511,7 @@ impl RemoteConsumer {
             self.paused = partitions.iter().filter(is_paused).cloned().collect();
             self.places.retain(|name, _| !partitions.contains(name));
             told
-        };
-        self.end_generation(if is_lost { Duration::ZERO } else { COMMITS_MAX });
-        told
+        }
     }
 
     fn tell_listener(&mut self, event: Event, partitions: &[TopicPartition]) -> Result<()> {

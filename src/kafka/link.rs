@@ -286,6 +286,19 @@ impl Admin {
 
     /// The settings of a topic that it would have here, too.
     pub(super) fn topic_config(&self, name: &str) -> Outcome<TopicConfig> {
+        Self::config_of(&self.settings(name)?)
+    }
+
+    /// The same at once, with defaults if the cluster does not tell them. `None` if the topic is gone.
+    pub(super) fn topic_config_or_default(&self, name: &str) -> Outcome<Option<TopicConfig>> {
+        match self.describe(name) {
+            Ok(known) if !known.is_empty() => Self::config_of(&known).map(Some),
+            _ if matches!(self.partitions(name), Ok(None)) => Ok(None),
+            described => described.map(|_| Some(TopicConfig::new())),
+        }
+    }
+
+    fn config_of(known: &HashMap<String, String>) -> Outcome<TopicConfig> {
         const KEYS: [&str; 6] = [
             "cleanup.policy",
             "max.message.bytes",
@@ -294,7 +307,6 @@ impl Admin {
             "retention.ms",
             "segment.ms",
         ];
-        let known = self.settings(name)?;
         let settings = KEYS.iter().filter_map(|key| Some((*key, known.get(*key)?.as_str())));
         TopicConfig::from_properties(settings).map_err(Failure::Lasting)
     }

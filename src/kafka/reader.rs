@@ -452,10 +452,9 @@ impl Reader for KafkaReader {
 
     fn topics(&self) -> Result<Vec<TopicDescription>> {
         let admin = &self.connection.admin;
-        let describe = |(name, partitions): (String, i32)| match admin.topic_config(&name) {
-            Ok(config) => Some(Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))),
-            Err(_) if matches!(admin.partitions(&name), Ok(None)) => None, // deleted meanwhile
-            Err(failure) => Some(Err(failure)),
+        let describe = |(name, partitions): (String, i32)| {
+            let config = admin.topic_config_or_default(&name).transpose()?;
+            Some(config.map(|config| TopicDescription::new(name.into(), Uuid::nil(), partitions, config)))
         };
         let topics = admin.topics().and_then(|topics| topics.into_iter().filter_map(describe).collect());
         topics.map_err(Failure::into_error)

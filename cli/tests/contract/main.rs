@@ -6,6 +6,7 @@
 
 #[path = "../kafka/mod.rs"]
 mod kafka;
+mod on_server;
 mod promises;
 mod store;
 

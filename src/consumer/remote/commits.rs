@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Place, RemoteConsumer, Wanted, now};
+use super::{COMMITS_MAX, Place, RemoteConsumer, Wanted, now};
 use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::{Commit, CommitAck, Underway};
 use crate::consumer::refusals::Why;
@@ -176,12 +176,25 @@ impl RemoteConsumer {
         }
     }
 
+    /// Whether a rebalance has to wait for commits that are under way, which it does for `COMMITS_MAX`. The waiter is woken when they
+    /// are done.
+    pub(super) fn waits_for_commits(&mut self) -> bool {
+        let Some(last) = &self.last_commit else { return false }; // they are sent one after the other
+        let until = *self.commits_until.get_or_insert_with(|| now() + COMMITS_MAX);
+        last.forget(&self.waiter); // of the look before
+        last.listen(&self.waiter);
+        let waits = last.look().is_none() && now() < until;
+        self.commits_until = waits.then_some(until);
+        waits
+    }
+
     /// Has commits fail that are not sent yet: their partitions may be somebody else's from now on. Those that the application has
     /// made while it had the partitions get `time` to go out first.
-    pub(super) fn end_generation(&self, time: Duration) {
+    pub(super) fn end_generation(&mut self, time: Duration) {
         if let Some(last) = &self.last_commit {
             last.wait(Some(now() + time)); // they are sent one after the other
         }
+        self.commits_until = None;
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 }

@@ -99,6 +99,8 @@ pub(crate) enum Taken {
     Assigned(Vec<TopicPartition>),
     /// The group wants them back, or has given them away; then they are lost.
     Revoked(Vec<TopicPartition>, bool),
+    /// Not from the reader: the application has given revoked partitions up, and the group is yet to be told.
+    Released(Vec<TopicPartition>),
     /// A partition was to be read at an offset that it does not have.
     OutOfRange,
     Failed(Error),

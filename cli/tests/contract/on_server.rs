@@ -1,0 +1,72 @@
+//! What only a consumer of a cluster meets: rules, and a network that fails. The cluster is thalweg's own server.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use thalweg::kafka::Cluster;
+use thalweg::server::{Server, ServerConfig};
+use thalweg::{Broker, BrokerConfig, Consumer, ConsumerConfig, TopicConfig, TopicPartition};
+
+use crate::kafka::relay::{Lost, Relay};
+use crate::store::group;
+
+#[test]
+fn a_topic_whose_settings_cannot_be_read_is_listed_with_defaults() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = dir.path().join("rules");
+    std::fs::write(&rules, "allow * all topic *\ndeny * describe-configs topic closed\n").unwrap();
+    let server = thalweg::testing::server_with(BrokerConfig::new(), ServerConfig::new().acl_file(rules)).unwrap();
+    let hour = Some(Duration::from_secs(3600));
+    for topic in ["closed", "open"] {
+        server.broker().create_topic(topic, 1, TopicConfig::new().retention(hour)).unwrap();
+    }
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let topics = cluster.consumer(ConsumerConfig::new()).unwrap().list_topics().unwrap();
+    let retention = |name| {
+        let settings = topics.iter().find(|topic| topic.name() == name).unwrap().config().to_properties();
+        settings.into_iter().find(|(key, _)| *key == "retention.ms").unwrap().1
+    };
+    assert!(retention("open") == "3600000" && retention("closed") != "3600000");
+}
+
+#[track_caller]
+fn poll_until(consumer: &mut Consumer, is_so: impl Fn(&Consumer) -> bool) {
+    let until = Instant::now() + Duration::from_secs(60);
+    while !is_so(consumer) {
+        assert!(Instant::now() < until, "it never came about");
+        let _ = consumer.poll(Duration::from_millis(20)); // it may tell of the network
+    }
+}
+
+#[test]
+fn polls_return_while_a_rebalance_waits_for_commits() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    for topic in ["t", "other"] {
+        broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+    }
+    let free = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = free.local_addr().unwrap();
+    let relay = Relay::to(address.port());
+    let relayed = format!("127.0.0.1:{}", relay.port());
+    drop(free);
+    let config = ServerConfig::new().listeners(address.to_string()).advertised_listeners(&relayed);
+    let _server = Server::bind(&broker, config).unwrap();
+    let cluster = Cluster::connect(relayed).unwrap();
+    let mut consumer = cluster.consumer(group("t").enable_auto_commit(false)).unwrap();
+    let partition = TopicPartition::new("t", 0);
+    consumer.subscribe(&["t"]).unwrap();
+    poll_until(&mut consumer, |consumer| !consumer.assignment().is_empty());
+    consumer.position(&partition).unwrap();
+
+    relay.cut(Lost::Requests);
+    let [_stuck, behind] = [0, 0].map(|offset| consumer.commit_async_offsets(&[(partition.clone(), offset.into())]));
+    consumer.subscribe(&["other"]).unwrap();
+    poll_until(&mut consumer, |consumer| consumer.assignment().is_empty());
+    assert!(behind.try_wait().is_none());
+    // A poll that had sat the wait out would have made this commit fail.
+    relay.mend();
+    poll_until(&mut consumer, |_| behind.try_wait().is_some());
+    behind.wait().unwrap();
+    poll_until(&mut consumer, |consumer| consumer.assignment() == [TopicPartition::new("other", 0)]);
+}
