@@ -6,6 +6,8 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::commands::{bench, consume, groups, log, mirror, produce, queue, serve, stats, top, topics, users};
 
+pub(crate) const DEFAULT_DIR: &str = "thalweg-data";
+
 const EXAMPLES: &str = "\
 Examples:
   thalweg topics                          the topics of ./thalweg-data
@@ -30,7 +32,7 @@ pub(crate) struct Cli {
 #[derive(Args, Debug)]
 pub(crate) struct Common {
     /// The data directory
-    #[arg(short = 'd', long, global = true, env = "THALWEG_DIR", default_value = "thalweg-data", value_name = "DIR")]
+    #[arg(short = 'd', long, global = true, env = "THALWEG_DIR", default_value = DEFAULT_DIR, value_name = "DIR")]
     pub(crate) dir: PathBuf,
     /// Print JSON, one object a line
     #[arg(long, global = true)]

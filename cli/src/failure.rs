@@ -57,6 +57,9 @@ impl From<thalweg::Error> for Failure {
     fn from(error: thalweg::Error) -> Self {
         match error.kind() {
             thalweg::ErrorKind::CorruptRecord { .. } => Failure::Damage(Some(error.to_string())),
+            thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
+                Failure::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))
+            }
             _ => Failure::Failed(error.to_string()),
         }
     }

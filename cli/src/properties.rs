@@ -20,6 +20,11 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
     parse(&text).map_err(|(line, reason)| Failure::Failed(format!("{}, line {line}: {reason}", path.display())))
 }
 
+/// The key and the value of a `-X`. The error does not repeat it, as it can have a password in it.
+pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
+    property.split_once('=').ok_or_else(|| Failure::Usage("-X takes KEY=VALUE, and one has no =".to_owned()))
+}
+
 /// UTF-8, or UTF-16 if the first bytes or the zeros of every other one say so, or else Latin-1, in which every byte is a character.
 fn decode(bytes: &[u8]) -> String {
     let wide = |to: fn([u8; 2]) -> u16, bytes: &[u8]| {
@@ -64,7 +69,7 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, (usize, String)> {
         match found.iter().find(|(known, _)| *known == key) {
             None => found.push((key, value)),
             Some((_, known)) if *known == value => {}
-            Some((_, known)) => return Err((at + 1, format!("{key} is {value} here and was {known} before"))),
+            Some(_) => return Err((at + 1, format!("{key} had another value before"))),
         }
     }
     Ok(found)
@@ -101,7 +106,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_meant_is_named_with_its_line() {
-        assert_eq!(parse("a=1\n\nA=2"), Err((3, "a is 2 here and was 1 before".to_owned())));
+        assert_eq!(parse("a=1\n\nA=2"), Err((3, "a had another value before".to_owned())));
         assert_eq!(parse("=2").unwrap_err().0, 1);
     }
 }

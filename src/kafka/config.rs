@@ -114,7 +114,7 @@ impl MirrorConfig {
 
     /// Whether [`run_once`](super::Mirror::run_once) has each consumer group resume on the other side with the same records left,
     /// and in compacted topics at the beginning. Default false. It refuses a group that has members on the cluster, or whose unread
-    /// records differ on the two sides. With it nothing is deleted here.
+    /// records differ on the two sides. It leaves a group alone that has gone on at the target. With it nothing is deleted here.
     pub fn groups(mut self, translates: bool) -> Self {
         self.groups = translates;
         self

@@ -23,7 +23,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
-use crate::record::{BatchBuilder, Compression};
+use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
@@ -174,11 +174,7 @@ impl<'a> Copying<'a> {
         }
         let last = partition.fetch(end - 1, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).ok();
         let last = last.filter(|records| records.len() == 1);
-        let header = last.as_ref().and_then(|records| {
-            let last = records.iter().next()?;
-            let place = last.headers().find(|header| header.key() == PLACE)?;
-            std::str::from_utf8(place.value()?).ok()?.parse().ok()
-        });
+        let header = last.as_ref().and_then(|records| place_behind(&records.iter().next()?));
         if header.is_some() {
             return Ok((header.max(committed), last)); // the committed one is behind gaps that are counted
         }
@@ -190,22 +186,7 @@ impl<'a> Copying<'a> {
     /// Whether the cluster has this record at this offset. What is compacted away, there or here, is not compared.
     fn has(&self, there: &TopicPartition, offset: Offset, record: Option<&Records>) -> Outcome<bool> {
         let Some(known) = record.and_then(|records| records.iter().next()) else { return Ok(true) };
-        let failed = |error: KafkaError| self.cluster.failed("compare a record", &error);
-        let mut wanted = TopicPartitionList::new();
-        wanted.add_partition_offset(there.topic(), there.partition(), At::Offset(offset)).map_err(failed)?;
-        self.cluster.reader.assign(&wanted).map_err(failed)?;
-        let is_same = match self.cluster.reader.poll(ANSWER_MAX) {
-            None => return Err(Failure::Passing(cluster_error("no answer while it compares a record", true))),
-            Some(Err(KafkaError::PartitionEOF(_))) => true,
-            Some(found) => {
-                let found = found.map_err(failed)?;
-                let time = found.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
-                let here = (known.timestamp(), known.key(), known.value());
-                found.offset() != offset || here == (time, found.key(), found.payload())
-            }
-        };
-        self.cluster.leave()?;
-        Ok(is_same)
+        Ok(self.cluster.has(there, offset, &known)?.unwrap_or(true))
     }
 
     /// Has the cluster send these partitions from where each goes on.
@@ -334,6 +315,33 @@ impl<'a> Copying<'a> {
     pub(super) fn places(&self) -> impl Iterator<Item = (&TopicPartition, &Arc<Partition>, Offset)> {
         self.copies.iter().map(|(there, copy)| (there, &copy.partition, copy.next))
     }
+}
+
+/// Where the cluster goes on behind a record, if it is the last one of a copied batch.
+fn place_behind(record: &Record<'_>) -> Option<Offset> {
+    let place = record.headers().find(|header| header.key() == PLACE)?;
+    std::str::from_utf8(place.value()?).ok()?.parse().ok()
+}
+
+/// Whether the records of a partition from an offset on were copied from `there`. An address or a name would not tell: a record is
+/// compared with the one at the offset that its header names.
+pub(super) fn is_copy_of(cluster: &Admin, there: &TopicPartition, here: &Partition, mut from: Offset) -> Outcome<bool> {
+    // Who hands the records over meets an error of the log, too.
+    while let Ok(records) = here.fetch(from, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)) {
+        let marked = records.iter().filter_map(|record| Some((place_behind(&record)?, record)));
+        let Some((next, record)) = marked.last() else { break };
+        let (start, end) = cluster.ends(there.topic(), there.partition())?;
+        if end < next {
+            break;
+        }
+        if start < next
+            && let Some(is_same) = cluster.has(there, next - 1, &record)?
+        {
+            return Ok(is_same);
+        }
+        from = records.next_offset(); // it is deleted there, and a later one may not be
+    }
+    Ok(false)
 }
 
 /// What the cluster sent.

@@ -12,7 +12,7 @@ use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::copying::Copying;
 use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error, reading};
-use super::source::Source;
+use super::source::{Part, Source};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::config::IsolationLevel;
@@ -23,15 +23,29 @@ use crate::types::{Offset, TopicPartition};
 /// Offsets that are read at a time where the end of a partition is looked through.
 const LOOK_BACK: i64 = 10_000;
 
-/// Has the groups of the directory go on, on the cluster, where they are here. Returns how many that are.
-pub(super) fn to_cluster(engine: &Engine, config: &MirrorConfig, cluster: &Admin, source: &Source) -> Outcome<u64> {
-    let mut count = 0;
+/// What became of the groups.
+#[derive(Default)]
+pub(super) struct Translated {
+    pub(super) count: u64,
+    /// Those that have gone on at the target, and are left alone.
+    pub(super) ahead: Vec<String>,
+}
+
+/// Has the groups of the directory go on, on the cluster, where they are here.
+pub(super) fn to_cluster(
+    engine: &Engine,
+    config: &MirrorConfig,
+    cluster: &Admin,
+    source: &Source,
+) -> Outcome<Translated> {
+    let mut translated = Translated::default();
     for group in engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(OWN_PREFIX)) {
         let (name, mut places) = (&group.listing.group, TopicPartitionList::new());
         let refused = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => has_members(name),
             _ => cluster.failed(&format!("commit for group {name}"), &error),
         };
+        let mut finished = Vec::new();
         for offset in &group.offsets {
             let (Some(part), Some(committed)) = (source.parts.get(&offset.partition), &offset.committed) else {
                 continue;
@@ -40,8 +54,10 @@ pub(super) fn to_cluster(engine: &Engine, config: &MirrorConfig, cluster: &Admin
             let at = if is_compacted(engine, &offset.partition) {
                 At::Beginning
             } else {
-                let left = left_here(&part.partition, committed.offset(), part.handed_over);
-                let at = offset_from_end(cluster, &part.target, number, &left.map_err(Failure::Lasting)?)?;
+                let left =
+                    left_here(&part.partition, committed.offset(), part.handed_over).map_err(Failure::Lasting)?;
+                finished.extend(left.is_empty().then_some(part));
+                let at = offset_from_end(cluster, &part.target, number, &left)?;
                 At::Offset(at.ok_or_else(|| differs(name, &offset.partition))?)
             };
             places.add_partition_offset(&part.target, number, at).map_err(refused)?;
@@ -56,10 +72,35 @@ pub(super) fn to_cluster(engine: &Engine, config: &MirrorConfig, cluster: &Admin
                 place.set_offset(At::Offset(ends.0)).map_err(refused)?;
             }
         }
+        let mut asked = TopicPartitionList::new();
+        places.elements().iter().for_each(|place| _ = asked.add_partition(place.topic(), place.partition()));
+        let known = committer.committed_offsets(asked, ANSWER_MAX).map_err(refused)?;
+        known.elements().iter().try_for_each(|place| place.error()).map_err(refused)?;
+        let there = |topic: &str, number| known.find_partition(topic, number)?.offset().to_raw().filter(|at| 0 <= *at);
+        let mut is_ahead = places.elements().iter().any(|at| at.offset().to_raw() < there(at.topic(), at.partition()));
+        for part in finished {
+            if let Some(at) = there(&part.target, part.partition.name().partition()) {
+                is_ahead = is_ahead || has_other_records(cluster, part, at)?;
+            }
+        }
+        if is_ahead {
+            translated.ahead.push(name.clone());
+            continue;
+        }
         committer.commit(&places, CommitMode::Sync).map_err(refused)?;
-        count += 1;
+        translated.count += 1;
     }
-    Ok(count)
+    Ok(translated)
+}
+
+/// Whether the cluster has records from an offset on that are not from here. A group that is moved to the end would skip them.
+fn has_other_records(cluster: &Admin, part: &Part, from: Offset) -> Outcome<bool> {
+    let there = TopicPartition::new(part.target.as_str(), part.partition.name().partition());
+    let (start, end) = cluster.ends(there.topic(), there.partition())?;
+    let unread = left_there(cluster, &there, from.max(start).min(end))?;
+    let unread: Vec<_> = unread.into_iter().map(|(_, digest)| digest).collect();
+    Ok(!unread.is_empty()
+        && !left_here(&part.partition, 0, part.handed_over).map_err(Failure::Lasting)?.ends_with(&unread))
 }
 
 fn has_members(group: &str) -> Failure {
@@ -90,12 +131,12 @@ fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
     engine.topics.get(partition.topic()).is_ok_and(|topic| topic.describe().config().get_cleanup_policy().compacts())
 }
 
-/// Has the groups of the cluster go on, in the directory, where they are there. Returns how many that are.
-pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Copying<'_>) -> Outcome<u64> {
+/// Has the groups of the cluster go on, in the directory, where they are there.
+pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Copying<'_>) -> Outcome<Translated> {
     let cluster = &copying.cluster;
     let groups = cluster.reader.fetch_group_list(None, ANSWER_MAX);
     let groups = groups.map_err(|error| cluster.failed("list groups", &error))?;
-    let mut count = 0;
+    let mut translated = Translated::default();
     for group in groups.groups().iter().filter(|group| ["", "consumer"].contains(&group.protocol_type())) {
         let failed = |error: KafkaError| cluster.failed(&format!("read the offsets of group {}", group.name()), &error);
         let asking: BaseConsumer =
@@ -128,13 +169,22 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
         if places.is_empty() {
             continue;
         }
+        let known = engine.coordinator.describe(group.name()).map(|group| group.offsets).unwrap_or_default();
+        let is_ahead = |(name, place): &(TopicPartition, OffsetAndMetadata)| {
+            let here = known.iter().find(|at| at.partition == *name).and_then(|at| at.committed.as_ref());
+            here.is_some_and(|here| place.offset() < here.offset())
+        };
+        if places.iter().any(is_ahead) {
+            translated.ahead.push(group.name().to_owned());
+            continue;
+        }
         if !group.members().is_empty() {
             return Err(has_members(group.name()));
         }
         engine.coordinator.alter_offsets(group.name(), &places).map_err(Failure::Lasting)?;
-        count += 1;
+        translated.count += 1;
     }
-    Ok(count)
+    Ok(translated)
 }
 
 /// The digests of the records from one offset to another one.

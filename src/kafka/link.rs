@@ -162,6 +162,8 @@ pub(super) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Er
 /// Why a transaction was given up of which the cluster has said nothing.
 const SILENCE: &str = "no answer";
 
+const TAKEN_OVER: &str = "another mirror with the same id has taken over";
+
 pub(super) fn is_silence(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason == SILENCE)
 }
@@ -198,7 +200,11 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
     let is_refused = said.as_deref().is_some_and(is_login_refused);
     let is_lasting = is_fatal || is_refused || code.is_some_and(|code| lasting.contains(&code));
     let text = match (code, said) {
-        (Some(RDKafkaErrorCode::Fenced), _) => "another mirror with the same id has taken over".to_owned(),
+        (Some(RDKafkaErrorCode::Fenced), _) => TAKEN_OVER.to_owned(),
+        // That is all that librdkafka tells of a cluster which closes the connection.
+        (_, Some(said)) if said.ends_with("brokers are down") => {
+            format!("could not {what}: {said}, or they want TLS or a SASL login: check security.protocol")
+        }
         (_, Some(said)) => format!("could not {what}: {said}"),
         (_, None) => format!("could not {what}: {error}"),
     };
@@ -215,12 +221,37 @@ pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
     client
 }
 
+/// The error of settings with which no client can be made.
 pub(super) fn wrong(error: KafkaError) -> Failure {
-    let mut text = format!("the settings of the cluster's client: {error}");
-    if text.contains("OpenSSL not available") {
-        text += "; that needs the feature kafka-ssl, or ssl of the thalweg command";
+    const NEEDS_SSL: &str = "the feature kafka-ssl, or the feature ssl of the thalweg command";
+    let text = match &error {
+        KafkaError::ClientConfig(_, said, key, _) if said.contains("OpenSSL not available") => {
+            format!("{key} asks for OpenSSL, which needs {NEEDS_SSL}")
+        }
+        KafkaError::ClientConfig(_, said, key, _) => without_value(key, said),
+        KafkaError::ClientCreation(said) if said.starts_with("No provider for SASL mechanism") => {
+            format!(
+                "this build lacks the sasl.mechanism, which is GSSAPI unless set. It has PLAIN; SCRAM needs {NEEDS_SSL}"
+            )
+        }
+        error => error.to_string(),
+    };
+    Failure::Lasting(Error::illegal_argument(format!("the settings of the cluster's client: {text}")))
+}
+
+/// Why librdkafka refuses a setting. The value can be a password, so only those parts are kept that never have it.
+fn without_value(key: &str, said: &str) -> String {
+    if said.starts_with("No such configuration property") {
+        return format!("librdkafka has no setting {key}");
     }
-    Failure::Lasting(Error::illegal_argument(text))
+    let is_unsupported = said.starts_with("Unsupported value") || said.contains("not supported in this build");
+    match said.rsplit_once(" is outside allowed range ") {
+        _ if is_unsupported => format!("this build of librdkafka does not support {key}, or its value"),
+        Some((_, range)) if said.starts_with("Configuration property") => {
+            format!("{key} has the range {}", range.trim())
+        }
+        _ => format!("librdkafka does not take the value of {key}"),
+    }
 }
 
 impl Admin {
@@ -325,6 +356,26 @@ impl Admin {
         };
         self.leave()?;
         found
+    }
+
+    /// Whether the record at an offset has the time, key and value of `record`. `None` if there is none. Nobody else reads meanwhile.
+    pub(super) fn has(&self, there: &TopicPartition, offset: Offset, record: &Record<'_>) -> Outcome<Option<bool>> {
+        let failed = |error: KafkaError| self.failed("compare a record", &error);
+        let mut wanted = TopicPartitionList::new();
+        wanted.add_partition_offset(there.topic(), there.partition(), At::Offset(offset)).map_err(failed)?;
+        self.reader.assign(&wanted).map_err(failed)?;
+        let is_same = match self.reader.poll(ANSWER_MAX) {
+            None => return Err(Failure::Passing(cluster_error("no answer while it compares a record", true))),
+            Some(Err(KafkaError::PartitionEOF(_))) => None,
+            Some(found) => {
+                let found = found.map_err(failed)?;
+                let time = found.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
+                let here = (record.timestamp(), record.key(), record.value());
+                (found.offset() == offset).then(|| here == (time, found.key(), found.payload()))
+            }
+        };
+        self.leave()?;
+        Ok(is_same)
     }
 
     /// The number of partitions that a topic has on the cluster, where it is made if it is not there.
@@ -452,7 +503,15 @@ impl Link {
             let text = format!("could not {what} within transaction.timeout.ms: {error}");
             return Failure::Passing(cluster_error(text, true));
         }
+        if self.is_fenced() {
+            return Failure::Lasting(cluster_error(TAKEN_OVER, false)); // another session would fence the other mirror
+        }
         judge(what, error, self.said())
+    }
+
+    /// The call or the record that fails because of a fence can have any error.
+    fn is_fenced(&self) -> bool {
+        matches!(self.producer.client().fatal_error(), Some((RDKafkaErrorCode::Fenced, _)))
     }
 
     /// Reads all that is committed in the topic of places. A cluster can show less than there is for a while, as after a change of
@@ -566,6 +625,9 @@ impl Link {
             PurgeInflight, PurgeQueue,
         };
 
+        if self.is_fenced() {
+            return Err(self.failed("send", &KafkaError::MessageProduction(RDKafkaErrorCode::Fenced)));
+        }
         let refused = self.producer.context().refused.lock();
         let why = |code: &RDKafkaErrorCode| match code {
             MessageSizeTooLarge | InvalidMessageSize => Some("it is larger than the topic's max.message.bytes there"),

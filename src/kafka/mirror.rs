@@ -9,7 +9,7 @@ use super::copying::Copying;
 use super::groups;
 use super::link::{Failure, Fault, Link, Outcome, Refused, cluster_error, is_silence};
 use super::refused::{Refusals, put_aside};
-use super::source::{Mark, Part, Source, WAIT};
+use super::source::{Mark, Source, WAIT};
 use super::space;
 use crate::broker::{Broker, Engine, MirrorCounts};
 use crate::error::{Error, ErrorKind, Result};
@@ -77,6 +77,10 @@ pub struct MirrorStats {
     pub topics: u64,
     /// Consumer groups whose committed offsets were translated.
     pub groups: u64,
+    /// Consumer groups that were left alone because they have gone on at the target.
+    pub groups_ahead: Vec<String>,
+    /// Local groups that keep records from being deleted which are handed over, as of the last try to free space.
+    pub held_by: Vec<String>,
     /// Why nothing is handed over at the moment, or a partition is left out, if that is so.
     pub failure: Option<Error>,
 }
@@ -313,7 +317,7 @@ impl Mirror {
             drop(link);
             let (settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
             let groups = groups::to_cluster(&self.engine, &self.config, settled.cluster(), &source)?;
-            self.note(|stats| stats.groups = groups);
+            self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
         }
         Ok(())
     }
@@ -336,7 +340,11 @@ impl Mirror {
     }
 
     fn free(&self, source: &Source) -> Result<()> {
-        if self.holds() { space::free(&self.engine, source, self.backlog.lock().group()) } else { Ok(()) }
+        if self.holds() {
+            let holders = space::free(&self.engine, source, self.backlog.lock().group())?;
+            self.note(|stats| stats.held_by = holders);
+        }
+        Ok(())
     }
 
     /// What a session does from time to time, between two transactions.
@@ -422,7 +430,7 @@ impl Mirror {
         copying.write_places(false).map_err(Failure::Passing)?;
         if end == End::Done && self.config.groups && self.goes_on() {
             let groups = groups::from_cluster(&self.engine, &self.config, &copying)?;
-            self.note(|stats| stats.groups = groups);
+            self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
         }
         Ok(())
     }
@@ -487,7 +495,12 @@ impl Mirror {
         fetched: &Fetched,
     ) -> Outcome<()> {
         let name = fetched.partition();
-        let Some(target) = source.parts.get(name).map(|part| part.target.clone()) else { return Ok(()) };
+        let Some(part) = source.parts.get(name) else { return Ok(()) };
+        if let Some(error) = part.refusal_as_copy(link.cluster())? {
+            source.block(name, error);
+            return Ok(());
+        }
+        let target = part.target.clone();
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut room) = (fetched.batches(true), transaction.room(refusals, name));
         let mut is_full = false;
@@ -589,16 +602,18 @@ impl Transaction {
                 refusals.note_among(partition, records.len());
                 continue;
             };
-            let may_wait =
-                |part: &Part| part.rules.may_take_later(time_at(&part.partition, offset).unwrap_or(now), now);
-            if refused.fault != Fault::Time || !source.parts.get(partition).is_some_and(may_wait) {
+            let part = source.parts.get(partition);
+            let time = part.and_then(|part| time_at(&part.partition, offset)).unwrap_or(now);
+            if refused.fault != Fault::Time || !part.is_some_and(|part| part.rules.may_take_later(time, now)) {
                 refusals.note(partition, offset, &refused.why);
                 continue;
             }
             match self.sent.iter().filter(|(of, at)| of == partition && *at < offset).count() {
                 0 => {
-                    let text = "it refuses the time of a record: is a clock off? A topic takes times up to \
-                                message.timestamp.after.max.ms from the cluster's own";
+                    let text = format!(
+                        "it refuses the record at offset {offset} for its timestamp, {time} ms since 1970: is a clock off? A topic \
+                         takes times up to message.timestamp.after.max.ms from the cluster's own"
+                    );
                     source.block(partition, cluster_error(text, true).in_partition(partition));
                 }
                 before => refusals.note_among(partition, 2 * before), // those go first

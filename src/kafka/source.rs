@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::backlog::{Backlog, time_at};
 use super::config::MirrorConfig;
+use super::copying::is_copy_of;
 use super::link::{Admin, Failure, Outcome, cluster_error};
 use super::refused::BATCH_BYTES;
 use crate::broker::Engine;
@@ -81,6 +82,22 @@ pub(super) struct Part {
     blocked: Option<Error>,
 }
 
+impl Part {
+    /// Why nothing of it may be handed over, if its topic on the cluster is the one that it was copied from.
+    pub(super) fn refusal_as_copy(&self, cluster: &Admin) -> Outcome<Option<Error>> {
+        let (name, target) = (self.partition.name(), &self.target);
+        let there = TopicPartition::new(target.as_str(), name.partition());
+        if self.last.is_some() || !is_copy_of(cluster, &there, &self.partition, self.sent)? {
+            return Ok(None);
+        }
+        let text = format!(
+            "it is a copy of topic {target} on this cluster, which would get its own records again: leave it out of the mirror's \
+             topics, or give it another name there, as with a prefix"
+        );
+        Ok(Some(Error::illegal_state(text).in_partition(name)))
+    }
+}
+
 /// What tells a record from another one that has its offset in another copy of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -152,7 +169,8 @@ impl Source {
             self.batch_bytes = self.batch_bytes.min(rules.batch_bytes).max(1);
             if there < count {
                 let text = format!(
-                    "topic {target} has {there} partitions on the cluster and {count} here: add partitions there"
+                    "topic {target} has {there} partition{} on the cluster and {count} here: add partitions there",
+                    if there == 1 { "" } else { "s" }
                 );
                 return Err(Failure::Lasting(cluster_error(text, false)));
             }
@@ -170,7 +188,8 @@ impl Source {
                     if part.last_handed_over.is_some() && cluster.ends(&target, name.partition())?.1 == 0 {
                         // Nothing may be deleted here that is not there.
                         let text = format!(
-                            "topic {target} has had records of {name} on the cluster, and is empty: it was deleted, and made again. {}",
+                            "records of {name} were handed over, but topic {target} is empty on the cluster: either they went to another \
+                             name, as with another prefix, or it was deleted. {}",
                             backlog.advise_new_id()
                         );
                         return Err(Failure::Lasting(cluster_error(text, false)));

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use thalweg::server::{Server, ServerConfig};
-use thalweg::{Broker, BrokerConfig};
+use thalweg::{Broker, BrokerConfig, ErrorKind};
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::cli::Common;
+use crate::cli::{Common, DEFAULT_DIR};
 use crate::failure::{Failure, Result, failed};
 use crate::properties;
 use crate::stop::Stop;
@@ -81,15 +81,18 @@ pub(crate) struct Serve {
 impl Serve {
     pub(crate) fn run(&self, common: &Common) -> Result<()> {
         let log = tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).log_internal_errors(false);
-        log.with_max_level(self.log_level).init();
+        log.with_ansi(false).with_max_level(self.log_level).init();
         let (server_config, broker_config) = self.configs()?;
         let _ = rlimit::increase_nofile_limit(u64::MAX); // each connection takes a handle; fewer work, too
         let stop = Stop::on_signals()?;
+        if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
+            eprintln!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display());
+        }
         let temporary = self.temporary.then(tempfile::tempdir).transpose()?;
         let broker = Broker::open_with(temporary.as_ref().map_or(&*common.dir, |dir| dir.path()), broker_config)?;
         let server = Server::bind(&broker, server_config)?;
         if self.check {
-            server.advertised_addrs().iter().try_for_each(|address| check(address))?;
+            server.advertised_addrs().iter().try_for_each(|address| check(address, common.json))?;
         } else {
             announce(&server, common.json)?;
             while !stop.is_asked() {
@@ -109,8 +112,7 @@ impl Serve {
         }
         all.extend(file.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         for property in &self.property {
-            let usage = || Failure::Usage(format!("-X takes KEY=VALUE, and not {property}"));
-            all.push(property.split_once('=').ok_or_else(usage)?);
+            all.push(properties::split(property)?);
         }
         let flags = [
             ("listeners", self.listen.as_deref()),
@@ -124,15 +126,29 @@ impl Serve {
             ("open.to.everyone", self.open_to_everyone.then_some("true")),
         ];
         all.extend(flags.into_iter().filter_map(|(key, value)| Some((key, value?))));
+        if self.client_ca.is_some() && !all.iter().any(|(key, _)| key.trim() == "ssl.certificate.location") {
+            return Err(Failure::Usage("--client-ca needs TLS: add --certificate and --key".to_owned()));
+        }
         let (server, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| ServerConfig::is_key(key.trim()));
         if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
             return failed(format!("{key} has no effect here: remove it, and name the directory with -d"));
         }
-        let with_hint = |error: thalweg::Error| match error.to_string().contains("TopicConfig") {
-            true => Failure::from(error).and("; defaults of topics are written like topic.retention.ms"),
-            false => error.into(),
-        };
         Ok((ServerConfig::from_properties(server)?, BrokerConfig::from_properties(broker).map_err(with_hint)?))
+    }
+}
+
+/// The error of a setting that was taken for one of the broker.
+fn with_hint(error: thalweg::Error) -> Failure {
+    let text = error.to_string();
+    match error.kind() {
+        _ if text.contains("TopicConfig") => {
+            Failure::from(error).and("; defaults of topics are written like topic.retention.ms")
+        }
+        // No key of the broker is like it, and one of the server may be.
+        ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
+            ServerConfig::from_properties([(key.as_str(), "")]).err().unwrap_or(error).into()
+        }
+        _ => error.into(),
     }
 }
 
@@ -145,12 +161,13 @@ fn announce(server: &Server, as_json: bool) -> io::Result<()> {
     })
 }
 
-fn check(address: &str) -> Result<()> {
+fn check(address: &str, as_json: bool) -> Result<()> {
     let connected = address.to_socket_addrs().and_then(|found| {
         let tries = found.map(|address| TcpStream::connect_timeout(&address, CHECK_MAX));
         tries.reduce(io::Result::or).unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     });
     match connected {
+        Ok(_) if as_json => Ok(writeln!(io::stdout(), "{}", serde_json::json!({"reached": address}))?),
         Ok(_) => Ok(writeln!(io::stdout(), "{address} can be reached")?),
         Err(error) => {
             failed(format!("clients are told {address}, which cannot be reached from here: {error}; see --advertise"))

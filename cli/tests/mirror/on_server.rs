@@ -356,6 +356,9 @@ fn a_wrong_time_holds_up_only_its_partition_and_only_if_waiting_helps() {
     let mirror = broker.mirror(to(&cluster)).unwrap();
     let ended = running(&mirror, |_| {
         eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("is a clock off?")));
+        assert!(
+            mirror.stats().failure.is_none_or(|error| error.to_string().contains("at offset 2 for its timestamp, 1"))
+        );
         put(&broker, "other", &["c"]);
         eventually(|| values(cluster.broker(), "other") == ["c"] && values(cluster.broker(), "t") == ["a"]);
         cluster.broker().alter_topic("t", TopicConfig::new().message_timestamp_after_max(DAY)).unwrap();
@@ -492,4 +495,111 @@ fn a_header_whose_name_is_not_utf_8_is_copied() {
     let records = fetched.decode(true).unwrap();
     let header = records.iter().next().unwrap().headers().next().unwrap();
     assert_eq!((&*header.key(), header.value()), ("\u{fffd}", Some(&b"w"[..])));
+}
+
+#[test]
+fn a_mirror_that_is_fenced_while_it_sends_ends() {
+    let (cluster, (_dir, broker)) = (server().unwrap(), local());
+    cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+    let partition = cluster.broker().partition(&first("t")).unwrap();
+    let other = cluster.broker().producer(ProducerConfig::new().transactional_id("thalweg-mirror-m")).unwrap();
+    put(&broker, "t", &["a"; 5000]);
+    // One record a request: the first ones open the transaction, and the others meet the fence.
+    let mirror = broker.mirror(to(&cluster).id("m").property("batch.num.messages", "1")).unwrap();
+    let ended = running(&mirror, |has_ended| {
+        eventually(|| 0 < partition.log_end().unwrap());
+        other.init_transactions().unwrap();
+        put(&broker, "t", &["b"]);
+        eventually(|| has_ended() || mirror.stats().failure.is_some());
+    });
+    assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("another mirror")), "{ended:?}");
+}
+
+fn place_of(broker: &Broker, group: &str) -> i64 {
+    broker.group(group).unwrap().offsets[0].committed.as_ref().unwrap().offset()
+}
+
+#[test]
+fn groups_that_have_gone_on_at_the_target_are_left_alone() {
+    let (cluster, (_dir, broker), (_other, copy)) = (server().unwrap(), local(), local());
+    let there = cluster.broker();
+    let set = |broker: &Broker, group, at: i64| broker.alter_group_offsets(group, &[(first("t"), at.into())]).unwrap();
+    put(&broker, "t", &["a", "b", "c"]);
+    ["ahead", "behind"].into_iter().for_each(|group| set(&broker, group, 1));
+    let from = || MirrorConfig::from_cluster(cluster.bootstrap_servers()).groups(true);
+    once(&broker, to(&cluster).groups(true));
+    once(&copy, from());
+    set(there, "ahead", 2);
+    set(&broker, "behind", 3);
+    set(&copy, "ahead", 3);
+    for (target, stats, places) in [
+        (there, once(&broker, to(&cluster).groups(true)).stats(), [2, 4]),
+        (&copy, once(&copy, from()).stats(), [3, 3]),
+    ] {
+        assert_eq!((stats.groups, stats.groups_ahead), (1, vec!["ahead".to_owned()]));
+        assert_eq!(["ahead", "behind"].map(|group| place_of(target, group)), places);
+    }
+    // Nor is a group moved past what was written there since.
+    broker.delete_group("ahead").unwrap();
+    put(there, "t", &["new"]);
+    assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups_ahead, ["behind"]);
+    assert_eq!(place_of(there, "behind"), 4);
+}
+
+#[test]
+fn a_copy_is_handed_on_but_not_back() {
+    let cluster = server().unwrap();
+    let there = cluster.broker();
+    for (topic, records) in [("t", ["a", "b"]), ("other", ["x", "y"])] {
+        there.create_topic(topic, 1, TopicConfig::new()).unwrap();
+        put(there, topic, &records);
+    }
+    let (_dir, broker, mirror) = copy_from(&cluster);
+    mirror.run_once().unwrap();
+    put(&broker, "t", &["c"]);
+    let error = broker.mirror(to(&cluster).topics("t")).unwrap().run_once().unwrap_err();
+    assert!(error.to_string().contains("is a copy of topic t"), "{error}");
+    once(&broker, to(&cluster).topics("t").rename(|_| "other".to_owned()));
+    eventually(|| values(there, "other") == ["x", "y", "a", "b", "c"]);
+    assert_eq!(values(there, "t"), ["a", "b"]);
+}
+
+/// The exit code of `thalweg mirror --once`, its output and its errors.
+fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
+    let output = crate::command(dir.path(), arguments).output().unwrap();
+    let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    (output.status.code().unwrap(), out, errors)
+}
+
+#[test]
+fn the_command_tells_what_it_changes_and_takes_it_back_if_it_never_begins() {
+    let (files, (dir, broker)) =
+        (tempfile::tempdir().unwrap(), local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(DAY))));
+    let (closed, cluster) = (guarded(files.path(), ""), server().unwrap());
+    cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(2000)).unwrap();
+    put(&broker, "t", &["a", &"x".repeat(3000)]);
+    broker.alter_group_offsets("slow", &[(first("t"), 0.into())]).unwrap();
+    broker.close().unwrap();
+    let (code, _, errors) = command(&dir, &["--to", &closed.bootstrap_servers(), "--patience", "1s"]);
+    assert!(code == 1 && errors.contains("as they were") && errors.contains("security.protocol"), "{errors}");
+
+    let (code, out, errors) =
+        command(&dir, &["--to", &cluster.bootstrap_servers(), "--json", "-X", "compression.type=none"]);
+    assert!(errors.contains("retention.ms from 86400000 to -1") && errors.contains("group slow"), "{errors}");
+    let out: serde_json::Value = serde_json::from_str(&out).unwrap();
+    assert_eq!((code, &out["records"], &out["put_aside"]), (1, &1.into(), &1.into()));
+    assert_eq!(out["held_by"], serde_json::json!(["slow"]));
+}
+
+#[test]
+fn no_error_repeats_the_value_of_a_setting() {
+    let (cluster, (dir, broker)) = (server().unwrap(), local());
+    broker.close().unwrap();
+    for key in
+        ["sasl.pasword=", "sasl.password:", "security.protocol=", "debug=all,", "ssl.key.password=", "linger.ms="]
+    {
+        let setting = format!("{key}SECRET");
+        let (_, out, errors) = command(&dir, &["--to", &cluster.bootstrap_servers(), "-X", &setting]);
+        assert!(!errors.is_empty() && !(out + &errors).contains("SECRET"), "{errors}");
+    }
 }

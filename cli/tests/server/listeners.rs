@@ -89,3 +89,24 @@ fn the_commands_check_connects_to_the_address_that_clients_are_told() {
     let (succeeds, text) = check(&wire.0.local_addr().unwrap().to_string());
     assert!(!succeeds && text.contains("see --advertise"), "{text}");
 }
+
+#[test]
+fn the_command_says_what_is_wrong_with_its_arguments() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = dir.path().join("rules");
+    std::fs::write(&rules, "deny * read topic secret.*\n").unwrap();
+    for (arguments, expected) in [
+        (&["--json"][..], "{\"reached\":\"127.0.0.1:"),
+        (&["-X", "num.partition=3"], "num.partitions"),
+        (&["-X", "max.connections="], "max.connections cannot be empty"),
+        (&["--client-ca", "ca.pem"], "--certificate"),
+        (&["-d", "elsewhere"], "ignores elsewhere"),
+        (&["--acl", rules.to_str().unwrap()], "no regular expression"),
+    ] {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        command.args(["serve", "--temporary", "--check", "--listen", "127.0.0.1:0"]);
+        let output = command.args(arguments).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(expected) && !text.contains('\u{1b}'), "{text}");
+    }
+}

@@ -182,6 +182,12 @@ impl Pattern {
         if text.ends_with('*') && !has_star {
             return Err(format!("{text:?} would be taken literally: put the * after the closing quotation mark"));
         }
+        if has_star && !is_quoted && text.ends_with('.') {
+            tracing::warn!(
+                "{text}* in a rule is no regular expression: it matches only names that begin with {text:?}. If that is meant, \
+                 write {text:?}*"
+            );
+        }
         Ok(Pattern { text: text.to_owned(), is_prefix: has_star })
     }
 

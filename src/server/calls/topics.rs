@@ -128,7 +128,7 @@ fn grow(client: &Client, asked: &wire::CreatePartitionsTopic, allowance: &mut Al
     client.engine().check_change(name)?;
     if !(present + 1..=MAX_PARTITIONS).contains(&asked.count) {
         let reason =
-            format!("topic {name} has {present} partitions: ask for more than that, and at most {MAX_PARTITIONS}");
+            format!("the partition count of topic {name} is {present}: ask for more, and at most {MAX_PARTITIONS}");
         return Err(Refused::new(ErrorCode::InvalidPartitions, reason));
     }
     if let Some(assignments) = asked.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {

@@ -84,7 +84,12 @@ impl Network {
             Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
         };
         if let Err(Closing::Because(reason)) = served {
-            tracing::info!(%peer, "connection closed: {reason}");
+            static CLOSINGS: Seldom = Seldom::new();
+            if CLOSINGS.is_due() {
+                tracing::info!(%peer, "connection closed: {reason}");
+            } else {
+                tracing::debug!(%peer, "connection closed: {reason}");
+            }
         }
     }
 
