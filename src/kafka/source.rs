@@ -188,8 +188,8 @@ impl Source {
                     if part.last_handed_over.is_some() && cluster.ends(&target, name.partition())?.1 == 0 {
                         // Nothing may be deleted here that is not there.
                         let text = format!(
-                            "records of {name} were handed over, but topic {target} is empty on the cluster: either they went to another \
-                             name, as with another prefix, or it was deleted. {}",
+                            "records of {name} were handed over, but topic {target} is empty on the cluster: either they went to \
+                             another name, as with another prefix, or it was deleted. {}",
                             backlog.advise_new_id()
                         );
                         return Err(Failure::Lasting(cluster_error(text, false)));

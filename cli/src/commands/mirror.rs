@@ -126,7 +126,9 @@ impl Mirror {
                 if (0 < stats.topics || failure.is_some() && !self.once) && notes.has_news(&stats) {
                     progress.suspend(|| notes.tell(&stats));
                 }
-                if progress.is_hidden() && failure.is_some() && failure != told {
+                // What --once does not try again is its last word.
+                let is_tried_again = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
+                if progress.is_hidden() && is_tried_again && failure != told {
                     eprintln!("thalweg: it goes on trying: {}", failure.as_deref().unwrap_or_default());
                     told = failure;
                 }
