@@ -98,7 +98,7 @@ fn a_large_commit_that_waits_for_the_sync_keeps_no_large_fetch_waiting() {
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
 
     let partition =
-        wire::OffsetCommitRequestPartition { committed_metadata: Some(text(&"x".repeat(4000))), ..Default::default() };
+        wire::OffsetCommitRequestPartition { committed_metadata: Some(text("x".repeat(4000))), ..Default::default() };
     let topics =
         vec![wire::OffsetCommitRequestTopic { name: text("t"), partitions: vec![partition; 20], ..Default::default() }];
     let mut commit = BytesMut::from(&[0, 8, 0, 2, 0, 0, 0, 0, 0, 0][..]);
