@@ -43,10 +43,10 @@ impl OffsetIndex {
     /// About how many entries are at or below an offset. They have nearly the same distances where records have nearly the same
     /// sizes, so that a search from here on touches few of them, whatever the index has grown to.
     fn guess(&self, relative_offset: u32) -> Option<usize> {
-        let count = self.entries.len();
-        let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(count - 1)?));
+        let last_at = self.entries.len().checked_sub(1)?; // asked once: the writer may add the first entry meanwhile
+        let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_at)?));
         let above_first = u64::from(relative_offset.checked_sub(first)?);
-        Some((above_first * (count as u64 - 1) / u64::from(last - first).max(1)) as usize + 1)
+        Some((above_first * last_at as u64 / u64::from(last - first).max(1)) as usize + 1)
     }
 
     /// The last entry whose batch begins at or before `file_pos`.
@@ -170,5 +170,27 @@ mod tests {
         let swapped = [&good[8..], &good[..8]].concat();
         assert!(OffsetIndex::from_bytes(&swapped, 6000).is_none(), "out of order");
         assert!(OffsetIndex::from_bytes(&[0xff; 8], 6000).is_none(), "negative");
+    }
+
+    #[test]
+    fn the_first_entry_may_come_during_a_lookup() {
+        let indexes: Vec<OffsetIndex> = (0..500).map(|_| OffsetIndex::default()).collect();
+        let begin = std::sync::Barrier::new(2);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for index in &indexes {
+                    begin.wait();
+                    index.push(5, 100);
+                }
+            });
+            let found = indexes.iter().map(|index| {
+                begin.wait();
+                // A panic is kept for later, or the other thread would wait for ever.
+                let look = || std::iter::repeat_with(|| index.lookup(7).0).flatten().next();
+                std::panic::catch_unwind(std::panic::AssertUnwindSafe(look)).ok().flatten()
+            });
+            let entry = Some(IndexEntry { relative_offset: 5, file_pos: 100 });
+            assert_eq!(found.filter(|found| *found != entry).count(), 0);
+        });
     }
 }
