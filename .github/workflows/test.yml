@@ -1,4 +1,4 @@
-# The tests on each system, at every push; once a week with longer searches.
+# The tests on each system, at every push. Once a week with longer searches, and all long checks on Linux.
 name: test
 on:
   push:
@@ -23,3 +23,14 @@ jobs:
       - run: cargo test --no-fail-fast
         env:
           THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}
+
+  long:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --component clippy,rustfmt && rustup default stable
+      - run: .ci/run
+        env:
+          THALWEG_LONG: "1"
