@@ -241,7 +241,26 @@ impl Partition {
         synced_by_caller: bool,
     ) -> Result<Appended> {
         let log = self.log()?;
-        let appended = match log.append(batch, self.clock.now()) {
+        self.after_append(log, log.append(batch, self.clock.now()), wanted, synced_by_caller)
+    }
+
+    /// Appends the copy of a record that a topic has already accepted, so `max.message.bytes` does not apply. The caller wakes
+    /// the waiters, and syncs the copy before it marks the source as done.
+    pub(crate) fn append_copy(self: &Arc<Self>, batch: &mut [u8]) -> Result<Appended> {
+        let log = self.log()?;
+        self.after_append(log, log.append_copy(batch, self.clock.now()), Durability::Os, true)
+    }
+
+    /// Requests the syncs that an append needs.
+    #[inline]
+    fn after_append(
+        self: &Arc<Self>,
+        log: &Log,
+        appended: Result<Appended>,
+        wanted: Durability,
+        synced_by_caller: bool,
+    ) -> Result<Appended> {
+        let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
                 if log.has_unsealed() {

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::Writer;
+use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::record::{self, Batch, BatchHeader};
@@ -26,6 +27,9 @@ pub(crate) struct Appended {
     pub(crate) is_duplicate: bool,
 }
 
+/// Returns the size in bytes of the largest batch that an append accepts under the given settings.
+type SizeLimit = fn(&TopicConfig) -> usize;
+
 impl Log {
     /// Appends one finished batch, whose records the caller has checked against the topic's settings, and assigns its
     /// offsets. When it returns the batch is in the page cache; see [`sync_to`](Log::sync_to) for more.
@@ -39,18 +43,28 @@ impl Log {
         if let Some(appended) = self.store(batch, now) {
             return Ok(appended);
         }
+        self.append_within(batch, now, TopicConfig::get_max_message_bytes)
+    }
+
+    /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
+    pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
+        self.append_within(batch, now, |_| usize::MAX)
+    }
+
+    fn append_within(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
         let reserve = &self.place.reserve;
         if self.place.uses_reserve || is_marker(batch) {
-            return reserve.with(|| self.append_once(batch, now), |error| *error.kind() == ErrorKind::StorageFull);
+            return reserve
+                .with(|| self.append_once(batch, now, limit), |error| *error.kind() == ErrorKind::StorageFull);
         }
         // What there is belongs to others first.
         let is_whole = reserve.make_whole();
         is_whole
             .map_err(|error| Error::io("write to the log", &self.place.dir, error).in_partition(self.partition()))?;
-        self.append_once(batch, now)
+        self.append_once(batch, now, limit)
     }
 
-    fn append_once(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
+    fn append_once(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
         let stamped = self.config().get_message_timestamp_type() == TimestampType::LogAppendTime;
         if stamped {
             record::stamp_log_append_time(batch, now);
@@ -61,7 +75,7 @@ impl Log {
         if writer.closed {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
-        self.check_size(batch)?; // under the lock, so that the settings stay what they are
+        self.check_size(batch, limit)?; // under the lock, so that the settings stay what they are
         let base_offset = writer.active.written().offset;
         record::assign(batch, base_offset, self.epochs.latest());
         let batch = Batch::first(batch)
@@ -105,10 +119,10 @@ impl Log {
         Ok(Appended { base_offset, end, log_append_time, rolled: rolled || begins_segment, is_duplicate: false })
     }
 
-    fn check_size(&self, batch: &[u8]) -> Result<()> {
+    fn check_size(&self, batch: &[u8], limit: SizeLimit) -> Result<()> {
         let size = batch.len();
         let segment = usize::try_from(self.config().get_segment_bytes()).unwrap_or(usize::MAX);
-        let limit = self.config().get_max_message_bytes().min(segment);
+        let limit = limit(&self.config()).min(segment);
         if size <= limit || is_marker(batch) {
             return Ok(());
         }
