@@ -265,7 +265,7 @@ impl Found {
         let now = engine.clock.now();
         let [mut backlog, mut in_hand, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
         let groups = engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
-        for group in groups.filter_map(|listing| engine.shares.describe(&listing.group).ok()) {
+        for group in groups.filter_map(|listing| engine.describe_share_group(&listing.group).ok()) {
             for of_topic in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
                 let Some(first) = of_topic.first() else { continue };
                 let labels = || vec![group.listing.group.clone(), first.partition.topic().to_owned()];

@@ -4,10 +4,12 @@ use std::path::Path;
 
 use super::directory::check_is_data_directory;
 use super::groups::OffsetReset;
+use super::share_groups::with_overdue;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, RecordedGroups};
+use crate::schedule::recorded_overdue;
 use crate::share::{ShareGroupDescription, describe_all_recorded, describe_recorded};
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, RealDisk};
@@ -218,7 +220,8 @@ impl ReadOnlyBroker {
     ///
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
-        describe_all_recorded(&self.place)
+        let overdue = recorded_overdue(&self.place)?;
+        Ok(describe_all_recorded(&self.place)?.into_iter().map(|group| with_overdue(group, &overdue)).collect())
     }
 
     /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
@@ -264,6 +267,7 @@ impl ReadOnlyBroker {
     /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord), with partition and offset, if the group's stored state is corrupt.
     /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        describe_recorded(&self.place, group)
+        let overdue = recorded_overdue(&self.place)?;
+        Ok(with_overdue(describe_recorded(&self.place, group)?, &overdue))
     }
 }

@@ -1,20 +1,56 @@
 //! Looking after share groups.
 
+use std::collections::HashMap;
+
 use super::broker::Broker;
+use super::engine::Engine;
 use super::groups::OffsetReset;
 use crate::error::Result;
+use crate::schedule::Overdue;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
+use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Offset, TopicPartition};
+
+impl Engine {
+    /// As [`Broker::share_group`].
+    pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
+        // The schedule is asked before the topics, so that a record that moves in between is not missed.
+        let mut overdue = HashMap::new();
+        let first = self.shares.describe(group)?;
+        if self.topics.get(SCHEDULE_TOPIC).is_err() {
+            return Ok(first);
+        }
+        for share in first.partitions.iter().filter(|share| share.partition.partition() == 0) {
+            overdue.insert(share.partition.topic().to_owned(), self.schedule.overdue(share.partition.topic())?);
+        }
+        Ok(with_overdue(self.shares.describe(group)?, &overdue))
+    }
+}
+
+/// Adds the overdue records of each topic to the backlog of its partition 0.
+pub(super) fn with_overdue(
+    mut group: ShareGroupDescription,
+    overdue: &HashMap<String, Overdue>,
+) -> ShareGroupDescription {
+    for share in group.partitions.iter_mut().filter(|share| share.partition.partition() == 0) {
+        let Some(overdue) = overdue.get(share.partition.topic()) else { continue };
+        share.backlog = share.backlog.map(|backlog| backlog.saturating_add_unsigned(overdue.count));
+        share.oldest = share.oldest.into_iter().chain(overdue.earliest).min();
+    }
+    group
+}
 
 impl Broker {
     /// Describes a share group: its members and its progress. The result implements `Display`.
+    ///
+    /// Scheduled records that are due and not yet in their topic count toward the backlog of the topic's partition 0.
     ///
     /// # Errors
     ///
     /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         self.engine().check_open()?;
-        self.engine().shares.describe(group)
+        self.engine().describe_share_group(group)
     }
 
     /// Lists the records of a partition that members of a share group currently hold, or that wait for redelivery.

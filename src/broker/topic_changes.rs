@@ -39,6 +39,7 @@ impl Engine {
         self.check_change(name)?;
         let forget = |topic: &str| {
             self.shares.forget_topic(topic)?;
+            self.schedule.forget_topic(topic)?;
             self.coordinator.forget_topic(topic)
         };
         let outcome = self.topics.delete(name, id, forget);

@@ -4,6 +4,7 @@ use super::dead_letters::{DeadLetter, redrive_group};
 use super::delivery::copy_of;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
+use crate::schedule::recorded_overdue_records;
 use crate::share::Unfinished;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{ConsumedRecord, TopicPartition};
@@ -11,6 +12,9 @@ use crate::types::{ConsumedRecord, TopicPartition};
 impl ReadOnlyBroker {
     /// The first `max` records of a partition that a share group, or the group of a [`Queue`](super::Queue), is not done with, in
     /// the order of their offsets. Nothing is taken. Those that workers have in their hands are among them.
+    ///
+    /// Scheduled records that are due and not yet in the topic follow those of partition 0, with offset -1. A record that the
+    /// owner of the directory has just moved into the topic can be listed twice for about a second.
     ///
     /// It reads all of the topic `__share_group_state`. A group that has not begun with the partition has all of it to do.
     /// Records of open and aborted [transactions](crate::manual::transactions) are listed too, until the group has passed them,
@@ -37,8 +41,16 @@ impl ReadOnlyBroker {
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound),
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and why something cannot be read.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
+        // The schedule is read before the topic, so that a record that moves in between is not missed.
+        let overdue = if partition.partition() == 0 {
+            recorded_overdue_records(self.place(), partition, max)?
+        } else {
+            Vec::new()
+        };
         let partition = self.partition(partition)?;
-        read_unfinished(&partition, &Unfinished::read(self.place(), group, &partition)?, max)
+        let mut found = read_unfinished(&partition, &Unfinished::read(self.place(), group, &partition)?, max)?;
+        found.extend(overdue.into_iter().take(max - found.len()));
+        Ok(found)
     }
 
     /// As [`Broker::dead_letters`](crate::Broker::dead_letters), of a directory that another process may have open.

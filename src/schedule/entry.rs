@@ -82,6 +82,12 @@ pub(super) fn cancelled(entry: &Record<'_>) -> Option<ScheduledId> {
     if name == CANCELLED { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
 }
 
+/// Returns the topic that an entry is for, unless it is a cancellation.
+pub(super) fn topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
+    let (name, value) = headers(entry).next()?;
+    if name == TOPIC { str::from_utf8(value?).ok() } else { None }
+}
+
 impl<'a> Scheduled<'a> {
     /// The record in `entry`, which lies in partition `slot`; `None` if there is none.
     pub(super) fn read(entry: &Record<'a>, slot: i32) -> Option<Self> {

@@ -19,7 +19,9 @@
 //!
 //! - An entry that is not done with lies in the slot of its hour, or in that of the [position](schedule::Position) if its hour is
 //!   over. The wheel passes each slot once in 256 hours, and leaves nothing behind that is due.
-//! - Whatever is committed as sent is as durable as it was to be. Whatever is deleted was sent or is durable elsewhere.
+//! - Whatever is committed as sent is durable in its topic, whatever the mode of that topic. Whatever
+//!   is deleted was sent or is durable elsewhere.
+//! - No entry enters a topic that was created after the entry: see [`deletions`].
 //! - No entry is sent before its time by the wall clock.
 //!
 //! # A crash
@@ -29,12 +31,15 @@
 
 mod ack;
 mod counts;
+mod deletions;
 mod entry;
 mod id;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod memory_tests;
+mod overdue;
 mod progress;
+mod read_only;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod schedule;
 mod sending;
@@ -45,4 +50,6 @@ mod wheel;
 pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
+pub(crate) use overdue::Overdue;
+pub(crate) use read_only::{recorded_overdue, recorded_overdue_records};
 pub(crate) use schedule::Schedule;

@@ -5,12 +5,16 @@ use std::time::{Duration, Instant};
 
 use super::ack::ScheduleAck;
 use super::counts::{ScheduleCounts, ScheduleStats};
-use super::entry::{HeaderList, PREFIX, borrowed, cancellation, headers_moved, headers_of, is_first_place_of};
+use super::deletions::{Deletions, SlotEnds};
+use super::entry::{
+    HeaderList, PREFIX, borrowed, cancellation, headers_moved, headers_of, is_first_place_of, topic_of,
+};
 use super::id::ScheduledId;
+use super::overdue::OverdueIndex;
 use super::progress::Progress;
 use super::sending::{Fate, batch_len_max, check_key, codec, unwritable};
 use super::slot::{Hour, first_hour, hour_of, slot_of};
-use super::wheel::Wheel;
+use super::wheel::{GROUP, Wheel};
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
@@ -31,6 +35,9 @@ pub(crate) struct Schedule {
     timer: Arc<Timer>,
     drops_oldest: bool,
     pub(super) position: RwLock<Position>,
+    /// Held for reading while an entry is checked against it and appended. Locked after `overdue` and `position`.
+    deletions: RwLock<Deletions>,
+    pub(super) overdue: Mutex<OverdueIndex>,
     seat: Mutex<Seat>,
     /// Somebody has got up.
     is_free: Condvar,
@@ -58,6 +65,13 @@ impl Position {
         let has_gone = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
         id.at() <= self.looked_at || self.hour.is_some_and(has_gone)
     }
+}
+
+/// What a new entry does.
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    Add(&'a Topic),
+    Cancel(ScheduledId),
 }
 
 /// Whoever turns the wheel takes it along, and holds no lock: tasks of the application may run inside.
@@ -90,7 +104,10 @@ impl Schedule {
         let is_there = topics.get(SCHEDULE_TOPIC).is_ok();
         let noted = if is_there { Wheel::committed(coordinator) } else { None };
         let wheel = Wheel::new(noted, first_hour(hour_of(now)));
+        let deletions = topics.get(SCHEDULE_TOPIC).map(|slots| load_deletions(coordinator, &slots));
         let schedule = Arc::new(Schedule {
+            deletions: RwLock::new(deletions.unwrap_or_default()),
+            overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
@@ -135,7 +152,7 @@ impl Schedule {
         check_key(topic.config(), record.get_key())?;
         check_size(topic.config(), record, at)?;
         let headers = headers_of(record, partition);
-        let appended = self.append((record.get_key(), record.get_value()), &headers, (at, None))?;
+        let appended = self.append((record.get_key(), record.get_value()), &headers, at, Purpose::Add(&topic))?;
         let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule takes no records"))?;
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
@@ -149,17 +166,18 @@ impl Schedule {
         if !has_been(&topic, id)? {
             return Ok(false);
         }
-        let appended = self.append((None, None), &cancellation(id), (id.at(), Some(id)))?;
+        let appended = self.append((None, None), &cancellation(id), id.at(), Purpose::Cancel(id))?;
         appended.map_or(Ok(false), |(slot, end)| Recorded::new(slot, end).wait().map(|()| true))
     }
 
-    /// Appends an entry to the slot of its time, unless it is to `cancel` a record that the wheel may have sent by then. Returns
+    /// Appends an entry to the slot of its time, unless it is to cancel a record that the wheel may have sent by then. Returns
     /// where, and its end.
     fn append(
         &self,
         record: (Option<&[u8]>, Option<&[u8]>),
         headers: &HeaderList<'_>,
-        (at, cancel): (Timestamp, Option<ScheduledId>),
+        at: Timestamp,
+        purpose: Purpose<'_>,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let mut batch = BatchBuilder::new();
         batch.push(at, record.0, record.1, borrowed(headers));
@@ -172,17 +190,49 @@ impl Schedule {
             if self.closed.load(Ordering::Acquire) {
                 return Err(Error::new(ErrorKind::Closed));
             }
-            if cancel.is_some_and(|id| position.has_passed(id)) {
-                return Ok(None);
+            let deletions = self.deletions.read();
+            match purpose {
+                Purpose::Cancel(id) if position.has_passed(id) => return Ok(None),
+                Purpose::Add(topic) if topic.is_deleted() => return Err(deleted(topic.name())),
+                _ => {}
             }
             if position.hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
                 continue; // the wheel has gone on meanwhile
             }
             let appended = slot.append(batch, Durability::Os, false);
-            drop(position);
+            drop((deletions, position));
             slot.wake_waiters();
             return Ok(Some((slot, appended?.end)));
         }
+    }
+
+    /// Returns the topic that the entry at `offset` of `slot` was scheduled for, unless that has been deleted.
+    pub(super) fn target(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
+        // In this order: a deletion is recorded before the name is free again.
+        let topic = self.topics.get(name)?;
+        if self.deletions.read().is_void(name, slot, offset) { Err(deleted(name)) } else { Ok(topic) }
+    }
+
+    /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
+    pub(crate) fn forget_topic(&self, name: &str) -> Result<()> {
+        // A schedule that cannot be opened must not keep topics from being deleted.
+        let Ok(Some(slots)) = self.topic() else { return Ok(()) };
+        let end_if_used = |slot: &Arc<Partition>| {
+            let (start, end) = (slot.log_start().ok()?, slot.log_end().ok()?);
+            (start < end).then(|| (slot.name().partition(), end))
+        };
+        let (commit, obsolete) = {
+            let mut deletions = self.deletions.write();
+            let ends: SlotEnds = slots.partitions().iter().filter_map(end_if_used).collect();
+            let obsolete = deletions.prune(|slot| slots.partition(slot).ok()?.log_start().ok());
+            ((!ends.is_empty()).then(|| deletions.insert(name, ends)), obsolete)
+        };
+        if !obsolete.is_empty()
+            && let Err(error) = self.coordinator.delete_offsets(GROUP, &obsolete)
+        {
+            tracing::warn!("cannot remove obsolete commits of group {GROUP}: {error}");
+        }
+        commit.map_or(Ok(()), |commit| self.coordinator.note_progress(GROUP, &[commit]))
     }
 
     /// The hour that the wheel is at.
@@ -195,27 +245,34 @@ impl Schedule {
     }
 
     /// Appends the first `count` of `entries`, which lie in `slot`, to that of `hour`. Returns where, and their end. If that takes
-    /// nothing any more they go to a slot that comes next, and on from there.
+    /// nothing any more they go to a slot that comes next, and on from there. Entries for deleted topics are dropped.
     pub(super) fn move_entries(
         &self,
         (slot, hour): (&Partition, Hour),
         entries: &Records,
         count: usize,
-    ) -> Result<(Arc<Partition>, Offset)> {
-        let mut batch = BatchBuilder::new();
-        for entry in entries.iter().take(count) {
-            let headers = headers_moved(&entry, slot.name().partition());
-            batch.push(entry.timestamp(), entry.key(), entry.value(), borrowed(&headers));
-        }
-        let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-        let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
-        let now = self.hour();
-        let mut append = |hour| {
+    ) -> Result<Option<(Arc<Partition>, Offset)>> {
+        let (now, number) = (self.hour(), slot.name().partition());
+        let append = |hour| {
             let target = self.make_slot(slot_of(hour))?;
             target.log()?.check_failure()?;
+            let deletions = self.deletions.read();
+            let mut batch = BatchBuilder::new();
+            for entry in entries.iter().take(count) {
+                if !topic_of(&entry).is_some_and(|topic| deletions.is_void(topic, number, entry.offset())) {
+                    let headers = headers_moved(&entry, number);
+                    batch.push(entry.timestamp(), entry.key(), entry.value(), borrowed(&headers));
+                }
+            }
+            if batch.is_empty() {
+                return Ok(None);
+            }
+            let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
+            let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
             let appended = target.append(batch, Durability::Os, true);
+            drop(deletions);
             target.wake_waiters();
-            Ok((target, appended?.end))
+            Ok(Some((target, appended?.end)))
         };
         let is_broken = |error: &Error| Fate::of(error) == Fate::PutOff;
         let mut outcome = append(hour);
@@ -349,7 +406,11 @@ impl Drop for Turning<'_> {
         let schedule = self.schedule;
         let wheel = match self.wheel.take() {
             // After a panic nobody knows what it was at. What was noted is right, and the rest is read again.
-            Some(wheel) if thread::panicking() => Some(Box::new(wheel.anew())),
+            Some(wheel) if thread::panicking() => {
+                let wheel = wheel.anew();
+                *schedule.overdue.lock() = OverdueIndex::new(wheel.progress());
+                Some(Box::new(wheel))
+            }
             wheel => wheel,
         };
         let mut seat = schedule.seat.lock();
@@ -365,6 +426,21 @@ pub(super) fn settings() -> TopicConfig {
     let len_max = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Delete).retention(None).retention_bytes(None);
     config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES).max_message_bytes(len_max)
+}
+
+fn load_deletions(coordinator: &Coordinator, slots: &Topic) -> Deletions {
+    let mut deletions = coordinator.describe(GROUP).map(|group| Deletions::load(&group.offsets)).unwrap_or_default();
+    let clamped = deletions.clamp(|slot| slots.partition(slot).ok()?.log_end().ok());
+    if !clamped.is_empty()
+        && let Err(error) = coordinator.note_progress(GROUP, &clamped)
+    {
+        tracing::error!("cannot record that {SCHEDULE_TOPIC} was truncated: {error}");
+    }
+    deletions
+}
+
+fn deleted(topic: &str) -> Error {
+    Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
 }
 
 /// Refuses a record that its topic would refuse when its time has come.

@@ -21,7 +21,7 @@ use crate::types::{Compression, Durability, Offset};
 pub(super) struct Sending {
     /// Those that are in no topic yet, in their order.
     left: Vec<Key>,
-    /// Those that are, and may not be as durable as they are to be.
+    /// Those that are, and may not be durable yet.
     appended: Vec<Appended>,
     /// What is to be noted when all of them are durable.
     pub(super) after: Progress,
@@ -44,7 +44,6 @@ struct Appended {
     partition: Arc<Partition>,
     end: Offset,
     keys: Vec<Key>,
-    durability: Durability,
 }
 
 /// What becomes of records that could not be appended.
@@ -81,6 +80,9 @@ const PACKED_BYTES_MAX: usize = 4 << 20;
 /// Most bytes of a batch with several records.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
+/// A queue partition below this size takes due jobs regardless of `store.max.bytes`.
+const DRAINED_BYTES_MAX: u64 = 64 << 10;
+
 impl Sending {
     pub(super) fn new(left: Vec<Key>, after: Progress, turn: usize) -> Self {
         Sending { left, appended: Vec::new(), after, turn, alone: false }
@@ -91,7 +93,7 @@ impl Sending {
         !self.left.is_empty()
     }
 
-    /// Appends the records to their topics and makes them as durable as these promise. Those of a partition that takes nothing go
+    /// Appends the records to their topics and makes them durable there. Those of a partition that takes nothing go
     /// to the slot of `next`. The caller holds no lock.
     ///
     /// # Errors
@@ -121,6 +123,7 @@ impl Sending {
         let (mut parcels, mut bytes) = (Vec::<Parcel>::new(), 0);
         for key in self.left.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
+                schedule.overdue.lock().invalidate(slot.name().partition());
                 settled.insert(key); // which was counted
                 continue;
             };
@@ -132,10 +135,13 @@ impl Sending {
                 continue;
             };
             let record = (entry.key(), entry.value());
-            let (topic, partition) = match self.destination(schedule, &scheduled, record.0) {
+            let topic = schedule.target(scheduled.topic, slot.name().partition(), key.1);
+            let topic_id = topic.as_ref().ok().map(|topic| topic.id());
+            let (topic, partition) = match topic.and_then(|topic| self.destination(topic, &scheduled, record.0)) {
                 Ok(found) => found,
                 Err(error) => {
                     self.give_up(schedule, (slot, next), &[key], &error, settled)?;
+                    schedule.overdue.lock().settle(slot.name().partition(), &[key], topic_id);
                     continue;
                 }
             };
@@ -165,11 +171,10 @@ impl Sending {
     /// Where a record goes now that its time has come.
     fn destination(
         &self,
-        schedule: &Schedule,
+        topic: Arc<Topic>,
         scheduled: &Scheduled<'_>,
         key: Option<&[u8]>,
     ) -> Result<(Arc<Topic>, Arc<Partition>)> {
-        let topic = schedule.topics.get(scheduled.topic)?;
         let count = topic.partition_count();
         let number = match (scheduled.partition, key) {
             (Some(partition), _) => partition,
@@ -191,12 +196,13 @@ impl Sending {
         if parcel.keys.is_empty() {
             return Ok(());
         }
-        match parcel.append(schedule) {
+        let slot = place.0.name().partition();
+        match parcel.append(schedule, slot) {
             Ok(end) => {
-                let Parcel { partition, keys, durability, .. } = parcel;
+                let Parcel { partition, keys, .. } = parcel;
                 schedule.counts.sent.fetch_add(keys.len() as u64, Ordering::Relaxed);
                 settled.extend(keys.iter().copied());
-                self.appended.push(Appended { partition, end, keys, durability });
+                self.appended.push(Appended { partition, end, keys });
                 Ok(())
             }
             // Perhaps they are only too many.
@@ -204,7 +210,11 @@ impl Sending {
                 self.alone = true;
                 Ok(())
             }
-            Err(error) => self.give_up(schedule, place, &parcel.keys, &error, settled),
+            Err(error) => {
+                self.give_up(schedule, place, &parcel.keys, &error, settled)?;
+                schedule.overdue.lock().settle(slot, &parcel.keys, Some(parcel.partition.topic_id()));
+                Ok(())
+            }
         }
     }
 
@@ -228,9 +238,8 @@ impl Sending {
             Fate::PutOff => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let (partition, end) = schedule.move_entries((slot, next), &entries, 1)?;
-                    let durability = Durability::Os;
-                    self.appended.push(Appended { partition, end, keys: Vec::new(), durability });
+                    let Some((partition, end)) = schedule.move_entries((slot, next), &entries, 1)? else { continue };
+                    self.appended.push(Appended { partition, end, keys: Vec::new() });
                 }
                 tracing::error!("{} scheduled records wait for another hour: {error}", keys.len());
                 put_off
@@ -241,11 +250,9 @@ impl Sending {
         Ok(())
     }
 
-    /// Nothing is noted as sent before it is as durable as it is to be.
+    /// Syncs the appended records in every durability mode: once they count as sent, they are the only copy.
     fn make_durable(&mut self, schedule: &Schedule, place: (&Arc<Partition>, Hour)) -> Result<()> {
-        let is_behind = |appended: &&Appended| {
-            !appended.partition.keeps_promise(appended.end, appended.durability).is_ok_and(|keeps| keeps)
-        };
+        let is_behind = |appended: &&Appended| appended.partition.durable_end() < appended.end;
         let behind = self.appended.iter().filter(is_behind);
         let behind: Vec<_> = behind.map(|appended| (Arc::clone(&appended.partition), appended.end)).collect();
         if behind.len() > 1 {
@@ -293,17 +300,31 @@ impl Parcel {
         is_in
     }
 
-    fn append(&mut self, schedule: &Schedule) -> Result<Offset> {
-        let Parcel { partition, batch, durability, .. } = self;
+    fn append(&mut self, schedule: &Schedule, slot: i32) -> Result<Offset> {
+        let Parcel { partition, batch, durability, keys } = self;
         let log = partition.log()?;
         log.check_failure()?;
-        schedule.make_room(batch.len() as u64)?;
+        // A slot is freed only after its jobs have entered their queue, so a drained queue takes them even in a full store.
+        let is_drained_queue = log.config().get_retention_share_hold() && partition.size()? < DRAINED_BYTES_MAX;
+        if !is_drained_queue {
+            schedule.make_room(batch.len() as u64)?;
+        }
         let (compression, level) = codec(&log.config());
         let batch = batch
             .finish(compression, level)
             .map_err(|malformed| unwritable(&malformed, batch_len_max(&log.config())))?;
-        let synced_by_caller = partition.promises_syncs(*durability)?;
-        let appended = partition.append(batch, *durability, synced_by_caller);
+        // Locked during the append, so that no caller counts a record both here and in its topic.
+        let mut overdue = schedule.overdue.lock();
+        // A job that its queue has accepted stays accepted if the queue's limit is lowered.
+        let appended = if log.config().get_retention_share_hold() {
+            partition.append_copy(batch)
+        } else {
+            partition.append(batch, *durability, true)
+        };
+        if let Ok(appended) = &appended {
+            overdue.settle_appended(slot, keys, partition, appended.end);
+        }
+        drop(overdue);
         partition.wake_waiters();
         Ok(appended?.end)
     }

@@ -20,6 +20,19 @@ pub(super) fn slot_of(hour: Hour) -> i32 {
     hour.rem_euclid(ROUND) as i32 // below SCHEDULE_PARTITIONS
 }
 
+/// Returns the last millisecond of `hour`.
+pub(super) fn end_of(hour: Hour) -> Timestamp {
+    hour.saturating_mul(HOUR_MS).saturating_add(HOUR_MS - 1)
+}
+
+/// Returns the slots that can hold due entries while the wheel is at `hour`. Entries that a failed partition could not take wait
+/// up to two hours ahead.
+pub(super) fn pending_slots(hour: Hour, wall: Hour) -> impl Iterator<Item = i32> + Clone {
+    let distance = wall.saturating_sub(hour);
+    let count = if distance <= -ROUND { ROUND } else { distance.clamp(0, ROUND - 3) + 3 };
+    (0..count).map(move |ahead| slot_of(hour.saturating_add(ahead)))
+}
+
 /// Where the wheel begins that has come to nowhere yet: it goes round once, and so past everything that may be there.
 pub(super) fn first_hour(wall: Hour) -> Hour {
     wall - (ROUND - 1)

@@ -7,8 +7,8 @@
 //! 3. When the hour is over, what was added goes to the next one. What belongs to a later round is appended again, and all before
 //!    it deleted.
 //!
-//! How far it has come is committed after a second or 1000 records, whichever is first, and never before the records are as
-//! durable as they are to be. So after a crash at most 1000 of them are sent twice.
+//! How far it has come is committed after a second or 1000 records, whichever is first, and never before the records are
+//! durable in their topics. So after a crash at most 1000 of them are sent twice.
 
 use std::time::{Duration, Instant};
 
@@ -130,8 +130,11 @@ impl Wheel {
     /// Does what is due, or a part of it. Returns when to go on; `None` if nothing was ever scheduled, or nothing will come any
     /// more. The caller holds no lock.
     pub(super) fn turn(&mut self, schedule: &Schedule) -> Option<Duration> {
-        let error = match schedule.topic().and_then(|topic| topic.map(|topic| self.go_on(schedule, &topic)).transpose())
-        {
+        let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.go_on(schedule, &topic)).transpose());
+        if self.sending.is_none() && self.moved_to.is_empty() && self.uncleared.is_empty() {
+            schedule.overdue.lock().advance(self.progress);
+        }
+        let error = match outcome {
             Ok(pause) => {
                 self.has_told = false;
                 return pause;
@@ -365,7 +368,7 @@ impl Wheel {
             let count = rest().take(together).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {
-                self.moved_to.push(schedule.move_entries((slot, hour), &run, count)?);
+                self.moved_to.extend(schedule.move_entries((slot, hour), &run, count)?);
                 moved += count;
             }
             self.progress.moved = run.next_offset();
@@ -411,11 +414,11 @@ impl Wheel {
 }
 
 /// End of what is done with in a slot that could not be cleared when its hour was over.
-fn done_with(schedule: &Schedule, slot: &Partition) -> Offset {
+pub(super) fn done_with(schedule: &Schedule, slot: &Partition) -> Offset {
     let committed = schedule.coordinator.committed(GROUP, std::slice::from_ref(slot.name())).unwrap_or_default();
     let done = committed.into_iter().flatten().find(|committed| committed.metadata() == DONE);
     done.map_or(0, |done| done.offset())
 }
 
 /// What is committed with that.
-const DONE: &str = "done";
+pub(super) const DONE: &str = "done";

@@ -1,0 +1,70 @@
+//! Entries whose topic was deleted, and which a new topic of the same name must not receive.
+//!
+//! Entries name their topic but do not carry its id. So a deletion commits the current end of every slot that has entries, as
+//! the metadata of the pseudo-partition `__schedule.deleted.<topic>-0` in the schedule's group. An entry for that topic below
+//! these ends is void, and is neither sent nor copied to another slot. The commit is removed once all slots start past its ends.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::group::GroupOffset;
+use crate::types::{Offset, TopicPartition};
+
+const KEY_PREFIX: &str = "__schedule.deleted.";
+
+/// End offsets by slot number.
+pub(super) type SlotEnds = BTreeMap<i32, Offset>;
+
+/// The slot ends at the last deletion of each topic.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deletions(HashMap<String, SlotEnds>);
+
+impl Deletions {
+    /// Loads the deletions from the commits of the schedule's group.
+    pub(super) fn load(offsets: &[GroupOffset]) -> Self {
+        let parse_end = |text: &str| {
+            let (slot, end) = text.split_once('=')?;
+            Some((slot.parse().ok()?, end.parse().ok()?))
+        };
+        let parse = |offset: &GroupOffset| {
+            let topic = offset.partition.topic().strip_prefix(KEY_PREFIX)?;
+            let ends = offset.committed.as_ref()?.metadata().split(' ').filter_map(parse_end);
+            Some((topic.to_owned(), ends.collect()))
+        };
+        Deletions(offsets.iter().filter_map(parse).collect())
+    }
+
+    /// Returns whether the entry at `offset` of `slot` was scheduled for a topic that has been deleted since.
+    pub(super) fn is_void(&self, topic: &str, slot: i32, offset: Offset) -> bool {
+        self.0.get(topic).and_then(|ends| ends.get(&slot)).is_some_and(|end| offset < *end)
+    }
+
+    /// Records a deletion, and returns the commit that stores it.
+    pub(super) fn insert(&mut self, topic: &str, ends: SlotEnds) -> (TopicPartition, Offset, String) {
+        let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
+        self.0.insert(topic.to_owned(), ends);
+        (key(topic), 0, text.join(" "))
+    }
+
+    /// Lowers ends that lie past the end of a truncated slot, where new entries will go. Returns the commits that store this.
+    pub(super) fn clamp(&mut self, log_end: impl Fn(i32) -> Option<Offset>) -> Vec<(TopicPartition, Offset, String)> {
+        let mut commits = Vec::new();
+        for (topic, ends) in self.0.clone() {
+            let clamp = |(&slot, &end): (&i32, &Offset)| (slot, log_end(slot).map_or(end, |log_end| log_end.min(end)));
+            let clamped: SlotEnds = ends.iter().map(clamp).collect();
+            if clamped != ends {
+                commits.push(self.insert(&topic, clamped));
+            }
+        }
+        commits
+    }
+
+    /// Removes the deletions whose entries are all gone, and returns the keys of their commits.
+    pub(super) fn prune(&mut self, log_start: impl Fn(i32) -> Option<Offset>) -> Vec<TopicPartition> {
+        let is_past = |(slot, end): (&i32, &Offset)| log_start(*slot).is_some_and(|start| *end <= start);
+        self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| key(&topic)).collect()
+    }
+}
+
+fn key(topic: &str) -> TopicPartition {
+    TopicPartition::new(format!("{KEY_PREFIX}{topic}"), 0)
+}

@@ -1,0 +1,268 @@
+//! Counts of the records that are due and not yet in their topics.
+//!
+//! The counts must be right while the wheel is behind or stuck, so they come from a separate pass over the slots. That pass runs
+//! only when a caller asks, and continues where the previous call stopped. The wheel reports each entry that it is done with.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use uuid::Uuid;
+
+use super::entry::{Scheduled, cancelled};
+use super::id::ScheduledId;
+use super::progress::{Key, Progress};
+use super::schedule::Schedule;
+use super::slot::{end_of, hour_of, pending_slots, slot_of};
+use super::wheel::done_with;
+use crate::error::{ErrorKind, Result};
+use crate::log::Records;
+use crate::record::Record;
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition};
+use crate::types::{Offset, Timestamp};
+
+/// Most entries of one slot that are held in memory before they are due. The slot is read again for later ones.
+const UPCOMING_MAX: usize = 1 << 18;
+
+/// The records for one topic that are due and not yet visible in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Overdue {
+    pub(crate) count: u64,
+    /// The earliest due time. It can be up to a second too early while records are being sent.
+    pub(crate) earliest: Option<Timestamp>,
+}
+
+impl Overdue {
+    pub(super) fn add(&mut self, count: u64, due: Timestamp) {
+        self.count += count;
+        self.earliest = Some(self.earliest.map_or(due, |earliest| earliest.min(due)));
+    }
+}
+
+/// The counts of all slots that callers have asked about.
+#[derive(Debug)]
+pub(super) struct OverdueIndex {
+    /// What the wheel last reported.
+    progress: Progress,
+    /// Slot and offset of the entries that the wheel is done with, and that `progress` does not cover yet.
+    settled: HashSet<(i32, Offset)>,
+    /// Batches that are in their topics and may not be visible yet, with their end offsets.
+    appended: Vec<(Arc<Partition>, Offset, Overdue)>,
+    slots: HashMap<i32, SlotCounts>,
+}
+
+#[derive(Debug, Default)]
+struct SlotCounts {
+    /// The offsets that were read.
+    start: Offset,
+    read_to: Offset,
+    /// Entries that are due by this time are in `due`.
+    counted_until: Timestamp,
+    /// Later entries up to this time are in `upcoming`.
+    horizon: Timestamp,
+    upcoming: BTreeMap<ScheduledId, Uuid>,
+    due: HashMap<Uuid, TopicCounts>,
+    cancelled: BTreeSet<ScheduledId>,
+    /// An entry that is counted as due was cancelled, so the slot must be counted again.
+    is_stale: bool,
+}
+
+#[derive(Debug, Default)]
+struct TopicCounts {
+    total: u64,
+    by_second: BTreeMap<Timestamp, Overdue>,
+}
+
+impl OverdueIndex {
+    pub(super) fn new(progress: Progress) -> Self {
+        OverdueIndex { progress, settled: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
+    }
+
+    /// Records the wheel's progress. Everything that it covers is durable in its new place.
+    pub(super) fn advance(&mut self, progress: Progress) {
+        if progress.hour != self.progress.hour {
+            self.slots.remove(&slot_of(self.progress.hour));
+        }
+        self.progress = progress;
+        self.settled.clear();
+        self.appended.clear();
+    }
+
+    /// Stops counting entries of `slot`. `topic` is the id of their topic, if they were counted for one.
+    pub(super) fn settle(&mut self, slot: i32, keys: &[Key], topic: Option<Uuid>) {
+        for &(time, offset) in keys {
+            if self.settled.insert((slot, offset))
+                && let Some(topic) = topic
+                && let Some(counts) = self.slots.get_mut(&slot)
+                && offset < counts.read_to
+            {
+                counts.count_until(time);
+                counts.remove(topic, time);
+            }
+        }
+    }
+
+    /// Counts entries that were appended to `partition` below `end` only until they are visible there.
+    pub(super) fn settle_appended(&mut self, slot: i32, keys: &[Key], partition: &Arc<Partition>, end: Offset) {
+        self.settle(slot, keys, Some(partition.topic_id()));
+        let mut batch = Overdue::default();
+        for (time, _) in keys {
+            batch.add(1, *time);
+        }
+        self.appended.push((Arc::clone(partition), end, batch));
+    }
+
+    /// Discards the counts of a slot in which an entry has become unreadable.
+    pub(super) fn invalidate(&mut self, slot: i32) {
+        self.slots.remove(&slot);
+    }
+
+    /// Counts one fetch of `slot`. Returns whether the counts are now complete.
+    fn read_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
+        let number = slot.name().partition();
+        // The wheel skips a slot that cannot be opened, and logs that.
+        let (Ok(log_start), Ok(end)) = (slot.log_start(), slot.high_watermark()) else { return Ok(true) };
+        let progress = Some(self.progress).filter(|progress| slot_of(progress.hour) == number);
+        let start = log_start.max(progress.map_or(0, |progress| progress.moved));
+        if end <= start || self.slots.get(&number).is_some_and(|counts| !counts.is_valid(start, now)) {
+            self.slots.remove(&number);
+        }
+        if end <= start {
+            return Ok(true);
+        }
+        let counts =
+            self.slots.entry(number).or_insert_with(|| SlotCounts::new(start.max(done_with(schedule, slot)), now));
+        counts.count_until(now);
+        let from = counts.read_to.max(start);
+        if from < end {
+            let entries = read_past_damage(slot, from)?;
+            for entry in &entries {
+                let is_sent = progress.is_some_and(|progress| progress.covers((entry.timestamp(), entry.offset())));
+                counts.read(schedule, &entry, number, is_sent || self.settled.contains(&(number, entry.offset())));
+            }
+            counts.read_to = entries.next_offset().max(from + 1);
+        }
+        if end <= counts.read_to && counts.is_stale {
+            let cancelled = std::mem::take(&mut counts.cancelled);
+            *counts = SlotCounts { cancelled, ..SlotCounts::new(counts.start.max(start), now) };
+        }
+        Ok(end <= counts.read_to.max(start))
+    }
+
+    /// Brings the counts up to `now`. Returns false after a bounded amount of reading if there is more to read.
+    fn update(&mut self, schedule: &Schedule, slots: &[Arc<Partition>], now: Timestamp) -> Result<bool> {
+        let pending = pending_slots(self.progress.hour, hour_of(now));
+        self.slots.retain(|number, _| pending.clone().any(|pending| pending == *number));
+        for slot in pending.filter_map(|number| slots.get(usize::try_from(number).ok()?)) {
+            if !self.read_slot(schedule, slot, now)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn sum(&self, topic: Uuid) -> Overdue {
+        let due = self.slots.values().filter_map(|counts| counts.due.get(&topic));
+        let due = due.filter_map(|due| Some((due.total, due.by_second.values().next()?.earliest?)));
+        let invisible = self.appended.iter().filter(|(partition, end, _)| {
+            partition.topic_id() == topic && partition.high_watermark().is_ok_and(|visible| visible < *end)
+        });
+        let mut sum = Overdue::default();
+        for (count, time) in due.chain(invisible.filter_map(|(_, _, batch)| Some((batch.count, batch.earliest?)))) {
+            sum.add(count, time);
+        }
+        sum
+    }
+}
+
+impl SlotCounts {
+    fn new(start: Offset, now: Timestamp) -> Self {
+        SlotCounts { start, read_to: start, counted_until: now, horizon: end_of(hour_of(now)), ..SlotCounts::default() }
+    }
+
+    /// Returns false if the clock has left the counted range, or counted entries may have moved to another slot.
+    fn is_valid(&self, start: Offset, now: Timestamp) -> bool {
+        let is_empty = self.due.is_empty() && self.upcoming.is_empty();
+        (self.counted_until..=self.horizon).contains(&now) && (start <= self.start || is_empty)
+    }
+
+    fn read(&mut self, schedule: &Schedule, entry: &Record<'_>, slot: i32, is_settled: bool) {
+        if self.horizon < entry.timestamp() {
+            return;
+        }
+        if let Some(id) = cancelled(entry) {
+            let is_new = self.cancelled.insert(id);
+            self.upcoming.remove(&id);
+            self.is_stale |= is_new && id.at() <= self.counted_until;
+        } else if !is_settled
+            && let Some(scheduled) = Scheduled::read(entry, slot)
+            && !self.cancelled.contains(&scheduled.id)
+            && let Ok(topic) = schedule.target(scheduled.topic, slot, entry.offset())
+        {
+            self.insert(scheduled.id, topic.id());
+        }
+    }
+
+    fn insert(&mut self, id: ScheduledId, topic: Uuid) {
+        if id.at() <= self.counted_until {
+            let counts = self.due.entry(topic).or_default();
+            counts.total += 1;
+            counts.by_second.entry(id.at() / 1000).or_default().add(1, id.at());
+            return;
+        }
+        self.upcoming.insert(id, topic);
+        if UPCOMING_MAX < self.upcoming.len()
+            && let Some((last, _)) = self.upcoming.last_key_value()
+        {
+            self.horizon = last.at() - 1;
+            self.upcoming.split_off(&ScheduledId::new(self.horizon + 1, i32::MIN, Offset::MIN));
+        }
+    }
+
+    fn count_until(&mut self, time: Timestamp) {
+        self.counted_until = self.counted_until.max(time);
+        while let Some(entry) = self.upcoming.first_entry().filter(|entry| entry.key().at() <= time) {
+            let (id, topic) = entry.remove_entry();
+            self.insert(id, topic);
+        }
+    }
+
+    fn remove(&mut self, topic: Uuid, time: Timestamp) {
+        let Some(counts) = self.due.get_mut(&topic) else { return };
+        let Some(second) = counts.by_second.get_mut(&(time / 1000)) else { return };
+        second.count -= 1;
+        counts.total -= 1;
+        if second.count == 0 {
+            counts.by_second.remove(&(time / 1000));
+        }
+        if counts.total == 0 {
+            self.due.remove(&topic);
+        }
+    }
+}
+
+impl Schedule {
+    /// Counts the records for `topic` that are due and not yet visible in it, in amortised constant time.
+    ///
+    /// A caller that asks here first and the topic second sees a record that is being sent in at least one of them.
+    pub(crate) fn overdue(&self, topic: &str) -> Result<Overdue> {
+        let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else { return Ok(Overdue::default()) };
+        loop {
+            // Unlocked between fetches, so that a long pass does not stall the wheel.
+            let mut index = self.overdue.lock();
+            if index.update(self, slots.partitions(), self.clock.now())? {
+                return Ok(index.sum(topic.id()));
+            }
+        }
+    }
+}
+
+/// Reads entries from `offset` on. Damaged entries, which the wheel reports, and deleted ones read as none.
+pub(super) fn read_past_damage(slot: &Partition, offset: Offset) -> Result<Records> {
+    slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
+        match error.kind() {
+            ErrorKind::CorruptRecord { offset, .. } => Ok(Records::empty(slot.name().clone(), offset + 1)),
+            ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
+            _ => Err(error),
+        }
+    })
+}

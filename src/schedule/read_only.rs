@@ -1,0 +1,102 @@
+//! The overdue records of a directory that another process may have open.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::deletions::Deletions;
+use super::entry::{Scheduled, cancelled};
+use super::id::ScheduledId;
+use super::overdue::{Overdue, read_past_damage};
+use super::progress::Progress;
+use super::schedule::slot_name;
+use super::slot::{first_hour, hour_of, pending_slots, slot_of};
+use super::wheel::{DONE, GROUP};
+use crate::error::{ErrorKind, Result};
+use crate::group::RecordedGroups;
+use crate::record::Record;
+use crate::topic::{Partition, SCHEDULE_TOPIC, TopicPlace};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
+
+/// Counts the overdue records of each topic. A record counts until the owner has committed that it was sent.
+pub(crate) fn recorded_overdue(place: &TopicPlace) -> Result<HashMap<String, Overdue>> {
+    let mut counts = HashMap::<String, Overdue>::new();
+    for_each_overdue(place, |scheduled, _| {
+        counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
+    })?;
+    Ok(counts)
+}
+
+/// Returns up to `max` overdue records of the topic of `partition`, the earliest first, with offset -1.
+pub(crate) fn recorded_overdue_records(
+    place: &TopicPlace,
+    partition: &TopicPartition,
+    max: usize,
+) -> Result<Vec<ConsumedRecord>> {
+    let mut earliest = std::collections::BTreeMap::new();
+    for_each_overdue(place, |scheduled, entry| {
+        if scheduled.topic != partition.topic() {
+            return;
+        }
+        let headers = scheduled.headers.iter().map(|(name, value)| ((*name).to_owned(), value.map(<[u8]>::to_vec)));
+        let record = ConsumedRecord {
+            timestamp: scheduled.id.at(),
+            key: entry.key().map(<[u8]>::to_vec),
+            value: entry.value().map(<[u8]>::to_vec),
+            headers: headers.collect(),
+            ..ConsumedRecord::new(partition.clone(), -1)
+        };
+        earliest.insert(scheduled.id, record);
+        if max < earliest.len() {
+            earliest.pop_last();
+        }
+    })?;
+    Ok(earliest.into_values().collect())
+}
+
+fn for_each_overdue(place: &TopicPlace, mut visit: impl FnMut(&Scheduled<'_>, &Record<'_>)) -> Result<()> {
+    match place.describe(SCHEDULE_TOPIC) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(()),
+        described => drop(described?),
+    }
+    let offsets = match RecordedGroups::read_one(place, GROUP)?.describe(GROUP) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        group => group?.offsets,
+    };
+    let (now, deletions) = (place.clock.now(), Deletions::load(&offsets));
+    let commits = || offsets.iter().filter_map(|offset| Some((&offset.partition, offset.committed.as_ref()?)));
+    let progress = commits().filter_map(|(_, commit)| Progress::from_text(commit.metadata(), commit.offset()));
+    let progress = progress.max_by_key(|progress| progress.hour).unwrap_or(Progress::begin(first_hour(hour_of(now))));
+    for number in pending_slots(progress.hour, hour_of(now)) {
+        let slot = place.open_read_only(&slot_name(number))?;
+        let done = commits().find(|(name, commit)| *name == slot.name() && commit.metadata() == DONE);
+        let offsets = slot.log_start()?.max(done.map_or(0, |(_, commit)| commit.offset()))..slot.high_watermark()?;
+        let mut cancellations = BTreeSet::<ScheduledId>::new();
+        for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled(entry)))?;
+        for_each_entry(&slot, offsets, |entry| {
+            let is_sent = number == slot_of(progress.hour) && progress.covers((entry.timestamp(), entry.offset()));
+            if entry.timestamp() <= now
+                && !is_sent
+                && let Some(scheduled) = Scheduled::read(entry, number)
+                && !cancellations.contains(&scheduled.id)
+                && !deletions.is_void(scheduled.topic, number, entry.offset())
+            {
+                visit(&scheduled, entry);
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn for_each_entry(
+    slot: &Partition,
+    mut offsets: std::ops::Range<Offset>,
+    mut visit: impl FnMut(&Record<'_>),
+) -> Result<()> {
+    while !offsets.is_empty() {
+        let entries = read_past_damage(slot, offsets.start)?;
+        for entry in &entries {
+            visit(&entry);
+        }
+        offsets.start = entries.next_offset().max(offsets.start + 1);
+    }
+    Ok(())
+}
