@@ -396,6 +396,7 @@ impl RemoteConsumer {
             match self.next.take() {
                 None | Some(Taken::Nothing | Taken::Record) => return Ok(records),
                 Some(Taken::Failed(error)) => return Err(error),
+                Some(Taken::Unreadable(error)) => return Err(self.rewind_to_unreadable(error)),
                 Some(Taken::Ended(error)) => {
                     self.failures.end_with(error.clone());
                     return Err(error);

@@ -14,6 +14,7 @@ use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
 
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
+use super::corruption::is_unreadable;
 use super::headers::headers_of;
 use super::link::{ANSWER_MAX, Admin, CATCH_UP, Failure, Outcome, cluster_error};
 use super::threads::ask_until;
@@ -63,6 +64,8 @@ struct Copy {
     time: Option<Timestamp>,
     /// Whether its place is to be written down.
     has_moved: bool,
+    /// Set while the batch at `next` is corrupt. The partition is not read meanwhile.
+    blocked: Option<Error>,
 }
 
 /// A record that has come.
@@ -103,8 +106,16 @@ impl<'a> Copying<'a> {
                 if !self.copies.contains_key(&there) {
                     let next = self.place(&there, partition)?;
                     let partition = Arc::clone(partition);
-                    let copy =
-                        Copy { partition, next, waiting: Vec::new(), bytes: 0, end: next, time: None, has_moved: true };
+                    let copy = Copy {
+                        partition,
+                        next,
+                        waiting: Vec::new(),
+                        bytes: 0,
+                        end: next,
+                        time: None,
+                        has_moved: true,
+                        blocked: None,
+                    };
                     self.copies.insert(there, copy);
                     has_new = true;
                 }
@@ -164,6 +175,7 @@ impl<'a> Copying<'a> {
     /// The place by what is in the directory, unless the copy is new, and the last record that was copied, if it is still there.
     fn known_place(&self, partition: &Arc<Partition>) -> Result<(Option<Offset>, Option<Records>)> {
         let end = partition.log_end()?;
+        partition.sync_to(end)?; // the last batch of a failed session may not be visible yet
         let name = partition.name();
         let committed = self.engine.coordinator.describe(&self.group).ok().and_then(|group| {
             let known = group.offsets.into_iter().find(|offset| offset.partition == *name)?.committed?;
@@ -233,11 +245,20 @@ impl<'a> Copying<'a> {
         topics.sort();
         topics.dedup();
         for topic in topics {
-            let partitions: Vec<_> = self.copies.keys().filter(|name| name.topic() == topic).cloned().collect();
-            self.assign(partitions.iter())?;
-            let mut open: HashSet<_> = partitions.iter().map(|name| name.partition()).collect();
+            let mut open = self.assign_topic(&topic)?;
             while !open.is_empty() {
-                let (end, count) = self.copy_next(ANSWER_MAX)?;
+                let (end, count) = match self.take(ANSWER_MAX)? {
+                    Taken::Nothing => {
+                        return Err(Failure::Passing(cluster_error("no answer while it reads a topic", true)));
+                    }
+                    Taken::End(partition) => (Some(partition), 0),
+                    Taken::Record(end, stored) => (end, stored),
+                    Taken::Unreadable => {
+                        let stored = self.block_unreadable(|name| name.topic() == topic)?;
+                        open = self.assign_topic(&topic)?;
+                        (None, stored)
+                    }
+                };
                 if let Some(end) = end {
                     open.remove(&end);
                 }
@@ -251,11 +272,55 @@ impl<'a> Copying<'a> {
         Ok(true)
     }
 
+    /// Starts reading the partitions of a topic that are not blocked, and returns their numbers.
+    fn assign_topic(&self, topic: &str) -> Outcome<HashSet<i32>> {
+        let partitions = || self.readable().filter(|name| name.topic() == topic);
+        self.assign(partitions())?;
+        Ok(partitions().map(TopicPartition::partition).collect())
+    }
+
+    fn readable(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.copies.iter().filter(|(_, copy)| copy.blocked.is_none()).map(|(name, _)| name)
+    }
+
+    /// Stores the records that came before an unreadable batch, and blocks each partition `among` those being read that continues
+    /// with one. Returns the number of stored records. Nothing is assigned afterwards.
+    fn block_unreadable(&mut self, among: impl Fn(&TopicPartition) -> bool) -> Outcome<u64> {
+        let stored = self.store_all()?;
+        self.cluster.leave()?;
+        let mut is_found = false;
+        for (name, copy) in self.copies.iter_mut().filter(|(name, copy)| copy.blocked.is_none() && among(name)) {
+            copy.blocked = self.cluster.check_readable(name, copy.next)?;
+            is_found |= copy.blocked.is_some();
+        }
+        if is_found {
+            Ok(stored)
+        } else {
+            Err(Failure::Passing(cluster_error("a batch was corrupted in transit", true)))
+        }
+    }
+
+    /// Unblocks the partitions that have become readable. Returns whether any was blocked; nothing is assigned in that case.
+    pub(super) fn retry_blocked(&mut self) -> Outcome<bool> {
+        let Some(error) = self.blocked() else { return Ok(false) };
+        tracing::warn!("the mirror retries a partition that it cannot read: {error}");
+        self.cluster.leave()?;
+        for (name, copy) in self.copies.iter_mut().filter(|(_, copy)| copy.blocked.is_some()) {
+            copy.blocked = self.cluster.check_readable(name, copy.next)?;
+        }
+        Ok(true)
+    }
+
+    /// Returns the error of the first blocked partition.
+    pub(super) fn blocked(&self) -> Option<Error> {
+        self.copies.values().filter_map(|copy| copy.blocked.as_ref()).min_by_key(|error| error.partition()).cloned()
+    }
+
     /// Has all partitions sent from now on, for [`copy_some`](Copying::copy_some).
     pub(super) fn follow(&mut self) -> Outcome<()> {
         self.store_all()?;
         self.cluster.leave()?;
-        self.assign(self.copies.keys())
+        self.assign(self.readable())
     }
 
     /// Copies until nothing comes within `wait`, or for a short while, and returns the number of records that were stored.
@@ -266,24 +331,20 @@ impl<'a> Copying<'a> {
                 Taken::Nothing => break,
                 Taken::End(_) => {}
                 Taken::Record(_, count) => stored += count,
+                Taken::Unreadable => {
+                    stored += self.block_unreadable(|_| true)?;
+                    self.follow()?;
+                }
             }
         }
         Ok(stored + self.store_all()?)
-    }
-
-    /// The partition whose end has been reached, if one has, and the number of records that were stored.
-    fn copy_next(&mut self, wait: Duration) -> Outcome<(Option<i32>, u64)> {
-        match self.take(wait)? {
-            Taken::Nothing => Err(Failure::Passing(cluster_error("no answer while it reads a topic", true))),
-            Taken::End(partition) => Ok((Some(partition), 0)),
-            Taken::Record(end, stored) => Ok((end, stored)),
-        }
     }
 
     fn take(&mut self, wait: Duration) -> Outcome<Taken> {
         let message = match self.cluster.reader.poll(wait) {
             None => return Ok(Taken::Nothing),
             Some(Err(KafkaError::PartitionEOF(partition))) => return Ok(Taken::End(partition)),
+            Some(Err(error)) if is_unreadable(&error) => return Ok(Taken::Unreadable),
             Some(message) => message.map_err(|error| self.cluster.failed("read", &error))?,
         };
         let name = TopicPartition::new(message.topic(), message.partition());
@@ -351,6 +412,8 @@ enum Taken {
     End(i32),
     /// A record, with the number of its partition if it reaches the measured end, after which so many were stored.
     Record(Option<i32>, u64),
+    /// Some partition continues with a batch that cannot be read.
+    Unreadable,
 }
 
 impl Copy {

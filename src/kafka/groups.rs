@@ -11,7 +11,7 @@ use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::copying::Copying;
-use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error, reading};
+use super::link::{ANSWER_MAX, Admin, Failure, Link, Outcome, cluster_error, reading};
 use super::source::{Part, Source};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
@@ -35,12 +35,12 @@ pub(super) struct Translated {
 pub(super) fn to_cluster(
     engine: &Engine,
     config: &MirrorConfig,
-    cluster: &Admin,
+    link: &mut Link,
     source: &Source,
 ) -> Outcome<Translated> {
     let mut translated = Translated::default();
     for group in engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(OWN_PREFIX)) {
-        let (name, mut places) = (&group.listing.group, TopicPartitionList::new());
+        let (cluster, name, mut places) = (link.cluster(), &group.listing.group, TopicPartitionList::new());
         let refused = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => has_members(name),
             _ => cluster.failed(&format!("commit for group {name}"), &error),
@@ -87,7 +87,12 @@ pub(super) fn to_cluster(
             translated.ahead.push(name.clone());
             continue;
         }
+        // The plain commit fails if the group has members. The transactional one survives a power cut.
         committer.commit(&places, CommitMode::Sync).map_err(refused)?;
+        let metadata = committer
+            .group_metadata()
+            .ok_or_else(|| Failure::Passing(cluster_error(format!("could not commit for group {name}"), true)))?;
+        link.commit_offsets(&places, &metadata)?;
         translated.count += 1;
     }
     Ok(translated)
@@ -182,6 +187,9 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
             return Err(has_members(group.name()));
         }
         engine.coordinator.alter_offsets(group.name(), &places).map_err(Failure::Lasting)?;
+        // The command reports the group as moved, so the commit must survive a power cut in every mode.
+        let offsets = engine.coordinator.offsets_partition(group.name()).map_err(Failure::Lasting)?;
+        offsets.sync_to(Offset::MAX).map_err(Failure::Lasting)?;
         translated.count += 1;
     }
     Ok(translated)

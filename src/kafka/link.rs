@@ -6,7 +6,7 @@ use std::time::Duration;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::{ClientContext, DefaultClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, ConsumerGroupMetadata};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::metadata::{Metadata, MetadataTopic};
@@ -17,6 +17,7 @@ use uuid::Uuid;
 use super::backlog::OWN_PREFIX;
 use super::config::{FIXED, MirrorConfig};
 use super::copying::PLACE;
+use super::corruption::is_unreadable;
 use super::flush::flush;
 use super::refusal::is_moving;
 use super::threads::ask_until;
@@ -195,6 +196,12 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
         TransactionalIdAuthorizationFailed,
         UnsupportedFeature,
     ];
+    if is_unreadable(error) {
+        return Failure::Lasting(cluster_error(
+            format!("could not {what}: a batch is corrupt or unreadable: {error}"),
+            false,
+        ));
+    }
     let code = if let KafkaError::AdminOp(code) = error { Some(*code) } else { error.rdkafka_error_code() };
     let is_fatal = matches!(error, KafkaError::Transaction(error) if error.is_fatal());
     let is_refused = said.as_deref().is_some_and(is_login_refused);
@@ -216,6 +223,7 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
 pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("fetch.wait.max.ms", "10"); // who asks wants to know what is there
+    client.set("check.crcs", "true"); // off by default in librdkafka
     properties.iter().for_each(|(key, value)| _ = client.set(key, value));
     FIXED.iter().for_each(|(key, value)| _ = client.set(*key, *value)); // the others may be meant for an application's clients
     client
@@ -548,6 +556,19 @@ impl Link {
         self.producer.context().refused.lock().clear();
         *self.producer.context().said.lock() = None;
         self.producer.begin_transaction().map_err(|error| self.failed("begin", &error))
+    }
+
+    /// Commits a group's offsets in a transaction. A thalweg server syncs such a commit whatever its `offsets.topic.durability`.
+    pub(super) fn commit_offsets(
+        &mut self,
+        offsets: &TopicPartitionList,
+        group: &ConsumerGroupMetadata,
+    ) -> Outcome<()> {
+        self.begin()?;
+        self.producer
+            .send_offsets_to_transaction(offsets, group, ANSWER_MAX)
+            .and_then(|()| self.producer.commit_transaction(ANSWER_MAX))
+            .map_err(|error| self.failed("commit the offsets of a group", &error))
     }
 
     /// Takes back what was sent since [`begin`](Link::begin).

@@ -315,8 +315,8 @@ impl Mirror {
         if self.config.groups && !source.parts.is_empty() {
             // The cluster shows a transaction a moment after it is committed. The next session begins after that.
             drop(link);
-            let (settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
-            let groups = groups::to_cluster(&self.engine, &self.config, settled.cluster(), &source)?;
+            let (mut settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
+            let groups = groups::to_cluster(&self.engine, &self.config, &mut settled, &source)?;
             self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
         }
         Ok(())
@@ -406,28 +406,35 @@ impl Mirror {
                 let topics: HashSet<_> = copying.places().map(|(name, ..)| name.topic().to_owned()).collect();
                 let lost = std::mem::take(&mut copying.lost);
                 self.note(|stats| (stats.topics, stats.lost) = (topics.len() as u64, stats.lost + lost));
-                if has_new && end == End::Never {
+                let was_blocked = copying.retry_blocked()?;
+                if (has_new || was_blocked) && end == End::Never {
                     copying.follow()?;
                 }
                 let is_refresh = next_refresh <= self.now();
                 copying.write_places(is_refresh).map_err(Failure::Passing)?;
                 let measured = copying.measure()?;
                 self.note_measured(measured);
-                if measured.0 == 0 {
-                    self.note(|stats| stats.failure = None);
+                if measured.0 == 0 || was_blocked {
+                    self.note(|stats| stats.failure = copying.blocked());
                 }
                 next_refresh = if is_refresh { self.now() + REFRESH } else { next_refresh };
                 next_look = self.now() + LOOK;
             }
             if end == End::Done {
-                if copying.copy_to_end(stored)? {
+                if copying.copy_to_end(stored)? && copying.blocked().is_none() {
                     self.note_measured((0, None));
                 }
                 break;
             }
             stored(copying.copy_some(STEP)?);
+            if let Some(error) = copying.blocked() {
+                self.note(|stats| stats.failure = Some(error));
+            }
         }
         copying.write_places(false).map_err(Failure::Passing)?;
+        if let Some(error) = copying.blocked().filter(|_| end == End::Done) {
+            return Err(Failure::Lasting(error));
+        }
         if end == End::Done && self.config.groups && self.goes_on() {
             let groups = groups::from_cluster(&self.engine, &self.config, &copying)?;
             self.note(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));

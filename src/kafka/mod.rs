@@ -13,6 +13,7 @@ mod backlog;
 mod cluster;
 mod config;
 mod copying;
+mod corruption;
 #[allow(unsafe_code, reason = "one call of librdkafka, with the proof beside it")]
 mod flush;
 mod groups;

@@ -17,6 +17,7 @@ use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
 use super::cluster::{Connection, NoSchemas};
+use super::corruption::is_unreadable;
 use super::link::{ANSWER_MAX, Failure, cluster_error, wrong};
 use super::refusal::{general_error, group_error, is_moving};
 use super::threads::{Worker, ask_until};
@@ -168,6 +169,9 @@ impl KafkaReader {
         };
         if matches!(error, KafkaError::MessageConsumptionFatal(_)) {
             return Some(Taken::Ended(self.failed("read", error)));
+        }
+        if is_unreadable(error) {
+            return Some(Taken::Unreadable(self.failed("read", error)));
         }
         match error.rdkafka_error_code() {
             Some(AutoOffsetReset | OffsetOutOfRange) => Some(Taken::OutOfRange),
@@ -439,6 +443,11 @@ impl Reader for KafkaReader {
     fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
         let _reading = self.connection.reading.lock();
         self.connection.admin.timestamp_at(partition, offset).map_err(Failure::into_error)
+    }
+
+    fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>> {
+        let _reading = self.connection.reading.lock();
+        self.connection.admin.check_readable(partition, offset).map_err(Failure::into_error)
     }
 
     fn partitions(&self, topic: &str) -> Result<Option<i32>> {

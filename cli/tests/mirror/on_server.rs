@@ -603,3 +603,63 @@ fn no_error_repeats_the_value_of_a_setting() {
         assert!(!errors.is_empty() && !(out + &errors).contains("SECRET"), "{errors}");
     }
 }
+
+/// A server whose topic `t` has a flipped bit in its second batch, and whose topic `u` is intact.
+fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
+    let (dir, broker) = local();
+    broker.create_topic("u", 1, TopicConfig::new()).unwrap();
+    for (topic, value) in [("t", "before"), ("t", "corrupt"), ("t", "after"), ("u", "other")] {
+        put(&broker, topic, &[value]);
+    }
+    broker.close().unwrap();
+    let segment = dir.path().join("t-0/00000000000000000000.log");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(7).position(|value| value == b"corrupt").unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    (thalweg::server::Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker, dir)
+}
+
+#[track_caller]
+fn assert_second_batch_is_corrupt(error: &thalweg::Error) {
+    assert!(matches!(error.kind(), ErrorKind::CorruptRecord { offset: 1, .. }), "{error}");
+    assert_eq!(error.partition(), Some(&first("t")));
+}
+
+#[test]
+fn a_corrupt_batch_of_the_cluster_is_reported_and_stops_only_its_partition() {
+    let (cluster, dir) = (corrupt_cluster(), tempfile::tempdir().unwrap());
+    let broker = Broker::open(dir.path()).unwrap();
+    let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.0.local_addr().to_string())).unwrap();
+    assert_second_batch_is_corrupt(&mirror.run_once().unwrap_err());
+    assert_eq!([values(&broker, "t"), values(&broker, "u")], [["before"], ["other"]]);
+    put(&cluster.1, "u", &["more"]);
+    let mirror = broker.mirror(MirrorConfig::from_cluster(cluster.0.local_addr().to_string())).unwrap();
+    running(&mirror, |_| eventually(|| values(&broker, "u").len() == 2 && mirror.stats().failure.is_some())).unwrap();
+    assert_eq!(values(&broker, "t"), ["before"]);
+}
+
+#[test]
+fn a_consumer_of_a_cluster_reports_a_corrupt_batch_until_it_seeks_past_it() {
+    let server = corrupt_cluster();
+    let cluster = thalweg::kafka::Cluster::connect(server.0.local_addr().to_string()).unwrap();
+    let mut consumer = cluster.consumer(thalweg::ConsumerConfig::new()).unwrap();
+    consumer.assign(&[first("t")]).unwrap();
+    consumer.seek(&first("t"), 0).unwrap();
+    let (mut offsets, mut errors) = (Vec::new(), 0);
+    eventually(|| {
+        match consumer.poll(Duration::from_millis(100)) {
+            Ok(records) => offsets.extend(records.iter().map(|record| record.offset())),
+            Err(error) => {
+                assert_second_batch_is_corrupt(&error);
+                errors += 1;
+                if errors == 2 {
+                    consumer.seek(&first("t"), 2).unwrap();
+                }
+            }
+        }
+        offsets.len() == 2
+    });
+    assert_eq!((offsets, errors), (vec![0, 2], 2));
+}

@@ -73,6 +73,14 @@ impl RemoteConsumer {
         Ok(())
     }
 
+    /// Rewinds the reader to the positions, so that the error repeats until the application seeks past the batch or pauses its
+    /// partition. Returns an error that names both, or `unlocated` if the batch is not found again.
+    pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
+        self.places.values_mut().for_each(|place| place.is_read = false);
+        let mut positions = self.places.iter().filter(|(_, place)| !place.is_paused);
+        positions.find_map(|(name, place)| self.reader.check_readable(name, place.offset()?).ok()?).unwrap_or(unlocated)
+    }
+
     /// Finds out where these partitions are read on: what is committed, else where the policy leads.
     pub(super) fn resolve(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         let is_open = |name: &&TopicPartition| {

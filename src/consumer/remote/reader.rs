@@ -58,6 +58,9 @@ pub(crate) trait Reader: Send + Sync {
     /// The time of the record at an offset, or behind it.
     fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
 
+    /// Reads the batch at an offset, and returns its error if it is corrupt.
+    fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>>;
+
     /// Number of partitions; `None` if there is no such topic.
     fn partitions(&self, topic: &str) -> Result<Option<i32>>;
 
@@ -103,6 +106,8 @@ pub(crate) enum Taken {
     Released(Vec<TopicPartition>),
     /// A partition was to be read at an offset that it does not have.
     OutOfRange,
+    /// Some partition continues with a batch that cannot be read. The reader may have skipped it.
+    Unreadable(Error),
     Failed(Error),
     /// Nothing works any more.
     Ended(Error),

@@ -1,0 +1,51 @@
+//! Batches of a cluster that cannot be read.
+//!
+//! librdkafka reports such a batch once and may then continue after it. Its Rust binding drops the partition from the report. A reader
+//! that gets one must therefore discard what follows, and can find the partition by reading each one alone.
+
+use rdkafka::consumer::Consumer;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
+
+use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error};
+use crate::error::{Error, ErrorKind};
+use crate::types::{Offset, TopicPartition};
+
+/// Whether a poll has met a batch that the client or the broker cannot read.
+pub(super) fn is_unreadable(error: &KafkaError) -> bool {
+    reason(error).is_some()
+}
+
+fn reason(error: &KafkaError) -> Option<&'static str> {
+    let KafkaError::MessageConsumption(code) = error else { return None };
+    match code {
+        RDKafkaErrorCode::BadMessage => Some("the cluster sent a batch with a wrong checksum or structure"),
+        RDKafkaErrorCode::BadCompression => Some("the cluster sent a batch that cannot be decompressed"),
+        RDKafkaErrorCode::NotImplemented => Some("the cluster sent a batch in a format or codec that this build lacks"),
+        RDKafkaErrorCode::InvalidMessage => Some("the cluster reports that its batch is corrupt"),
+        _ => None,
+    }
+}
+
+impl Admin {
+    /// Reads a partition at `offset`, and returns the error of its next batch if that is unreadable. The caller must have exclusive
+    /// use of the reader, with nothing assigned.
+    pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Option<Error>> {
+        let failed = |error: KafkaError| self.failed("check a batch", &error);
+        let mut list = TopicPartitionList::new();
+        list.add_partition_offset(partition.topic(), partition.partition(), At::Offset(offset)).map_err(failed)?;
+        self.reader.assign(&list).map_err(failed)?;
+        let found = match self.reader.poll(ANSWER_MAX) {
+            None => Err(Failure::Passing(cluster_error("no response while it checks a batch", true))),
+            Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
+            Some(Err(error)) => match reason(&error).map(str::to_owned) {
+                Some(reason) => {
+                    Ok(Some(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition)))
+                }
+                None => Err(failed(error)),
+            },
+        };
+        self.leave()?;
+        found
+    }
+}
