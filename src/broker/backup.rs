@@ -10,7 +10,7 @@ use super::directory::{DataDirectory, sync_parents};
 use crate::error::{Error, Result};
 use crate::log::copy_file;
 use crate::sys::{Disk, OpenMode, SyncPoint};
-use crate::topic::{CLOCKS, CheckpointReport, META_PROPERTIES, Topics};
+use crate::topic::{BACKUP_MARK, CLOCKS, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics};
 
 /// Copies what readers of `topics` see into `target`, which is a data directory then that was closed in order. It is built
 /// beside and renamed at the end, so that a crash leaves no copy that only looks whole.
@@ -32,6 +32,23 @@ pub(super) fn copy_directory(directory: &DataDirectory, topics: &Topics, target:
         let _ = disk.remove_dir(&beside); // a leftover that nobody takes for a checkpoint
     }
     copied
+}
+
+/// Whether the directory is a backup whose open transactions have yet to be aborted.
+pub(super) fn has_backup_mark(directory: &DataDirectory) -> Result<bool> {
+    let mark = directory.path.join(BACKUP_MARK);
+    match directory.disk.entry(&mark) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::io("look for", &mark, error)),
+    }
+}
+
+/// Lets later transactions survive restarts. Durable when it returns.
+pub(super) fn remove_backup_mark(directory: &DataDirectory) -> Result<()> {
+    let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARK));
+    let removed = disk.remove_file(&mark).and_then(|()| disk.sync_dir(&directory.path, SyncPoint::CleanMarkRemoved));
+    removed.map_err(|error| Error::io("remove", &mark, error))
 }
 
 /// The target must be missing or empty, and not a part of what is copied.
@@ -114,6 +131,12 @@ fn build(directory: &DataDirectory, topics: &Topics, beside: &Path) -> Result<Ch
     copy_file(disk, &directory.path.join(CLOCKS), &clocks)
         .and_then(|is_there| if is_there { sync(disk, &clocks) } else { Ok(()) })
         .map_err(|error| Error::io("copy", &clocks, error))?;
+    if topics.get(TRANSACTION_STATE_TOPIC).is_ok() {
+        let mark = beside.join(BACKUP_MARK);
+        disk.open(&mark, OpenMode::Create)
+            .and_then(|file| file.sync(SyncPoint::Backup))
+            .map_err(|error| Error::io("create", &mark, error))?;
+    }
     directory.mark_clean_at(beside)?; // syncs the directory
     Ok(report)
 }

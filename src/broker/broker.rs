@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::backup::copy_directory;
+use super::backup::{copy_directory, has_backup_mark, remove_backup_mark};
 use super::directory::DataDirectory;
 use super::engine::Engine;
 use super::producer_ids::ProducerIds;
@@ -17,8 +17,8 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, OpenFiles, Process, RealDisk, Reserve};
 use crate::topic::{
-    CheckpointReport, Compaction, Deadlines, FetchLimits, Flusher, Partition, RecoveryReport, Task, Timer,
-    TopicDescription, TopicPlace, Topics,
+    CheckpointReport, Compaction, Deadlines, FetchLimits, Flusher, Partition, RecoveryReport, Timer, TopicDescription,
+    TopicPlace, Topics,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -160,9 +160,14 @@ impl Broker {
         let is_cut = |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
         let may_have_lost = |partition: &_| !directory.clean || is_cut(partition);
         // Before the groups are read: which of their offsets count depends on it.
-        let transactions = TransactionCoordinator::open(&topics, &clock, &lingering, &config)?;
+        let is_backup = has_backup_mark(&directory)?;
+        let transactions = TransactionCoordinator::open(&topics, &clock, &lingering, &config, is_backup)?;
+        if is_backup && !transactions.has_unrecorded_abort() {
+            remove_backup_mark(&directory)?;
+        }
+        let resumed = transactions.resumed_producers();
         // By the timer whose work may take as long as the disk likes: groups are recorded.
-        let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, may_have_lost)?;
+        let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, &resumed, may_have_lost)?;
         transactions.begin(&coordinator);
         let known = (&topics, &coordinator);
         let (shares, clamped_shares) = ShareGroups::open(known, &clock, &lingering, &config, may_have_lost)?;
@@ -382,7 +387,7 @@ impl Broker {
         self.engine.shares.close();
         self.engine.coordinator.close();
         self.engine.lingering.run_now(&*self.engine.clock); // producers hand over what they hold
-        self.engine.transactions.run(self.engine.clock.instant()); // and what they leave open is aborted
+        self.engine.transactions.close(); // and what they leave open is aborted
         let closed = self.engine.topics.close();
         self.engine.topics.close_files();
         self.engine.producer_ids.close();

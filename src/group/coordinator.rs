@@ -1,6 +1,6 @@
 //! The coordinator: runs the group machine over the topic `__consumer_offsets`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::result;
 use std::time::Instant;
 
@@ -57,7 +57,8 @@ pub(super) struct CoordinatorState {
 impl Coordinator {
     /// Replays `__consumer_offsets`, if it is there. Also returns the number of committed offsets that lay behind the
     /// end of their partition and were set back to it: where `may_have_lost` says that the end of the partition may be
-    /// gone, such an offset counts records that were lost; elsewhere somebody wanted it there.
+    /// gone, such an offset counts records that were lost; elsewhere somebody wanted it there. `resumed` has the
+    /// ids of the producers whose transactions continue.
     ///
     /// # Errors
     ///
@@ -68,23 +69,21 @@ impl Coordinator {
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
+        resumed: &HashSet<i64>,
         may_have_lost: impl Fn(&TopicPartition) -> bool,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = OffsetsLog::new(Arc::clone(topics), Arc::clone(clock), settings);
         let mut machine = GroupMachine::new(settings.clone());
         let instant = clock.instant();
-        log.replay(|record, timestamp| machine.apply(record, Now { instant, timestamp }))?;
+        let mut unsettled = Unsettled::default();
+        unsettled.pending =
+            log.replay(resumed, |record, timestamp| machine.apply(record, Now { instant, timestamp }))?;
         let coordinator = Arc::new(Coordinator {
             topics: Arc::clone(topics),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             log,
-            state: Mutex::new(CoordinatorState {
-                machine,
-                unsettled: Unsettled::default(),
-                calls: HashMap::new(),
-                next_call: 0,
-            }),
+            state: Mutex::new(CoordinatorState { machine, unsettled, calls: HashMap::new(), next_call: 0 }),
             links: Mutex::default(),
             preparations: Mutex::default(),
         });
@@ -107,7 +106,8 @@ impl Coordinator {
         let count = records.len();
         let written = records.into_iter().map(|(group, record)| self.write(&group, true, |_, _| Ok(vec![record])));
         let written: Vec<_> = written.collect::<Result<_>>()?; // all of them first: one sync is enough for a partition
-        written.iter().try_for_each(|written| written.wait()).map(|()| count)
+        written.iter().try_for_each(|written| written.wait())?;
+        Ok(count + self.clamp_pending(log_end)?)
     }
 
     /// Makes somebody who can join a group. `waiter` is woken when the group wants something or answers.

@@ -1,13 +1,14 @@
 //! The topic `__consumer_offsets` as the coordinator uses it: where a group has its records, and how they get there.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
+use super::pending::Pending;
 use super::record::{CoordinatorRecord, partition_for_group};
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::Appended;
-use crate::record::{BatchBuilder, Compression, ProducerEpoch};
+use crate::log::{Appended, FetchBudget};
+use crate::record::{BatchBuilder, Compression, ProducerEpoch, Record};
 use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition, Topic, Topics};
 use crate::types::{Durability, Offset, Timestamp};
@@ -46,7 +47,7 @@ impl OffsetsLog {
     }
 
     /// Hands every record to `apply`, with its timestamp, each partition's in order, but for those that were part of an aborted
-    /// transaction.
+    /// or open transaction. Returns the offsets in the open transactions of the `resumed` producers.
     ///
     /// A partition that is damaged keeps the others from nothing.
     ///
@@ -54,27 +55,34 @@ impl OffsetsLog {
     ///
     /// Why something could not be read that the next open can read. Nothing may be appended anywhere before that: committed
     /// offsets behind what a crash has left could not be told from others any more.
-    pub(super) fn replay(&mut self, mut apply: impl FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
+    pub(super) fn replay(
+        &mut self,
+        resumed: &HashSet<i64>,
+        mut apply: impl FnMut(CoordinatorRecord, Timestamp),
+    ) -> Result<Pending> {
+        let mut pending = Pending::default();
         let topic = match self.existing_topic() {
             Ok(Some(topic)) => topic,
-            Ok(None) => return Ok(()),
+            Ok(None) => return Ok(pending),
             Err(error) if matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => return Err(error),
             // Damage is there at the next open, too: whoever needs a group is told, and the other topics work.
-            Err(_) => return Ok(()),
+            Err(_) => return Ok(pending),
         };
         for partition in topic.partitions() {
-            if partition.last_stable_offset().ok() < partition.high_watermark().ok() {
+            if partition.log().is_ok_and(|log| log.unstable_producers().iter().any(|id| !resumed.contains(id))) {
                 let reason = "a transaction with offsets could not be ended when the broker was opened, and nobody knows \
                               whether they count: see to what was reported, and open it again";
                 self.failed.insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
             }
-            let Err(error) = replay(partition, &mut apply) else { continue };
+            let replayed =
+                replay(partition, &mut apply).and_then(|()| replay_pending(partition, resumed, &mut pending));
+            let Err(error) = replayed else { continue };
             if partition.log().is_ok() && !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) {
                 return Err(error);
             }
             self.failed.insert(partition.name().partition(), error);
         }
-        Ok(())
+        Ok(pending)
     }
 
     /// Gives the topic the settings that this version would make it with: it may come from another one, or from Kafka.
@@ -243,7 +251,7 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
         }
         began = Some(offset);
         while offset < end {
-            match read(partition, offset, apply) {
+            match read(partition, offset, &mut |decoded, record| apply(decoded, record.timestamp())) {
                 Ok(next) if next <= offset => return Ok(()), // nothing visible is left
                 Ok(next) => offset = next,
                 // Compaction has left nothing there.
@@ -258,19 +266,58 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
     }
 }
 
+/// Adds the offsets in the open transactions of the `resumed` producers to `pending`, unless a later commit has replaced them.
+fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut Pending) -> Result<()> {
+    let (log, unstable) = (partition.log()?, partition.last_stable_offset()?..partition.high_watermark()?);
+    let mut open = Vec::new();
+    log.for_each_batch(unstable.clone(), |batch| {
+        if let Some(id) = batch.producer_id().filter(|id| resumed.contains(id))
+            && log.transaction_start(id).is_some_and(|start| start <= batch.base_offset())
+        {
+            open.push((batch.base_offset(), ProducerEpoch { id, epoch: batch.producer_epoch() }));
+        }
+    })?;
+    let mut found = Vec::new();
+    for (offset, producer) in open {
+        let one_batch = FetchBudget { bytes_max: 0, at_least_one: true, crosses_segments: false };
+        for record in &log.fetch(offset, one_batch)?.decode(true)? {
+            found.push((record.offset(), Some(producer), decode(partition, &record)?));
+        }
+    }
+    let mut offset = unstable.start;
+    while offset < unstable.end {
+        let next = read(partition, offset, &mut |decoded, record| found.push((record.offset(), None, decoded)))?;
+        offset = next.max(offset + 1);
+    }
+    found.sort_unstable_by_key(|(offset, ..)| *offset);
+    for (_, producer, record) in found {
+        match producer {
+            Some(producer) => pending.add(producer, record),
+            None => pending.supersede(&record),
+        }
+    }
+    Ok(())
+}
+
 /// Reads some records, and returns the offset behind them.
-fn read(partition: &Partition, offset: Offset, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<Offset> {
+fn read(
+    partition: &Partition,
+    offset: Offset,
+    apply: &mut impl FnMut(CoordinatorRecord, &Record<'_>),
+) -> Result<Offset> {
     let bytes_max = partition.fetch_limits().bytes_max.min(SEGMENT_BYTES as usize);
     let records = partition.log()?.fetch_committed_so_far(offset, bytes_max)?.decode(true)?;
     for record in &records {
-        let key = record.key().unwrap_or_default();
-        let decoded = CoordinatorRecord::decode(key, record.value()).map_err(|malformed| {
-            let kind = ErrorKind::CorruptRecord { offset: record.offset(), reason: malformed.to_string() };
-            Error::new(kind).in_partition(partition.name())
-        })?;
-        apply(decoded, record.timestamp());
+        apply(decode(partition, &record)?, &record);
     }
     Ok(records.next_offset())
+}
+
+fn decode(partition: &Partition, record: &Record<'_>) -> Result<CoordinatorRecord> {
+    CoordinatorRecord::decode(record.key().unwrap_or_default(), record.value()).map_err(|malformed| {
+        let kind = ErrorKind::CorruptRecord { offset: record.offset(), reason: malformed.to_string() };
+        Error::new(kind).in_partition(partition.name())
+    })
 }
 
 #[cfg(test)]

@@ -6,19 +6,20 @@
 use std::collections::HashMap;
 
 use super::record::CoordinatorRecord;
+use crate::record::ProducerEpoch;
 use crate::types::TopicPartition;
 
 /// By group and partition: the producers and their records, in the order of the log.
 #[derive(Debug, Default)]
-pub(super) struct Pending(HashMap<(String, TopicPartition), Vec<(i64, CoordinatorRecord)>>);
+pub(super) struct Pending(HashMap<(String, TopicPartition), Vec<(ProducerEpoch, CoordinatorRecord)>>);
 
 impl Pending {
     /// Takes note of a record that was appended in a producer's transaction.
-    pub(super) fn add(&mut self, producer_id: i64, record: CoordinatorRecord) {
+    pub(super) fn add(&mut self, producer: ProducerEpoch, record: CoordinatorRecord) {
         let Some((group, partition)) = record.committed_partition() else { return };
         let records = self.0.entry((group.to_owned(), partition)).or_default();
-        records.retain(|(id, _)| *id != producer_id);
-        records.push((producer_id, record));
+        records.retain(|(other, _)| other.id != producer.id);
+        records.push((producer, record));
     }
 
     /// Takes note of a record that was appended in no transaction.
@@ -34,7 +35,7 @@ impl Pending {
     pub(super) fn end(&mut self, producer_id: i64, commits: bool) -> Vec<CoordinatorRecord> {
         let mut counting = Vec::new();
         self.0.retain(|_, records| {
-            match records.iter().position(|(id, _)| *id == producer_id) {
+            match records.iter().position(|(producer, _)| producer.id == producer_id) {
                 Some(at) if commits => counting.extend(records.drain(..=at).next_back().map(|(_, record)| record)),
                 Some(at) => _ = records.remove(at),
                 None => {}
@@ -42,6 +43,11 @@ impl Pending {
             !records.is_empty()
         });
         counting
+    }
+
+    /// Returns each record with its producer.
+    pub(super) fn records(&self) -> impl Iterator<Item = &(ProducerEpoch, CoordinatorRecord)> {
+        self.0.values().flatten()
     }
 
     /// Group and partition of each.

@@ -5,12 +5,13 @@ use std::collections::HashSet;
 use super::coordinator::{Coordinator, in_their_topics};
 use super::event::{MemberIdentity, Refusal};
 use super::modern::BrokerTopics;
+use super::record::CoordinatorRecord;
 use crate::client::OffsetAndMetadata;
 use crate::error::Result;
 use crate::record::ProducerEpoch;
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::TopicPartition;
+use crate::types::{Offset, TopicPartition};
 
 /// Offsets that count if a transaction is committed.
 #[derive(Debug)]
@@ -29,13 +30,14 @@ impl Coordinator {
         self.log.partition(group)
     }
 
-    /// Appends offsets to the group's `partition`, which is in the producer's transaction. They are synced with its commit.
+    /// Appends offsets to the group's `partition`, which is in the producer's transaction. Returns the offset after them, or `None`
+    /// if there was nothing to append. They are not synced.
     pub(crate) fn commit_in_transaction(
         &self,
         producer: ProducerEpoch,
         partition: &Arc<Partition>,
         commit: &TransactionalCommit<'_>,
-    ) -> std::result::Result<(), Refusal> {
+    ) -> std::result::Result<Option<Offset>, Refusal> {
         let TransactionalCommit { group, ref member, may_be_nameless, offsets } = *commit;
         let (mut state, now) = (self.state(), self.now());
         let topic_ids = self.find_topics(offsets).map_err(Refusal::Unwritten)?;
@@ -50,8 +52,28 @@ impl Coordinator {
         };
         let records = in_their_topics(records?, topic_ids);
         let (appended, outcome) = self.log.append_for(Some(producer), partition, &records, false);
-        records.into_iter().take(appended.len()).for_each(|record| state.unsettled.pending.add(producer.id, record));
-        outcome.map_err(Refusal::Unwritten)
+        records.into_iter().take(appended.len()).for_each(|record| state.unsettled.pending.add(producer, record));
+        outcome.map(|()| appended.last().map(|last| last + 1)).map_err(Refusal::Unwritten)
+    }
+
+    /// Lowers offsets in resumed transactions that point past `log_end`, like committed offsets. Otherwise the group would skip the
+    /// records that replace the lost ones. Durable when it returns. Returns the number of offsets that were lowered.
+    pub(super) fn clamp_pending(&self, log_end: impl Fn(&TopicPartition) -> Option<Offset>) -> Result<usize> {
+        let pending: Vec<_> = self.state().unsettled.pending.records().cloned().collect();
+        let mut count = 0;
+        for (producer, mut record) in pending {
+            let Some((group, name)) = record.committed_partition() else { continue };
+            let group = group.to_owned();
+            let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = &mut record else { continue };
+            let Some(end) = log_end(&name).filter(|end| *end < committed.offset) else { continue };
+            committed.offset = end;
+            let Ok(partition) = self.log.partition(&group) else { continue }; // corrupt: the group cannot be used
+            self.log.append_for(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
+            partition.sync_to(partition.log_end()?)?;
+            self.state().unsettled.pending.add(producer, record);
+            count += 1;
+        }
+        Ok(count)
     }
 
     /// The markers behind a producer's offsets are durable.

@@ -3,14 +3,20 @@
 //! A transaction holds readers back from its first batch until its marker is below the high watermark. So the last stable offset
 //! moves only when the high watermark does, and those who wait need no other wake-up.
 
+use std::ops::Range;
+
 use super::aborted_index::AbortedEntry;
 use super::log::Log;
+use super::read::FetchBudget;
 use super::transactions::read_marker;
-use crate::error::Result;
-use crate::record::{Batch, ControlType};
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::{Batch, Batches, ControlType};
 use crate::segment::Segment;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, Ordering};
 use crate::types::Offset;
+
+/// Bytes per read when the records of an open transaction are checked.
+const SCAN_BYTES: usize = 1 << 20;
 
 /// The transactions that this process has to end.
 #[derive(Debug)]
@@ -104,6 +110,66 @@ impl Log {
         let at = list.partition_point(|open| open.first < first);
         list.insert(at, Open { producer_id, first, marker: None });
         self.open_transactions.has_any.store(true, Ordering::Release);
+    }
+
+    /// Returns the first offset of the producer's transaction, unless its marker has been appended.
+    pub(crate) fn transaction_start(&self, producer_id: i64) -> Option<Offset> {
+        let list = self.open_transactions.list.lock();
+        list.iter().find(|open| open.producer_id == producer_id && open.marker.is_none()).map(|open| open.first)
+    }
+
+    /// Returns the producers whose transactions hold back the last stable offset.
+    pub(crate) fn unstable_producers(&self) -> Vec<i64> {
+        let mut list = self.open_transactions.list.lock();
+        forget_ended(&mut list, self.high_watermark());
+        list.iter().map(|open| open.producer_id).collect()
+    }
+
+    /// Whether the producer's open transaction is intact within `offsets`, which start and end with its records. Offsets below the
+    /// log start were deleted on purpose, and are not checked.
+    ///
+    /// Compaction never passes an open transaction, so a missing offset is a lost record, which may have been the producer's.
+    pub(crate) fn has_transaction_records(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
+        let from = offsets.start.max(self.log_start());
+        if offsets.end <= from {
+            return Ok(true);
+        }
+        let mut is_intact =
+            self.transaction_start(producer_id).is_some_and(|start| (offsets.start..=from).contains(&start));
+        let (mut next, mut own_end) = (from, from);
+        self.for_each_batch(from..offsets.end, |batch| {
+            is_intact &= batch.base_offset() <= next;
+            is_intact &= i64::from(batch.record_count()) == batch.next_offset() - batch.base_offset();
+            next = batch.next_offset();
+            if batch.producer_id() == Some(producer_id) {
+                is_intact &= batch.verify_crc().is_ok();
+                own_end = next;
+            }
+        })?;
+        Ok(is_intact && own_end == offsets.end)
+    }
+
+    /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
+    pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
+        let budget = FetchBudget { bytes_max: SCAN_BYTES, at_least_one: true, crosses_segments: true };
+        let mut offset = offsets.start;
+        while offset < offsets.end {
+            let fetched = self.fetch(offset, budget)?;
+            if fetched.next_offset() <= offset {
+                break;
+            }
+            for batch in fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes())) {
+                let (_, batch) = batch.map_err(|(_, malformed)| {
+                    Error::new(ErrorKind::CorruptRecord { offset, reason: malformed.to_string() })
+                        .in_partition(self.partition())
+                })?;
+                if batch.base_offset() < offsets.end {
+                    visit(&batch);
+                }
+            }
+            offset = fetched.next_offset();
+        }
+        Ok(())
     }
 }
 

@@ -192,7 +192,7 @@ impl Transactional {
         let (groups, producer) = (&shared.engine.coordinator, self.producer());
         let partition = groups.offsets_partition(commit.group)?;
         self.append(shared, producer, partition.name(), || {
-            groups.commit_in_transaction(producer, &partition, &commit).map_err(|refusal| match refusal {
+            groups.commit_in_transaction(producer, &partition, &commit).map(drop).map_err(|refusal| match refusal {
                 Refusal::Unwritten(error) => error,
                 Refusal::FencedInstanceId => Error::new(ErrorKind::FencedInstanceId { group: of.group_id.clone() }),
                 refusal => Error::new(ErrorKind::CommitFailed { group: of.group_id.clone() })

@@ -22,6 +22,8 @@ pub(crate) const CLOCKS_BESIDE: &str = "wall-clock.tmp";
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// What becomes that file.
 pub(crate) const METRICS_BESIDE: &str = "thalweg.prom.tmp";
+/// There from the creation of a backup with transactions until an open has aborted those that were open.
+pub(crate) const BACKUP_MARK: &str = "thalweg.backup";
 /// There between a close in order and the next open.
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// Ending of the file that makes a topic exist.

@@ -79,7 +79,7 @@ pub use fetch_future::FetchFuture;
 pub use fetch_options::FetchOptions;
 pub use fetcher::{Fetcher, FetcherFuture};
 pub(crate) use file_names::{
-    CLEAN_SHUTDOWN, CLOCKS, CLOCKS_BESIDE, LEADER_EPOCHS, LOCK, META_PROPERTIES, METRICS, METRICS_BESIDE,
+    BACKUP_MARK, CLEAN_SHUTDOWN, CLOCKS, CLOCKS_BESIDE, LEADER_EPOCHS, LOCK, META_PROPERTIES, METRICS, METRICS_BESIDE,
     OFFSETS_TOPIC_BESIDE, PARTITION_METADATA, PRODUCER_IDS, PRODUCER_IDS_BESIDE, TEMPORARY, TOPIC_COPY,
     TOPIC_FILE_EXTENSION, is_meta_properties, marks_data_directory, topic_of_file,
 };

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use super::acknowledged::AcknowledgedRanges;
 use super::entry::Entry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
@@ -12,7 +13,7 @@ use crate::group::Coordinator;
 use crate::primitive::STRING_LEN_MAX;
 use crate::record::ProducerEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
-use crate::topic::{Timer, Topics};
+use crate::topic::{Task, Timer, Topics};
 use crate::types::TopicPartition;
 
 /// Time between two looks at idle ids, as in Kafka.
@@ -76,6 +77,17 @@ impl TransactionCoordinator {
     /// Adds partitions to the producer's transaction, which begins with the first. It waits for no sync: where a crash takes the
     /// record, the next open finds the transaction in the partitions.
     pub(crate) fn add(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
+        self.add_partitions(id, producer, partitions, false)
+    }
+
+    /// As [`add`](Self::add). If this begins the transaction, `is_resumable` decides whether it continues after a restart.
+    pub(super) fn add_partitions(
+        &self,
+        id: &str,
+        producer: ProducerEpoch,
+        partitions: &[TopicPartition],
+        is_resumable: bool,
+    ) -> Result<()> {
         let entry = self.entry(id)?;
         let mut known = entry.lock_for(producer)?;
         if partitions.iter().all(|partition| known.metadata.partitions.contains(partition)) {
@@ -94,6 +106,7 @@ impl TransactionCoordinator {
             if begins {
                 (metadata.state, metadata.began) = (TransactionState::Ongoing, metadata.updated);
                 metadata.former = None;
+                metadata.acknowledged = is_resumable.then(AcknowledgedRanges::default);
             }
         })?;
         if begins {
@@ -128,6 +141,19 @@ impl TransactionCoordinator {
         {
             *due = self.clock.instant();
             self.timer.wake_at(self, *due);
+        }
+    }
+
+    /// Aborts abandoned transactions, and records all acknowledgements of those that stay open. Closing the topics syncs them.
+    pub(crate) fn close(&self) {
+        self.run(self.clock.instant());
+        for entry in self.all() {
+            let producer = entry.lock().metadata.producer;
+            if let Ok(mut known) = entry.lock_for(producer)
+                && 0 < known.unrecorded_acks
+            {
+                let _ = entry.record(&mut known, |_| {}); // the list may lag
+            }
         }
     }
 

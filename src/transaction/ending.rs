@@ -116,6 +116,7 @@ impl TransactionCoordinator {
         turn.sync()?;
         let mut known = turn.lock();
         (known.metadata, known.due) = (complete, None);
+        known.metadata.acknowledged = None;
         Ok(())
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Known {
     pub(super) metadata: TransactionMetadata,
     /// When the coordinator ends the transaction by itself; `None` if there is none.
     pub(super) due: Option<Instant>,
+    /// Acknowledgements in `metadata` that its last record lacks.
+    pub(super) unrecorded_acks: usize,
     /// The offset behind its last record.
     recorded: Offset,
     is_taken: bool,
@@ -42,7 +44,7 @@ pub(super) struct Turn<'a> {
 impl Entry {
     pub(super) fn new(id: String, log: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
         let recorded = log.log_end().unwrap_or(0);
-        let known = Mutex::new(Known { metadata, due: None, recorded, is_taken: false });
+        let known = Mutex::new(Known { metadata, due: None, unrecorded_acks: 0, recorded, is_taken: false });
         Arc::new(Entry { id, log, known, turn_ended: Condvar::new() })
     }
 
@@ -65,7 +67,8 @@ impl Entry {
     pub(super) fn check(&self, known: &Known, producer: ProducerEpoch) -> Result<()> {
         let present = known.metadata.producer;
         let kind = if known.metadata.former == Some(producer) {
-            let reason = "it was open for longer than transaction.timeout.ms, or when the broker stopped";
+            let reason =
+                "it was open for longer than transaction.timeout.ms, or its records may not have survived a restart";
             ErrorKind::TransactionAbortable { reason }
         } else if producer.id != present.id || known.metadata.state == TransactionState::Dead {
             ErrorKind::InvalidProducerIdMapping { transactional_id: self.id.clone() }
@@ -114,6 +117,7 @@ impl Entry {
         change(&mut changed);
         let value = (changed.state != TransactionState::Dead).then_some(&changed);
         known.recorded = state_log::append(&self.log, &self.id, value)?;
+        known.unrecorded_acks = 0;
         Ok(changed)
     }
 

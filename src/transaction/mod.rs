@@ -20,17 +20,20 @@
 //!   has [its turn](entry::Turn) instead.
 //! - Locks are taken in this order: an id, then the list of ids or the groups, then a log.
 //! - No transaction is committed while a backup is made.
+//! - A remote producer gets a response only after its partitions, records or offsets are durable, whatever the topics promise.
 //!
 //! # After a crash
 //!
-//! The [next open](recovery) finishes what was decided and aborts the rest, before groups are read.
+//! The [next open](recovery) finishes what was decided, before groups are read. The open transaction of a remote producer continues
+//! if the logs have all [its acknowledged records](acknowledged). Other open transactions are aborted.
 
+mod acknowledged;
 mod coordinator;
 mod ending;
 mod entry;
 mod record;
 mod recovery;
-#[cfg(feature = "server")]
+#[cfg(any(test, feature = "server"))]
 mod remote;
 mod state_log;
 

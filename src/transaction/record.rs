@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use super::acknowledged::AcknowledgedRanges;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::record::ProducerEpoch;
 use crate::types::{Timestamp, TopicPartition};
@@ -51,6 +52,8 @@ pub(crate) struct TransactionMetadata {
     /// A producer whose epoch is over though no other has come: it may ask for the next one. Kafka's value has no place for it, so
     /// it is in a header of the record.
     pub(super) former: Option<ProducerEpoch>,
+    /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Also in a header.
+    pub(super) acknowledged: Option<AcknowledgedRanges>,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
     /// Those that need a marker.
@@ -64,7 +67,16 @@ impl TransactionMetadata {
     /// Of a producer that has had no transaction.
     pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, updated: Timestamp) -> Self {
         let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
-        TransactionMetadata { producer, former: None, timeout_ms, state, partitions, updated, began: -1 }
+        TransactionMetadata {
+            producer,
+            former: None,
+            acknowledged: None,
+            timeout_ms,
+            state,
+            partitions,
+            updated,
+            began: -1,
+        }
     }
 
     /// The numbers of its partitions, by topic.
@@ -124,6 +136,7 @@ impl TransactionMetadata {
         Ok(state.map(|state| TransactionMetadata {
             producer,
             former: None,
+            acknowledged: None,
             timeout_ms,
             state,
             partitions,

@@ -1,16 +1,22 @@
-//! Opening: every transaction of the last process is ended.
+//! Recovery of the transactions that the last process left unfinished.
 //!
-//! What was decided is carried out, and the rest is aborted. Kafka lets the rest go on, since replicas have its records. Here a
-//! power cut can have taken some of them without their producer knowing, and a producer in the same process is gone anyway.
+//! | state | action |
+//! |---|---|
+//! | decided | the markers are written |
+//! | open, of a remote producer | resumed until its timeout, as in Kafka |
+//! | the same, but acknowledged records are missing or corrupt | aborted |
+//! | the same, in a backup | aborted: the producer may have sent more records after the copy |
+//! | open, of a producer in the process | aborted: the producer is gone |
 //!
 //! The partitions are asked which transactions are open in them: the state may not have come to say so.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use super::coordinator::TransactionCoordinator;
 use super::ending::mark;
 use super::entry::Entry;
-use super::record::TransactionState;
+use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
@@ -21,7 +27,7 @@ use crate::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Timer, Topics};
 
 impl TransactionCoordinator {
-    /// Replays `__transaction_state`, if it is there, and ends all transactions. One that cannot be ended, or whose state is
+    /// Replays `__transaction_state`, if it is there, and ends or resumes each transaction. `is_backup` prevents resuming. One that cannot be ended, or whose state is
     /// damaged, holds back the readers of its partitions and harms nothing else. A partition whose producers cannot be read
     /// takes no appends.
     ///
@@ -33,6 +39,7 @@ impl TransactionCoordinator {
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
+        is_backup: bool,
     ) -> Result<Arc<Self>> {
         let mut coordinator = TransactionCoordinator {
             topics: Arc::clone(topics),
@@ -48,10 +55,10 @@ impl TransactionCoordinator {
         match topics.get(TRANSACTION_STATE_TOPIC) {
             Ok(topic) => {
                 topic.partitions().iter().try_for_each(|partition| coordinator.replay(partition))?;
-                coordinator.end_all(coordinator.failed.is_empty())?;
+                coordinator.recover(coordinator.failed.is_empty(), is_backup)?;
             }
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-            Err(_) => coordinator.end_all(false)?,
+            Err(_) => coordinator.recover(false, is_backup)?,
         }
         Ok(Arc::new(coordinator))
     }
@@ -64,6 +71,24 @@ impl TransactionCoordinator {
         if !self.entries.lock().is_empty() {
             self.timer.wake_at(&**self, self.clock.instant());
         }
+    }
+
+    /// Returns the ids of the producers whose transactions are open and can still be committed.
+    pub(crate) fn resumed_producers(&self) -> HashSet<i64> {
+        self.open_producers(true).collect()
+    }
+
+    /// Whether a transaction has to be aborted, but that decision could not be recorded.
+    pub(crate) fn has_unrecorded_abort(&self) -> bool {
+        self.open_producers(false).next().is_some()
+    }
+
+    fn open_producers(&self, can_commit: bool) -> impl Iterator<Item = i64> {
+        self.all().into_iter().filter_map(move |entry| {
+            let known = entry.lock();
+            let is_open = known.metadata.state == TransactionState::Ongoing;
+            (is_open && known.metadata.former.is_none() == can_commit).then_some(known.metadata.producer.id)
+        })
     }
 
     fn replay(&mut self, partition: &Arc<Partition>) -> Result<()> {
@@ -84,18 +109,42 @@ impl TransactionCoordinator {
     }
 
     /// `knows_all` says that a transaction which no id has was not decided.
-    fn end_all(&self, knows_all: bool) -> Result<()> {
+    fn recover(&self, knows_all: bool, is_backup: bool) -> Result<()> {
         let (entries, now) = (self.all(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
         for topic in self.topics.all() {
             topic.partitions().iter().try_for_each(|partition| find_open(partition, &by_producer, knows_all))?;
         }
         for entry in &entries {
-            let state = entry.lock().metadata.state;
-            entry.lock().due = (state == TransactionState::Ongoing || state.is_prepared()).then_some(now);
+            let mut known = entry.lock();
+            if known.metadata.state == TransactionState::Ongoing {
+                let time_left = if is_backup { None } else { self.time_left(entry.id(), &known.metadata)? };
+                if time_left.is_none() {
+                    // Rejects its commit even if the abort cannot be recorded yet.
+                    known.metadata.former = Some(known.metadata.producer);
+                }
+                known.due = Some(now + time_left.unwrap_or_default());
+            } else if known.metadata.state.is_prepared() {
+                known.due = Some(now);
+            }
+            drop(known);
             self.end_if_due(entry, now).unwrap_or_else(|error| not_ended(&error));
         }
         Ok(())
+    }
+
+    /// Returns for how long an open transaction may continue, or `None` if it must be aborted.
+    fn time_left(&self, id: &str, open: &TransactionMetadata) -> Result<Option<Duration>> {
+        let Some(acknowledged) = &open.acknowledged else { return Ok(None) };
+        if let Some(partition) = acknowledged.find_loss(&self.topics, open.producer.id)? {
+            tracing::error!(
+                "the open transaction of {id} is aborted: {partition} has lost records that were acknowledged"
+            );
+            return Ok(None);
+        }
+        let age_ms = self.clock.now().saturating_sub(open.began).max(0); // the wall clock may have been set back
+        let left_ms = i64::from(open.timeout_ms).saturating_sub(age_ms);
+        Ok((0 < left_ms).then(|| Duration::from_millis(left_ms.unsigned_abs())))
     }
 }
 
@@ -117,6 +166,9 @@ fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, kno
         log.resume_transaction(id, first);
         if let Some(entry) = entry {
             let metadata = &mut entry.lock().metadata;
+            if state.epoch != metadata.producer.epoch || !metadata.partitions.contains(partition.name()) {
+                metadata.acknowledged = None; // the state does not describe this transaction
+            }
             if !metadata.state.is_prepared() {
                 metadata.state = TransactionState::Ongoing;
             }

@@ -5,20 +5,41 @@ use super::entry::Entry;
 use super::record::TransactionMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerEpoch;
-use crate::types::TopicPartition;
+use crate::topic::Partition;
+use crate::types::{Offset, TopicPartition};
+
+/// A state record lists all partitions of its transaction. One is written per acknowledgement for up to this many partitions, and
+/// proportionally less often for more, which bounds the bytes per acknowledgement.
+const PARTITIONS_PER_ACK: usize = 32;
 
 impl TransactionCoordinator {
     /// As [`add`](Self::add), durable when it returns. Such a producer outlives a power cut, and if that left no trace of its
     /// transaction, its commit would pass for a repeat of the one before.
     pub(crate) fn add_durably(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
         // Kafka's clients would ask again for ever after an error of the storage, and never come to abort.
-        self.add(id, producer, partitions).map_err(|error| match error.is_storage() && !error.is_retriable() {
-            true => {
-                Error::new(ErrorKind::TransactionAbortable { reason: "a partition takes no records" }).caused_by(error)
+        self.add_partitions(id, producer, partitions, true).map_err(|error| {
+            match error.is_storage() && !error.is_retriable() {
+                true => Error::new(ErrorKind::TransactionAbortable { reason: "a partition takes no records" })
+                    .caused_by(error),
+                false => error,
             }
-            false => error,
         })?;
         self.entry(id)?.sync()
+    }
+
+    /// Records that the producer's records below `end` are about to be acknowledged. They must be durable.
+    pub(crate) fn acknowledge(&self, id: &str, producer: ProducerEpoch, partition: &Partition, end: Offset) {
+        let (Ok(entry), Ok(log)) = (self.entry(id), partition.log()) else { return };
+        let Ok(mut known) = entry.lock_for(producer) else { return }; // the transaction is ending
+        // A late duplicate can belong to an earlier transaction.
+        let Some(start) = log.transaction_start(producer.id).filter(|start| *start < end) else { return };
+        let Some(acknowledged) = &mut known.metadata.acknowledged else { return };
+        if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {
+            known.unrecorded_acks += 1;
+            if known.metadata.partitions.len() <= PARTITIONS_PER_ACK * known.unrecorded_acks {
+                let _ = entry.record(&mut known, |_| {}); // the records are durable without it, and the list may lag
+            }
+        }
     }
 
     /// What is known of an id.
@@ -27,6 +48,7 @@ impl TransactionCoordinator {
     }
 
     /// What is known of each id.
+    #[cfg(feature = "server")]
     pub(crate) fn describe_all(&self) -> impl Iterator<Item = (String, TransactionMetadata)> {
         self.all().into_iter().filter_map(|entry| Some((entry.id().to_owned(), described(&entry)?)))
     }

@@ -2,7 +2,10 @@
 
 use std::collections::HashMap;
 
-use super::record::{FORMER, TransactionMetadata, decode_former, decode_key, encode_former, encode_key};
+use super::acknowledged::{ACKNOWLEDGED, AcknowledgedRanges};
+use super::record::{
+    FORMER, TransactionMetadata, TransactionState, decode_former, decode_key, encode_former, encode_key,
+};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::partition_for_group;
@@ -38,27 +41,31 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
     let former = metadata.and_then(|metadata| metadata.former).map(encode_former);
+    let room = batch_len_max(partition)?.saturating_sub(OVERHEAD_MAX + id.len() + value.as_ref().map_or(0, Vec::len));
+    let open = metadata.filter(|metadata| metadata.state == TransactionState::Ongoing);
+    let acknowledged = open.and_then(|open| Some(open.acknowledged.as_ref()?.encode(&open.partitions, room)));
+    let headers = [(FORMER, former), (ACKNOWLEDGED, acknowledged)];
+    let headers: Vec<_> = headers.iter().filter_map(|(name, value)| Some((*name, Some(value.as_deref()?)))).collect();
     let mut batch = BatchBuilder::new();
-    batch.push(
-        partition.clock().now(),
-        Some(&key),
-        value.as_deref(),
-        former.iter().map(|former| (FORMER, Some(&former[..]))),
-    );
+    batch.push(partition.clock().now(), Some(&key), value.as_deref(), headers.iter().copied());
     let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
     Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
 }
 
 /// Refuses a transaction whose end could not be recorded.
 pub(super) fn check_room(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
-    let config = partition.log()?.config();
-    let limit = config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX));
+    let limit = batch_len_max(partition)?;
     if metadata.encode().is_ok_and(|value| OVERHEAD_MAX + id.len() + value.len() <= limit) {
         return Ok(());
     }
     let reason =
         format!("the names of a transaction's partitions take more than {limit} bytes: use several transactions");
     Err(Error::illegal_argument(reason))
+}
+
+fn batch_len_max(partition: &Partition) -> Result<usize> {
+    let config = partition.log()?.config();
+    Ok(config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX)))
 }
 
 /// What a partition says of each id.
@@ -75,13 +82,15 @@ pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, Transactio
                 Error::new(kind).in_partition(partition.name())
             };
             let Some(id) = decode_key(record.key().unwrap_or_default()).map_err(|why| corrupt(&why))? else { continue };
-            let former = record
-                .headers()
-                .find(|header| header.key() == FORMER)
-                .and_then(|header| decode_former(header.value()?));
+            let header = |name| record.headers().get(name)?.value();
             match record.value().map(TransactionMetadata::decode) {
                 None => known.remove(id),
-                Some(Ok(Some(metadata))) => known.insert(id.to_owned(), TransactionMetadata { former, ..metadata }),
+                Some(Ok(Some(metadata))) => {
+                    let former = header(FORMER).and_then(decode_former);
+                    let acknowledged = header(ACKNOWLEDGED)
+                        .and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
+                    known.insert(id.to_owned(), TransactionMetadata { former, acknowledged, ..metadata })
+                }
                 Some(Ok(None)) => return Err(corrupt(&"the record of a transaction is of a newer version")),
                 Some(Err(why)) => return Err(corrupt(&why)),
             };

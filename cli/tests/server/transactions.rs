@@ -170,17 +170,21 @@ fn nothing_is_written_that_no_marker_would_end() {
 }
 
 #[test]
-fn restarts_abort_and_the_producer_goes_on() {
-    let dir = tempfile::tempdir().unwrap();
+fn a_restored_backup_aborts_open_transactions_and_the_producer_continues() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("data");
     let start = || {
-        let broker = Broker::open(dir.path()).unwrap();
+        let broker = Broker::open(&dir).unwrap();
         (Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker)
     };
     let first = start();
     first.1.create_topic("t", 1, TopicConfig::new()).unwrap();
     let mut writer = Writer::new(Wire::connect(first.0.local_addr()));
     writer.fill(0);
+    first.1.checkpoint(root.path().join("backup")).unwrap();
     drop(first);
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(root.path().join("backup"), &dir).unwrap();
     drop(start()); // which the producer misses
     let second = start();
     writer.wire = Wire::connect(second.0.local_addr());
@@ -190,6 +194,46 @@ fn restarts_abort_and_the_producer_goes_on() {
     assert_eq!([writer.end(false), writer.init(60_000)], [Code::None; 2]);
     writer.fill(0);
     assert_eq!((writer.end(true), stable(&mut writer.wire)), (Code::None, (4, vec![0])));
+}
+
+#[test]
+fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gone() {
+    for (acks, is_truncated) in [(-1, false), (1, false), (-1, true), (1, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || {
+            let broker = Broker::open(dir.path()).unwrap();
+            (Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker)
+        };
+        let first = start();
+        first.1.create_topic("t", 1, TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
+        let mut writer = Writer::new(Wire::connect(first.0.local_addr()));
+        writer.fill(0);
+        let batch = writer.batch(1);
+        let request = k::ProduceRequestData { transactional_id: Some(s("id")), acks, ..produce("t", &batch) };
+        assert_eq!(produced(writer.wire.ask(9, &request)).error_code, 0);
+        drop(first);
+        if is_truncated {
+            // Without its checkpoints, the log itself shows no loss.
+            let files = dir.path().join("t-0");
+            let segment = std::fs::File::options().write(true).open(files.join("00000000000000000000.log")).unwrap();
+            segment.set_len(batch.len() as u64).unwrap();
+            for name in ["thalweg-checkpoint", "thalweg-checkpoint.copy"] {
+                std::fs::remove_file(files.join(name)).unwrap();
+            }
+        }
+        Broker::open(dir.path()).unwrap().close().unwrap(); // as a command does
+        let second = start();
+        writer.wire = Wire::connect(second.0.local_addr());
+        if is_truncated {
+            assert_eq!(writer.end(true), Code::UnknownProducerId);
+            assert_eq!(committed(&mut writer.wire, true), (Code::None, -1));
+        } else {
+            assert_eq!(stable(&mut writer.wire).0, 0);
+            assert_eq!(committed(&mut writer.wire, true), (Code::UnstableOffsetCommit, -1));
+            assert_eq!([writer.send(1), writer.send(2), writer.end(true)], [Code::None; 3]);
+            assert_eq!((stable(&mut writer.wire), committed(&mut writer.wire, true)), ((4, vec![]), (Code::None, 0)));
+        }
+    }
 }
 
 #[test]

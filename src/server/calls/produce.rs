@@ -8,7 +8,7 @@ use super::{Request, Underway, millis, transactions};
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::group::Recorded;
-use crate::record::{BatchHeader, Compression};
+use crate::record::{BatchHeader, Compression, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
@@ -44,11 +44,31 @@ impl From<Error> for Failure {
     }
 }
 
-type Taken = Result<(AppendedBatch, Arc<Partition>), Failure>;
+/// A batch that is in the log and not yet acknowledged.
+struct PendingBatch {
+    batch: AppendedBatch,
+    partition: Arc<Partition>,
+    /// Set if the batch is transactional.
+    producer: Option<ProducerEpoch>,
+}
+
+impl PendingBatch {
+    fn recorded(&self) -> Recorded {
+        Recorded::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
+    }
+
+    /// Whether the response waits for durability. A transactional batch always does, because its producer cannot send it again
+    /// after a restart of the server.
+    fn is_awaited(&self, request: &ProduceRequest) -> bool {
+        request.acks == ACKS_ALL || self.producer.is_some()
+    }
+}
+
+type Taken = Result<PendingBatch, Failure>;
 
 /// Appends the batches of a request, and answers when the promise of their topics holds.
 pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Closing> {
-    let request = ProduceRequest::read(&call, body)?;
+    let mut request = ProduceRequest::read(&call, body)?;
     let mut taken = Vec::new();
     for topic in &request.topics {
         let found = writable_topic(&client, &request, &topic.name);
@@ -64,17 +84,17 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
         }
         return Ok(Box::pin(async { Ok(Answer::default()) }));
     }
-    let deadline = (request.acks == ACKS_ALL).then(|| Instant::now() + millis(request.timeout_ms));
-    if deadline.is_some() {
-        // After all appends, so that the partitions of a request are synced together.
-        taken.iter().flatten().for_each(|(batch, partition)| recorded(batch, partition).hurry());
+    let deadline = Instant::now() + millis(request.timeout_ms);
+    // After all appends, so that the partitions of a request are synced together.
+    for pending in taken.iter().flatten().filter(|pending| pending.is_awaited(&request)) {
+        pending.recorded().hurry();
     }
     Ok(Box::pin(async move {
         let (mut taken, mut responses) = (taken.into_iter(), Vec::with_capacity(request.topics.len()));
-        for topic in request.topics {
+        for topic in std::mem::take(&mut request.topics) {
             let mut partition_responses = Vec::with_capacity(topic.batches.len());
             for ((index, _), taken) in topic.batches.into_iter().zip(&mut taken) {
-                let response = acknowledge(taken, deadline).await.unwrap_or_else(failed);
+                let response = acknowledge(&client, &request, taken, deadline).await.unwrap_or_else(failed);
                 partition_responses.push(PartitionProduceResponse { index, ..response });
             }
             responses.push(wire::TopicProduceResponse {
@@ -99,7 +119,7 @@ async fn take(
     if codec == Compression::Zstd && call.version < WITH_ZSTD {
         return Err(Refused::from(ErrorCode::UnsupportedCompressionType).into());
     }
-    let partition = topic.partition(number)?;
+    let (partition, producer) = (topic.partition(number)?, transactions::producer_of(batch));
     let (engine, len) = (client.engine(), batch.len() as u64);
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
@@ -113,7 +133,7 @@ async fn take(
         appended = client.node.lanes.run_here(Lane::Batches, with_room).await;
     }
     let failure = |error| transactions::in_other_words(call, &error).map_or_else(|| error.into(), Failure::from);
-    Ok((appended.map_err(failure)?, Arc::clone(partition)))
+    Ok(PendingBatch { batch: appended.map_err(failure)?, partition: Arc::clone(partition), producer })
 }
 
 fn writable_topic(client: &Client, request: &ProduceRequest, name: &str) -> FoundTopic {
@@ -142,16 +162,21 @@ fn append(
     })
 }
 
-fn recorded(batch: &AppendedBatch, partition: &Arc<Partition>) -> Recorded {
-    Recorded::new(Arc::clone(partition), batch.last_offset + 1)
-}
-
-/// With a deadline, waits for the topic's promise. The records stay if that takes too long.
-async fn acknowledge(taken: Taken, deadline: Option<Instant>) -> Result<PartitionProduceResponse, Failure> {
-    let (batch, partition) = taken?;
-    if let Some(deadline) = deadline {
-        let kept = timeout_at(deadline, kept(&recorded(&batch, &partition))).await;
+/// Waits until the batch is as durable as the request needs it. The records stay in the log if the deadline passes first.
+async fn acknowledge(
+    client: &Client,
+    request: &ProduceRequest,
+    taken: Taken,
+    deadline: Instant,
+) -> Result<PartitionProduceResponse, Failure> {
+    let pending = taken?;
+    if pending.is_awaited(request) {
+        let kept = timeout_at(deadline, kept(&pending.recorded())).await;
         kept.map_err(|_| Refused::from(ErrorCode::RequestTimedOut))??;
+    }
+    let PendingBatch { batch, partition, producer } = pending;
+    if let Some((id, producer)) = request.transactional_id.as_deref().zip(producer) {
+        client.engine().transactions.acknowledge(id, producer, &partition, batch.last_offset + 1);
     }
     Ok(PartitionProduceResponse {
         base_offset: batch.base_offset,

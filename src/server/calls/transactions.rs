@@ -1,5 +1,7 @@
 //! Transactions, by Kafka's first protocol: a producer adds a partition before it writes to it.
 //!
+//! Records and offsets are acknowledged only when they are durable, so that the transaction can survive any restart.
+//!
 //! No call waits for another one of its `transactional.id`, or for a backup: it is told to come again.
 
 use super::commits::{check_commit_size, to_commit};
@@ -152,10 +154,16 @@ fn commit(
     let partition = engine.coordinator.offsets_partition(group).map_err(Refused::by_coordinator)?;
     let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
     let committed = engine.transactions.within(id, producer, partition.name(), append);
-    match committed.or_else(|error| unless_aborted(call, error).map(Ok))? {
+    match committed.or_else(|error| unless_aborted(call, error).map(|()| Ok(None)))? {
         // Rule: Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
         Err(Refusal::GroupIdNotFound | Refusal::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
-        outcome => Ok(outcome?),
+        Err(refusal) => Err(refusal.into()),
+        Ok(None) => Ok(()),
+        Ok(Some(end)) => {
+            partition.sync_to(end).map_err(Refused::by_coordinator)?;
+            engine.transactions.acknowledge(id, producer, &partition, end);
+            Ok(())
+        }
     }
 }
 
@@ -183,11 +191,14 @@ pub(super) fn append(
     partition: &Arc<Partition>,
     batch: &mut [u8],
 ) -> Result<Appended, Error> {
-    let Some(header) = BatchHeader::of_whole(batch).filter(|header| header.is_transactional()) else {
-        return partition.append(batch, Durability::Os, false);
-    };
-    let producer = ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() };
-    engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Os, false))
+    let Some(producer) = producer_of(batch) else { return partition.append(batch, Durability::Os, false) };
+    engine.transactions.within(id, producer, partition.name(), || partition.append(batch, Durability::Fsync, false))
+}
+
+/// Returns the producer of a transactional batch, and `None` for other batches.
+pub(super) fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
+    let header = BatchHeader::of_whole(batch).filter(|header| header.is_transactional())?;
+    Some(ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() })
 }
 
 fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused> {

@@ -1,0 +1,109 @@
+//! The records that were acknowledged to a remote producer in its open transaction.
+//!
+//! Such records are synced before the response, so neither a kill nor a power cut loses them. A failing device or a repair still
+//! can. The next open therefore compares this list with the logs before it lets the transaction continue.
+//!
+//! The list is a header of the transaction's state record, and its presence marks the transaction as resumable. It is written after
+//! the sync of the records and is not synced itself: it may lag behind the acknowledgements, but never runs ahead of the logs.
+//!
+//! ```text
+//! [i32 index among the transaction's partitions, sorted by name  uuid topic id  i64 first offset  i64 end offset]
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use uuid::Uuid;
+
+use crate::error::{ErrorKind, Result};
+use crate::primitive::{Encoding, Reader, Writer};
+use crate::topic::Topics;
+use crate::types::{Offset, TopicPartition};
+
+/// Name of the header.
+pub(super) const ACKNOWLEDGED: &str = "thalweg.acknowledged";
+
+/// Bytes of one partition in the header.
+const ENTRY_LEN: usize = 36;
+
+/// For each partition, its topic's id and the offsets from the transaction's first record to its last acknowledged one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct AcknowledgedRanges(BTreeMap<TopicPartition, (Uuid, Range<Offset>)>);
+
+impl AcknowledgedRanges {
+    /// Adds durable records. Returns false if they were already listed.
+    #[cfg(any(test, feature = "server"))]
+    pub(super) fn extend(&mut self, name: &TopicPartition, topic_id: Uuid, offsets: Range<Offset>) -> bool {
+        let is_listed = self.0.get(name).is_some_and(|(id, listed)| *id == topic_id && offsets.end <= listed.end);
+        if !is_listed {
+            self.0.insert(name.clone(), (topic_id, offsets));
+        }
+        !is_listed
+    }
+
+    /// Returns a partition that no longer has all the listed records. Records of deleted topics do not count as lost.
+    ///
+    /// # Errors
+    ///
+    /// A read error that may not recur, such as a lack of file handles.
+    pub(super) fn find_loss(&self, topics: &Topics, producer_id: i64) -> Result<Option<&TopicPartition>> {
+        for (name, (topic_id, offsets)) in &self.0 {
+            let Some(partition) = topics.partition(name).ok().filter(|found| found.topic_id() == *topic_id) else {
+                continue;
+            };
+            // A commit fails while the partition is offline. The open that brings it back checks it.
+            let Ok(log) = partition.log() else { continue };
+            match log.has_transaction_records(producer_id, offsets.clone()) {
+                Ok(true) => {}
+                Err(error) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
+                    return Err(error);
+                }
+                Ok(false) | Err(_) => return Ok(Some(name)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Encodes as many partitions as fit into `len_max` bytes.
+    pub(super) fn encode(&self, partitions: &BTreeSet<TopicPartition>, len_max: usize) -> Vec<u8> {
+        let mut header = Vec::new();
+        let mut writer = Writer::new(&mut header, Encoding::Classic);
+        let listed = (0..).zip(partitions).filter_map(|(index, name)| Some((index, self.0.get(name)?)));
+        for (index, (topic_id, offsets)) in listed.take(len_max / ENTRY_LEN) {
+            writer.i32(index);
+            writer.uuid(*topic_id);
+            writer.i64(offsets.start);
+            writer.i64(offsets.end);
+        }
+        header
+    }
+
+    /// Returns `None` if the header is malformed.
+    pub(super) fn decode(header: &[u8], partitions: &BTreeSet<TopicPartition>) -> Option<Self> {
+        let names: Vec<_> = partitions.iter().collect();
+        let entries = header.chunks(ENTRY_LEN).map(|entry| {
+            let mut reader = Reader::new(entry);
+            let name = *names.get(usize::try_from(reader.i32().ok()?).ok()?)?;
+            Some((name.clone(), (reader.uuid().ok()?, reader.i64().ok()?..reader.i64().ok()?)))
+        });
+        entries.collect::<Option<_>>().map(AcknowledgedRanges)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_round_trips_within_its_limit_and_rejects_malformed_bytes() {
+        let names: BTreeSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
+        let entry = |number| (TopicPartition::new("t", number), (Uuid::from_u128(7), 5..9));
+        let ranges = AcknowledgedRanges([entry(0), entry(2)].into());
+        let header = ranges.encode(&names, usize::MAX);
+        assert_eq!(AcknowledgedRanges::decode(&header, &names).as_ref(), Some(&ranges));
+        let shortened = ranges.encode(&names, header.len() - 1);
+        assert_eq!(AcknowledgedRanges::decode(&shortened, &names), Some(AcknowledgedRanges([entry(0)].into())));
+        assert_eq!(AcknowledgedRanges::decode(&header[..header.len() - 1], &names), None);
+        assert_eq!(AcknowledgedRanges::decode(&header, &BTreeSet::new()), None);
+    }
+}
