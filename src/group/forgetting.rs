@@ -63,13 +63,13 @@ impl Coordinator {
     /// Forgets what groups have committed and not used for `retention`. What fails does not keep the other groups from it,
     /// and is tried again by the next call; the first error is returned.
     ///
-    /// While the wall clock is not to be believed, nobody knows how old a commit is: those from before the jump are made anew
-    /// instead, with the new time, and have their whole retention before them. That is recorded, as the jump is not.
+    /// After an unexpected forward jump of the wall clock, the age of a commit is unknown. Commits from before the jump are then
+    /// rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay expiry.
     pub(crate) fn expire(&self, retention: Duration) -> Result<()> {
-        let jumped_at = self.topics.clock_jumped_at();
+        let (expiry_time, jumped_at) = (self.topics.expiry_time(), self.topics.clock_jumped_at());
         let names = self.state().machine.names();
         self.write_for_each(&names, |state, name, now| match jumped_at {
-            None => state.over(name, now, retention),
+            None => state.over(name, now.min(expiry_time), retention),
             Some(jumped_at) => state.committed_anew(name, jumped_at, now),
         })
     }

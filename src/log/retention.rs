@@ -169,7 +169,7 @@ impl Log {
         });
         let by_age = self.config().get_retention().filter(|_| ages_count).map_or(0, |limit| {
             let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
-            let behind = candidates().skip(by_size);
+            let (behind, now) = (candidates().skip(by_size), self.place.usage.expiry_time(now));
             behind.take_while(|segment| now.saturating_sub(self.largest_timestamp(segment, now)) > limit).count()
         });
         by_size + by_age

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::deletions::Deletions;
 use crate::error::{Error, ErrorKind};
 use crate::segment::Readers;
-use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
+use crate::sync::{AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The bytes of all logs of a data directory, shared by them.
@@ -30,9 +30,9 @@ pub(crate) struct Usage {
     dropping: Mutex<()>,
     pins: Mutex<Vec<Pin>>,
     deletions: Deletions,
-    /// Whether the wall clock is not believed at present, so that nothing goes by its age. Set by whoever looks at it, before
-    /// anything is compacted.
-    pub(crate) ages_are_off: AtomicBool,
+    /// The latest time at which ages may be measured, as of the last check for clock jumps. That check precedes each round of
+    /// retention and compaction; a stale value only delays expiry.
+    expiry_time: Mutex<Option<Timestamp>>,
 }
 
 /// A segment that is out of its log and still held by readers.
@@ -55,6 +55,16 @@ impl Usage {
     /// No bytes yet, and at most `limit`.
     pub(crate) fn new(limit: Option<u64>) -> Self {
         Usage { limit, ..Usage::default() }
+    }
+
+    /// Returns the time at which ages are measured: `now`, or an earlier time after a jump of the wall clock.
+    pub(super) fn expiry_time(&self, now: Timestamp) -> Timestamp {
+        self.expiry_time.lock().map_or(now, |latest| latest.min(now))
+    }
+
+    /// Sets the latest time at which ages may be measured.
+    pub(crate) fn set_expiry_time(&self, latest: Timestamp) {
+        *self.expiry_time.lock() = Some(latest);
     }
 
     /// Bytes of record batches in all logs.

@@ -124,6 +124,12 @@ impl OpenFiles {
         })
     }
 
+    /// Whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can block.
+    #[cfg(feature = "server")]
+    pub(crate) fn reads_from_maps(&self) -> bool {
+        self.read_mode == ReadMode::Mmap && !super::FileBytes::was_map_refused()
+    }
+
     /// Lets nothing be opened by name any more. What is open stays.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);

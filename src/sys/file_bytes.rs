@@ -7,13 +7,13 @@ use std::ops::Range;
 use super::disk::DiskFile;
 use super::file_system::Mapping;
 use super::handle::Handle;
-use crate::sync::{Arc, AtomicU32, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering};
 use crate::types::{FilePos, ReadMode, resize_with_zeros};
 
 /// The bytes of a file that only grows, up to a [`published`](FileBytes::published) end: in a map, or read by system calls
 /// that copy them. Below that end they never change.
 ///
-/// With [`ReadMode::Mmap`] they are mapped unless there are too many maps, or the system refuses one: then they are read as
+/// With [`ReadMode::Mmap`] they are mapped unless maps would be too many or too large, or the system refuses one: then they are read as
 /// well, at another price.
 #[derive(Debug)]
 pub(crate) struct FileBytes(Source);
@@ -43,7 +43,26 @@ pub(super) enum ReadFile {
     Written(Arc<Handle>),
 }
 
+/// Whether a map was ever refused in this process. Set by any thread that opens a file; a stale `false` lets one more response of
+/// the server be larger than it should.
+static WAS_MAP_REFUSED: AtomicBool = AtomicBool::new(false);
+
+fn on_map_refused(error: &io::Error) {
+    if !WAS_MAP_REFUSED.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            "a log segment could not be mapped ({error}), so reads of it copy: to avoid that, raise the limit on address space \
+             or vm.max_map_count, or lower segment.bytes"
+        );
+    }
+}
+
 impl FileBytes {
+    /// Whether any file of this process has fallen back from a map to reads.
+    #[cfg(feature = "server")]
+    pub(super) fn was_map_refused() -> bool {
+        WAS_MAP_REFUSED.load(Ordering::Relaxed)
+    }
+
     /// The first `capacity` bytes of `file`, of which `published` are there and final. The file can grow to the capacity.
     pub(super) fn new(
         mode: ReadMode,
@@ -52,7 +71,7 @@ impl FileBytes {
         (capacity, published): (FilePos, &Arc<AtomicU32>),
     ) -> Self {
         let mapped = match mode {
-            ReadMode::Mmap => Mapping::new(file.as_file(), capacity, published).ok(),
+            ReadMode::Mmap => Mapping::new(file.as_file(), capacity, published).inspect_err(on_map_refused).ok(),
             ReadMode::Pread => None,
         };
         FileBytes(mapped.map_or_else(
@@ -129,7 +148,7 @@ impl FileBytes {
     pub(crate) fn read_ahead(&self, range: Range<FilePos>) {
         if let Source::Mapped(map) = &self.0
             && range.start < range.end
-            && !map.is_resident(range.end - 1..range.end)
+            && (range.len() < PROBED_MIN || !map.is_resident(range.end - 1..range.end))
         {
             map.will_need(range);
         }
@@ -179,6 +198,9 @@ impl FileBytes {
         }
     }
 }
+
+/// Below this length, read-ahead of cached pages costs less than the probe that would avoid it.
+const PROBED_MIN: usize = 256 * 1024;
 
 /// Bytes that are read at a time where only the system's cache is to have them.
 const WARM_UP_LEN: FilePos = 256 * 1024;
@@ -250,17 +272,19 @@ mod tests {
         }
     }
 
-    /// A part that was never written is in no cache before it is read.
     #[test]
-    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "the system is not asked")]
-    fn what_was_not_read_in_is_not_in_memory() {
-        let (_dir, file) = open(&[7; 4096]);
-        file.set_len(8 << 20).unwrap();
+    #[cfg(all(target_os = "linux", not(thalweg_portable)))]
+    fn evicted_pages_are_not_cached_until_they_are_warmed_up() {
+        let (_dir, file) = open(&vec![7; 8 << 20]);
+        file.sync(crate::sys::SyncPoint::Commit).unwrap();
+        if file.drop_cache().unwrap() {
+            return println!("skipped: this file system has no device");
+        }
         let bytes = FileBytes::of_whole(ReadMode::Mmap, file, 8 << 20).unwrap();
-        let hole = (4 << 20)..(5 << 20);
-        assert!(bytes.is_cached(0..4096) && !bytes.is_cached(hole.clone()) && !bytes.is_cached(0..8 << 20));
-        bytes.warm_up(hole.clone()).unwrap();
-        assert!(bytes.is_cached(hole));
+        let middle = (4 << 20)..(5 << 20);
+        assert!(!bytes.is_cached(middle.clone()));
+        bytes.warm_up(middle.clone()).unwrap();
+        assert!(bytes.is_cached(middle));
     }
 
     #[test]

@@ -7,11 +7,13 @@
 //! uptime-ms=16260000
 //! jumped-ms=1766508590000
 //! believed-ms=102650000
+//! jump=1766479790000,1766508590000,102650000,true
+//! forward-ms=1766508590000
 //! crc32=b1e3e9f2
 //! ```
 //!
-//! The last two are there while the wall clock is [not believed](super::clock_watch). Earlier versions leave the file alone, and
-//! without it nothing is known, as in a new directory.
+//! Each [jump on trial](super::clock_watch) has a `jump` line with the fields of [`Jump`]. `jumped-ms` and `believed-ms` repeat
+//! the latest one for earlier versions, which write only those. Without the file nothing is known, as in a new directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -55,20 +57,30 @@ impl ClockFile {
         let value = |key: &str| body.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
         let last = Clocks { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
-        let jumped = value("jumped-ms").and_then(|at| at.parse().ok());
-        let jumped = jumped.zip(uptime("believed-ms")).map(|(at, believed)| Jump { at, believed });
-        let watched = Watched { last, jumped };
+        let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
+        let mut jumps = lines.map(parse_jump).collect::<Option<Vec<_>>>()?;
+        if jumps.is_empty() {
+            let latest = value("jumped-ms").and_then(|at| at.parse().ok()).zip(uptime("believed-ms"));
+            jumps.extend(latest.map(|(at, believed)| Jump { before: 0, at, believed, renews_commits: true }));
+        }
+        let watched = Watched { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
         let is_same_boot = self.boot.is_some() && value("boot") == self.boot.as_deref();
         Some(if is_same_boot { watched } else { watched.after_reboot(now) })
     }
 
     /// Writes down what is known; with `is_synced` durably. What fails is not remembered.
-    pub(super) fn store(&self, Watched { last, jumped }: &Watched, is_synced: bool) {
+    pub(super) fn store(&self, Watched { last, jumps, last_forward }: &Watched, is_synced: bool) {
         let boot = self.boot.as_deref().unwrap_or_default();
         let mut text =
             format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
-        if let Some(Jump { at, believed }) = jumped {
+        if let Some(Jump { at, believed, .. }) = jumps.last() {
             text += &format!("jumped-ms={at}\nbelieved-ms={}\n", believed.as_millis());
+        }
+        for Jump { before, at, believed, renews_commits } in jumps {
+            text += &format!("jump={before},{at},{},{renews_commits}\n", believed.as_millis());
+        }
+        if let Some(at) = last_forward {
+            text += &format!("forward-ms={at}\n");
         }
         text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
         let store = || -> io::Result<()> {
@@ -85,4 +97,14 @@ impl ClockFile {
             tracing::warn!("what the clocks say could not be written down for the next process: {error}");
         }
     }
+}
+
+fn parse_jump(line: &str) -> Option<Jump> {
+    let mut fields = line.split(',');
+    Some(Jump {
+        before: fields.next()?.parse().ok()?,
+        at: fields.next()?.parse().ok()?,
+        believed: Duration::from_millis(fields.next()?.parse().ok()?),
+        renews_commits: fields.next()?.parse().ok()?,
+    })
 }

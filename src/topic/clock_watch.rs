@@ -1,13 +1,15 @@
-//! Whether the wall clock can be believed when something is to go because of its age.
+//! Detection of wall clock jumps, so that a wrong clock expires nothing early.
 //!
-//! An age is the wall clock against a timestamp, as in Kafka, and somebody who sets that clock makes everything old at once.
-//! So both clocks are looked at every now and then. When the wall clock has moved otherwise than time has passed, nothing goes
-//! by its age until the new time has stood for a day: records, what groups have committed, idle producers. What goes by size or
-//! by request goes as ever.
+//! An age is the wall clock minus a timestamp, as in Kafka, so setting that clock forward makes everything old at once. The
+//! broker therefore compares it with the uptime. Each jump is on trial for a day of uptime. Ages are measured at the
+//! [expiry time](ClockState::expiry_time), which stays where the wall clock stood before the jumps that are still on trial. This
+//! covers records, tombstones, committed offsets, idle producers and transactional ids, but not deletion by size or by request.
 //!
-//! Time in which the machine sleeps has passed. The next process goes on with what this one knew, which a
-//! [file](super::clock_file) tells it: also of a clock that was set while no broker was open, if the machine has run since.
-//! After it was started anew, time that has passed and a clock that was set forward look the same, and the clock is believed.
+//! A later jump does not prolong the trial of an earlier one. On a virtual machine that is paused every night, the expiry time
+//! therefore follows the wall clock with a bounded lag.
+//!
+//! A [file](super::clock_file) carries the state to the next process, which also detects a jump while no broker was open. After
+//! a reboot, elapsed time and a forward jump look the same, and the clock is trusted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,11 +28,22 @@ pub(super) struct ClockWatch {
     file: ClockFile,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Watched {
     pub(super) last: Clocks,
-    /// The last jump that was noticed, until the new time is believed.
-    pub(super) jumped: Option<Jump>,
+    /// The jumps that are on trial, oldest first.
+    pub(super) jumps: Vec<Jump>,
+    /// The wall time after the latest forward jump, also once its trial is over.
+    pub(super) last_forward: Option<Timestamp>,
+}
+
+/// The result of one comparison of the clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ClockState {
+    /// The time at which ages are measured. It is never later than the wall clock.
+    pub(super) expiry_time: Timestamp,
+    /// The wall time of the latest jump on trial that [renews commits](Jump::renews_commits).
+    pub(super) renewal: Option<Timestamp>,
 }
 
 /// What both clocks said at one moment.
@@ -43,10 +56,15 @@ pub(super) struct Clocks {
 /// The wall clock was set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Jump {
-    /// When that was noticed, by the wall clock.
+    /// What the wall clock would have shown without the jump.
+    pub(super) before: Timestamp,
+    /// The wall time at which the jump was detected.
     pub(super) at: Timestamp,
-    /// When the new time is believed, by the other one.
+    /// The uptime at which the trial ends.
     pub(super) believed: Duration,
+    /// Whether the retention of committed offsets restarts. That holds for forward jumps, except for recurring pauses of the
+    /// machine: offsets would never expire if each of those restarted it.
+    pub(super) renews_commits: bool,
 }
 
 impl Clocks {
@@ -56,35 +74,56 @@ impl Clocks {
 }
 
 impl Watched {
-    /// Looks at the clocks. Returns whether the wall clock was set since the last look.
-    fn look(&mut self, now: Clocks) -> bool {
-        let last = std::mem::replace(&mut self.last, now);
-        let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
-        let jump = now.wall.saturating_sub(last.wall).saturating_sub(passed);
-        let has_jumped = CORRECTION_MAX_MS < jump.unsigned_abs();
-        if has_jumped {
-            let seconds = jump / 1000;
-            tracing::warn!(
-                seconds,
-                "the wall clock was set: nothing is deleted by its age until it has stood for a day"
-            );
-            self.jumped = Some(Jump { at: now.wall, believed: now.uptime + TRIAL });
-        } else if self.jumped.is_some_and(|jumped| jumped.believed <= now.uptime) {
-            tracing::info!("the wall clock has stood for a day since it was set: ages count again");
-            self.jumped = None;
-        }
-        has_jumped
+    fn new(now: Clocks) -> Self {
+        Watched { last: now, jumps: Vec::new(), last_forward: None }
     }
 
-    /// The same, where the other clock has begun anew by `now`: how long a new time has stood only the wall clock tells.
+    /// Compares the clocks with the previous reading. Returns whether the wall clock has jumped.
+    fn update(&mut self, now: Clocks) -> bool {
+        let last = std::mem::replace(&mut self.last, now);
+        let on_trial = self.jumps.len();
+        self.jumps.retain(|jump| now.uptime < jump.believed);
+        if self.jumps.len() < on_trial {
+            tracing::info!("a day has passed since the wall clock jumped: that jump now counts as elapsed time");
+        }
+        let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
+        let before = last.wall.saturating_add(passed);
+        let distance = now.wall.saturating_sub(before);
+        if distance.unsigned_abs() <= CORRECTION_MAX_MS {
+            return false;
+        }
+        tracing::warn!(seconds = distance / 1000, "the wall clock has jumped: expiry by age is paused for a day");
+        let is_recurring = self.last_forward.is_some_and(|last| before.abs_diff(last) <= RECURRENCE_MS);
+        let renews_commits = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
+        if 0 < distance {
+            self.last_forward = Some(now.wall);
+        }
+        let mut jump = Jump { before, at: now.wall, believed: now.uptime + TRIAL, renews_commits };
+        if JUMPS_MAX <= self.jumps.len()
+            && let Some(merged) = self.jumps.pop()
+        {
+            jump.before = jump.before.min(merged.before);
+            jump.renews_commits |= merged.renews_commits;
+        }
+        self.jumps.push(jump);
+        true
+    }
+
+    fn state(&self) -> ClockState {
+        ClockState {
+            expiry_time: self.jumps.iter().map(|jump| jump.before).fold(self.last.wall, Timestamp::min),
+            renewal: self.jumps.iter().rfind(|jump| jump.renews_commits).map(|jump| jump.at),
+        }
+    }
+
+    /// Converts the trials to an uptime that has restarted. Only the wall clock tells how much of each is left.
     pub(super) fn after_reboot(self, now: Clocks) -> Self {
-        let left = |jumped: Jump| {
-            let stood = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jumped.at)).unwrap_or(0));
-            let left = TRIAL.checked_sub(stood)?;
-            let at = jumped.at.min(now.wall); // from a later one on no day would ever have stood
-            Some(Jump { at, believed: now.uptime + left })
+        let remaining = |jump: Jump| {
+            let stood = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
+            let at = jump.at.min(now.wall); // a trial that begins in the future would never end
+            Some(Jump { at, believed: now.uptime + TRIAL.checked_sub(stood)?, ..jump })
         };
-        Watched { last: now, jumped: self.jumped.and_then(left) }
+        Watched { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
     }
 }
 
@@ -94,20 +133,20 @@ impl ClockWatch {
         let (now, file) = (Clocks::of(clock), ClockFile::new(dir, disk, clock.boot()));
         let (mut watched, damaged) = match file.load(now) {
             Some(Ok(known)) => (known, None),
-            found => (Watched { last: now, jumped: None }, found.and_then(Result::err)),
+            found => (Watched::new(now), found.and_then(Result::err)),
         };
-        watched.look(now);
-        file.store(&watched, watched.jumped.is_some()); // it takes the place of a file that may know of the jump
+        watched.update(now);
+        file.store(&watched, watched.last_forward.is_some() || !watched.jumps.is_empty()); // it takes the place of a file that may know of the jump
         (ClockWatch { watched: Mutex::new(watched), file }, damaged)
     }
 
-    /// Looks at the clocks. While the wall clock is not believed: the time, by that clock, when its jump was noticed.
-    pub(super) fn jumped_at(&self, clock: &dyn Clock) -> Option<Timestamp> {
+    /// Compares the clocks. A jump is recorded durably before this returns.
+    pub(super) fn check(&self, clock: &dyn Clock) -> ClockState {
         let mut watched = self.watched.lock();
-        if watched.look(Clocks::of(clock)) {
+        if watched.update(Clocks::of(clock)) {
             self.file.store(&watched, true); // before anything is decided by the new time, for the next process, too
         }
-        watched.jumped.map(|jumped| jumped.at)
+        watched.state()
     }
 }
 
@@ -116,6 +155,15 @@ const TRIAL: Duration = Duration::from_secs(24 * 3600);
 
 /// What a time service corrects at once without having been wrong by much. No retention is meant to the minute.
 const CORRECTION_MAX_MS: u64 = 60_000;
+
+/// The longest forward jump that can be a regular pause of the machine: a week.
+const PAUSE_MAX_MS: i64 = 7 * 24 * 3_600_000;
+
+/// Forward jumps recur if they are at most this far apart: 30 days.
+const RECURRENCE_MS: u64 = 30 * 24 * 3_600_000;
+
+/// Most jumps on trial. Further ones are merged into the newest, which delays expiry by at most another day.
+const JUMPS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -131,6 +179,14 @@ mod tests {
     fn watch(dir: &Path, clock: &dyn Clock) -> ClockWatch {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         ClockWatch::open(dir, &disk, clock).0
+    }
+
+    impl ClockWatch {
+        /// The wall time of the latest jump on trial.
+        fn jumped_at(&self, clock: &dyn Clock) -> Option<Timestamp> {
+            self.check(clock);
+            self.watched.lock().jumps.last().map(|jump| jump.at)
+        }
     }
 
     impl Set {
@@ -189,6 +245,39 @@ mod tests {
             assert_eq!(watch.jumped_at(&clock), Some(clock.now()));
         }
     }
+
+    #[test]
+    fn expiry_time_lags_recurring_jumps_by_one_to_two_days() {
+        for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
+            let mut now = Clocks { wall: 0, uptime: Duration::ZERO };
+            let (mut watched, mut history) = (Watched::new(now), vec![now]);
+            for _ in 0..300 {
+                now = Clocks { wall: now.wall + awake as i64, uptime: now.uptime + Duration::from_millis(awake) };
+                history.push(now);
+                now.wall += asleep as i64;
+                assert!(watched.update(now));
+                let ClockState { expiry_time, renewal } = watched.state();
+                let first_on_trial = history.iter().skip(1).find(|then| now.uptime < then.uptime + TRIAL).unwrap();
+                let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * TRIAL <= now.uptime);
+                assert!(two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_on_trial.wall);
+                assert_eq!(renewal.is_some(), now.uptime < history[1].uptime + TRIAL, "only the first jump renews");
+                assert!(watched.jumps.len() <= JUMPS_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn jump_recorded_without_its_origin_holds_back_everything() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        clock.0.lock().0 = 5000;
+        let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
+        let text = format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
+        std::fs::write(dir.path().join("wall-clock"), text).unwrap();
+        for _ in 0..2 {
+            assert_eq!(watch(dir.path(), &clock).check(&clock), ClockState { expiry_time: 0, renewal: Some(5000) });
+        }
+    }
+
     /// The same clocks after the machine was started anew.
     #[derive(Debug)]
     struct Rebooted<'a>(&'a Set, &'static str, Duration);

@@ -239,7 +239,7 @@ impl Topics {
 
     /// What may be compacted of a partition. Why that cannot be found out is noted like a compaction that failed.
     fn cleanable(&self, partition: &Partition) -> Result<Option<Cleanable>> {
-        let _ = self.clock_jumped_at(); // has the logs know whether they may go by age
+        self.expiry_time(); // publishes it to the logs
         let clock = &self.place.clock;
         let Ok(log) = partition.log() else { return Ok(None) }; // whoever uses it is told
         log.cleanable(clock.now()).inspect_err(|error| {
@@ -248,7 +248,7 @@ impl Topics {
     }
 
     fn compact(&self, partition: &Partition, pace: &Pace<'_>) -> Result<Cleaned> {
-        let _ = self.clock_jumped_at();
+        self.expiry_time();
         self.guarded(partition, || self.compaction.run(partition, &*self.place.clock, pace))
     }
 

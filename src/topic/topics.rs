@@ -99,7 +99,7 @@ impl Topics {
             version: AtomicU64::new(0),
             waiters: Waiters::default(),
         };
-        topics.clock_jumped_at(); // before anything goes
+        topics.expiry_time(); // before anything goes
         Ok((topics, report))
     }
 
@@ -170,9 +170,9 @@ impl Topics {
     /// first error is returned, with the segments and bytes that went.
     pub(crate) fn enforce_retention(&self) -> (Removed, Result<()>) {
         let (mut removed, mut outcome) = (Removed::default(), Ok(()));
-        let ages_count = self.clock_jumped_at().is_none();
+        self.expiry_time(); // publishes it to the logs
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            match self.guarded(partition, || partition.enforce_retention(ages_count)) {
+            match self.guarded(partition, || partition.enforce_retention(true)) {
                 Ok(some) => {
                     removed.segments += some.segments;
                     removed.bytes += some.bytes;
@@ -185,11 +185,18 @@ impl Topics {
         (removed, outcome)
     }
 
-    /// While the wall clock is not to be believed, and nothing goes by its age: the time, by that clock, since when.
+    /// Checks for a jump of the wall clock, and returns the time at which ages are measured. The logs use it, too, from now on.
+    pub(crate) fn expiry_time(&self) -> Timestamp {
+        let expiry_time = self.clock_watch.check(&*self.place.clock).expiry_time;
+        self.place.usage.set_expiry_time(expiry_time);
+        expiry_time
+    }
+
+    /// Returns the wall time of a recent clock jump that restarts the retention of committed offsets, if there was one.
     pub(crate) fn clock_jumped_at(&self) -> Option<Timestamp> {
-        let jumped_at = self.clock_watch.jumped_at(&*self.place.clock);
-        self.place.usage.ages_are_off.store(jumped_at.is_some(), Ordering::Release);
-        jumped_at
+        let state = self.clock_watch.check(&*self.place.clock);
+        self.place.usage.set_expiry_time(state.expiry_time);
+        state.renewal
     }
 
     /// Positions above a log end that were reset.
@@ -223,6 +230,12 @@ impl Topics {
         self.place.open_files.sync_times.stats()
     }
 
+    /// Whether fetches can be expected to borrow from maps. Otherwise they may copy, which takes memory and can block.
+    #[cfg(feature = "server")]
+    pub(crate) fn reads_from_maps(&self) -> bool {
+        self.place.open_files.reads_from_maps()
+    }
+
     /// Handles of files that are written to and open now.
     pub(crate) fn open_handles(&self) -> usize {
         self.place.open_files.handles.len()
@@ -254,11 +267,9 @@ impl Topics {
 
     /// Has every partition forget idempotent producers that have been idle for `idle_max` or longer.
     pub(crate) fn expire_producers(&self, idle_max: Duration) {
-        if self.clock_jumped_at().is_some() {
-            return;
-        }
+        let expiry_time = self.expiry_time();
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
-            let _ = self.guarded(partition, || partition.expire_producers(idle_max));
+            let _ = self.guarded(partition, || partition.expire_producers(expiry_time, idle_max));
         }
     }
 

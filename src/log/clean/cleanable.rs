@@ -8,7 +8,7 @@ use super::super::read::Unreadable;
 use super::super::view::View;
 use crate::error::Result;
 use crate::segment::Segment;
-use crate::sync::{Arc, Ordering};
+use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
 /// The part of a log that may be cleaned.
@@ -91,9 +91,7 @@ impl Log {
         if lag_min.is_zero() {
             return Ok(false);
         }
-        if self.place.usage.ages_are_off.load(Ordering::Acquire) {
-            return Ok(true); // the clock is not believed
-        }
+        let now = self.place.usage.expiry_time(now);
         Ok(now.saturating_sub(millis(lag_min)) < self.largest_timestamp(segment, now))
     }
 

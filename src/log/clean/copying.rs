@@ -15,7 +15,7 @@ use super::run::{Cleaned, Halt, Pace};
 use super::survey::Survey;
 use crate::record::{Batch, BatchHeader, ControlType, Record, Thinned, Thinner, Thinning};
 use crate::segment::{Segment, bad_offsets, follows};
-use crate::sync::{Arc, Ordering};
+use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// What decides about the records of a cleaning, from its first segment to its last.
@@ -28,8 +28,8 @@ pub(super) struct Copying {
     /// The number of the next record, where the survey has numbered them.
     number: u32,
     now: Timestamp,
-    /// Whether no tombstone is old, since the clock is not believed.
-    keeps_all_ages: bool,
+    /// Tombstones whose delete horizon is not after this time are removed.
+    expiry_time: Timestamp,
     /// When the tombstones that are met for the first time may go.
     horizon: Timestamp,
     /// The last batch of each producer.
@@ -137,14 +137,13 @@ impl Log {
         let horizon = now.saturating_add(millis(self.config().get_delete_retention()));
         let producers = self.last_of_producers(now)?;
         let (in_transaction, thinner) = (HashSet::default(), Thinner::default());
-        let keeps_all_ages = self.place.usage.ages_are_off.load(Ordering::Acquire);
         Ok(Copying {
             survey,
             survivors,
             passed: 0,
             number: 0,
             now,
-            keeps_all_ages,
+            expiry_time: self.place.usage.expiry_time(now),
             horizon,
             producers,
             in_transaction,
@@ -288,7 +287,7 @@ impl Log {
             return output.keep(file_pos, batch);
         }
         let is_marker_of_nothing = batch.is_control() && copying.ends_nothing(batch)?;
-        let is_due = !copying.keeps_all_ages && batch.delete_horizon().is_some_and(|horizon| horizon <= copying.now);
+        let is_due = batch.delete_horizon().is_some_and(|horizon| horizon <= copying.expiry_time);
         if batch.is_transactional() && !batch.is_control() {
             copying.in_transaction.extend(batch.producer_id());
         }

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::metadata::{find_topic, find_topic_by_id};
 use super::offsets::{isolation_level, partition_in_epoch};
 use super::{Request, Underway, at_once, millis};
-use crate::config::{IsolationLevel, ReadMode};
+use crate::config::IsolationLevel;
 use crate::error::Error;
 use crate::log::Fetched;
 use crate::primitive::Encoding;
@@ -86,7 +86,7 @@ fn begin(request: &Request<'_>) -> Result<Underway, Closing> {
     let mut fetcher = fetcher(&client, &asked, &topics);
     let level = isolation_level(asked.isolation_level);
     Ok(Box::pin(async move {
-        let found = if client.engine().config.get_read_mode() == ReadMode::Mmap {
+        let found = if client.engine().topics.reads_from_maps() {
             let found = fetcher.fetch_async().await;
             warm_up(&client, &found).await?;
             found
@@ -130,7 +130,7 @@ fn fetcher(client: &Client, asked: &FetchRequestData, topics: &[Wanted]) -> Fetc
     let may_wait =
         parts.clone().all(|part| matches!(part, Part::Read(..))) && topics.iter().all(|topic| !topic.parts.is_empty());
     let wait_max = if may_wait { client.node.config.get_connections_max_idle() } else { Duration::ZERO };
-    let is_mapped = client.engine().config.get_read_mode() == ReadMode::Mmap;
+    let is_mapped = client.engine().topics.reads_from_maps();
     let options = FetchOptions::new()
         .min_bytes(size(asked.min_bytes))
         .max_bytes(size(asked.max_bytes).min(if is_mapped { usize::MAX } else { COPIED_MAX }))

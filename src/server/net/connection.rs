@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::frames::Frames;
 use super::memory::{FREE, Memory, Portion};
 use super::socket::{self, Socket};
-use crate::config::ReadMode;
 use crate::server::calls::{self, Login, Underway};
 use crate::server::client::Client;
 use crate::server::protocol::{Answer, Api, Call, Closing};
@@ -147,7 +146,7 @@ impl<'m, S: Socket> Connection<'m, S> {
 
     async fn send(&mut self, answer: Answer) -> Result<(), Closing> {
         let node = &self.client.node;
-        let covered = self.memory.try_cover_answer(answer.memory(node.engine.config.get_read_mode() == ReadMode::Mmap));
+        let covered = self.memory.try_cover_answer(answer.memory(node.engine.topics.reads_from_maps()));
         let limits = [
             covered.is_none().then_some(Duration::ZERO), // the socket takes it now, or never
             self.login.deadline().map(|deadline| deadline - Instant::now()),

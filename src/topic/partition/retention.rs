@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::log::{Log, OldestSegment, Removed};
 use crate::sync::Arc;
 use crate::topic::read_marks::{ReadMark, Unread};
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 
 impl Partition {
     /// Deletes the records below the offset `before`, and returns the new log start.
@@ -50,10 +50,10 @@ impl Partition {
         self.unless_deleted(self.log()?.remove_oldest(oldest, self.clock.now()))
     }
 
-    /// Forgets idempotent producers that have been idle for `idle_max` or longer. Returns how many.
-    pub(crate) fn expire_producers(&self, idle_max: Duration) -> Result<usize> {
+    /// Forgets idempotent producers that have been idle for `idle_max` or longer at `now`. Returns how many.
+    pub(crate) fn expire_producers(&self, now: Timestamp, idle_max: Duration) -> Result<usize> {
         let limit = i64::try_from(idle_max.as_millis()).unwrap_or(i64::MAX);
-        Ok(self.log()?.expire_producers(self.clock.now(), limit))
+        Ok(self.log()?.expire_producers(now, limit))
     }
 
     /// A consumer begins to read it for a group.
