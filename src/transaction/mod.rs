@@ -35,6 +35,8 @@ mod record;
 mod recovery;
 #[cfg(any(test, feature = "server"))]
 mod remote;
+#[cfg(test)]
+mod restart_tests;
 mod state_log;
 
 pub(crate) use coordinator::TransactionCoordinator;
