@@ -12,7 +12,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Coordinator;
-use crate::log::Usage;
+use crate::log::{Urgency, Usage};
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, OpenFiles, Process, RealDisk, Reserve};
@@ -171,7 +171,14 @@ impl Broker {
         transactions.begin(&coordinator);
         let known = (&topics, &coordinator);
         let (shares, clamped_shares) = ShareGroups::open(known, &clock, &lingering, &config, may_have_lost)?;
-        let shares = Arc::new(shares);
+        for (name, error) in shares.damage() {
+            // Damage that the log's own recovery has found is in the report already.
+            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_goes_on().is_err());
+            if !is_reported {
+                recovery.failed.push(error);
+            }
+        }
+        topics.shrink_workspace();
         shares.prune(); // who is never open for long would not get to it
         let looked_after = (Arc::clone(&topics), Arc::clone(&coordinator), Arc::clone(&shares));
         threads
@@ -259,10 +266,10 @@ impl Broker {
     /// The error of the first partition whose records could not be deleted. The other partitions are still processed.
     pub fn enforce_retention(&self) -> Result<u64> {
         self.engine.check_open()?;
-        self.engine.shares.note_done();
+        let (finished, freeing) = self.engine.shares.free_finished(Urgency::Routine);
         let (removed, outcome) = self.engine.topics.enforce_retention();
         self.engine.coordinator.note_deletions();
-        outcome.map(|()| removed.bytes)
+        freeing.and(outcome).map(|()| finished + removed.bytes)
     }
 
     /// Copies the data directory to `target` while it is in use. The copy is durable when the call returns.

@@ -116,10 +116,13 @@ impl Broker {
     ) -> Result<Vec<(TopicPartition, Offset)>> {
         let engine = self.engine();
         engine.check_open()?;
-        engine.shares.describe(group)?;
+        engine.shares.known(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
-            let offset = to.resolve(&partition, engine.shares.start(group, &partition), engine.clock.now())?;
+            // Only a shift needs the current offset. Any other reset repairs corrupt state.
+            let is_shift = matches!(to, OffsetReset::ShiftBy(_));
+            let current = if is_shift { engine.shares.start(group, &partition)? } else { None };
+            let offset = to.resolve(&partition, current, engine.clock.now())?;
             Ok((name.clone(), offset))
         };
         partitions.iter().map(plan).collect()

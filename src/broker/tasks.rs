@@ -24,6 +24,7 @@ use super::throttle::Throttle;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::group::Coordinator;
+use crate::log::Urgency;
 use crate::share::ShareGroups;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles};
@@ -206,13 +207,17 @@ impl Looks {
             self.topics.look_after_directory();
             // Busy queues write many times as much as counts, all of which the next open would read.
             self.panics().catch("the look at the state of share groups", || self.shares.prune());
+            // For writers that retry without reclaiming: batches in a producer, the server and the schedule.
+            if self.topics.usage().take_rejected() || self.topics.reserve().is_disk_full() {
+                self.panics().catch("the reclaiming of space", || _ = self.shares.free_finished(Urgency::Full));
+            }
         }
         if due.checkpoint {
             self.panics().catch("the look at checkpoints", || self.topics.tick());
         }
         if due.retention {
             self.panics().catch("the look at what may go", || {
-                self.shares.note_done();
+                let _ = self.shares.free_finished(Urgency::Routine);
                 let _ = self.topics.enforce_retention();
                 self.coordinator.note_deletions();
             });

@@ -85,6 +85,11 @@ impl OffsetsLog {
         Ok(pending)
     }
 
+    /// Returns whether every partition could be replayed.
+    pub(super) fn is_whole(&self) -> bool {
+        self.failed.is_empty() && self.existing_topic().is_ok()
+    }
+
     /// Gives the topic the settings that this version would make it with: it may come from another one, or from Kafka.
     pub(super) fn correct_settings(&self) {
         let Ok(Some(topic)) = self.existing_topic() else { return };

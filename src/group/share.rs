@@ -97,6 +97,21 @@ impl Coordinator {
         self.write(name, false, |_, _| Ok(vec![record])).map(drop)
     }
 
+    /// Returns every share group with the topics for which it has state.
+    pub(crate) fn all_shared_topics(&self) -> Vec<(String, Vec<SharedTopic>)> {
+        let state = self.state();
+        let topics = |name: String| match &state.machine.group(&name)?.kind {
+            Kind::Share(group) => Some((name, group.shared_topics().to_vec())),
+            _ => None,
+        };
+        state.machine.names().into_iter().filter_map(topics).collect()
+    }
+
+    /// Returns whether the records of all groups could be read.
+    pub(crate) fn knows_all_groups(&self) -> bool {
+        self.log.is_whole()
+    }
+
     /// Whether the name is that of a share group.
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
         self.state().machine.group(name).is_some_and(|group| matches!(group.kind, Kind::Share(_)))

@@ -68,9 +68,8 @@ fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<Reader>>> {
             .push((group.listing.group, wanted.into_iter().chain(group.offsets.into_iter().map(committed)).collect()));
     }
     for listing in engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
-        let group = engine.shares.describe(&listing.group)?;
-        groups
-            .push((listing.group, group.partitions.into_iter().map(|share| (share.partition, share.start)).collect()));
+        let starts = engine.shares.starts(&listing.group);
+        groups.push((listing.group, starts));
     }
     let mut readers: HashMap<String, Vec<Reader>> = HashMap::new();
     for (group, places) in groups {

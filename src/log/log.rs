@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::clean::UnfinishedOffsets;
 use super::follow::Following;
 use super::housekeeping::Housekeeping;
 use super::inherited::Inherited;
@@ -19,7 +20,7 @@ use super::writer::Writer;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{End, Segment, SegmentPlace};
-use crate::sync::{Arc, ArcSwap, AtomicI64, Mutex, OnceLock, Ordering};
+use crate::sync::{Arc, ArcSwap, AtomicI64, AtomicU64, Mutex, OnceLock, Ordering};
 use crate::sys::{Disk, OpenFiles, Reserve};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
@@ -48,6 +49,8 @@ pub(crate) struct Log {
     /// End (exclusive) of what all share groups are done with, durably. Set by those who look after the groups; a stale value keeps
     /// a segment for longer.
     pub(super) shared_below: AtomicI64,
+    /// How often a share group has begun or was reset. A change invalidates what was concluded from the groups before it.
+    share_rewinds: AtomicU64,
     /// Why nothing more is appended. Set once, by damage, a failed sync, a torn write or a panic.
     pub(super) failure: OnceLock<Error>,
 }
@@ -127,6 +130,7 @@ impl Log {
             transactions: TransactionList::default(),
             open_transactions: OpenTransactions::new(end.offset),
             shared_below: AtomicI64::new(0),
+            share_rewinds: AtomicU64::new(0),
             failure,
             place,
         }
@@ -191,14 +195,25 @@ impl Log {
         self.view.load().segments().iter().map(|segment| u64::from(segment.written().file_pos)).sum()
     }
 
-    /// All share groups are done with what lies below `end`, and that is durable: see `retention.share.hold`.
-    pub(crate) fn note_shared(&self, end: Offset) {
-        self.shared_below.store(end, Ordering::Relaxed);
+    /// Records how far all share groups have durably finished: see `retention.share.hold`.
+    pub(crate) fn note_shared(&self, unfinished: &UnfinishedOffsets) {
+        if self.share_rewinds() == unfinished.rewinds {
+            self.shared_below.store(unfinished.start(), Ordering::SeqCst);
+        }
+        if self.share_rewinds() != unfinished.rewinds {
+            self.shared_below.store(0, Ordering::SeqCst); // the store above may have overwritten the group's start
+        }
     }
 
     /// A share group begins at `start`, or goes back there: what is behind it has to be kept from now on.
     pub(crate) fn note_share_begins(&self, start: Offset) {
-        self.shared_below.fetch_min(start, Ordering::Relaxed);
+        self.share_rewinds.fetch_add(1, Ordering::SeqCst);
+        self.shared_below.fetch_min(start, Ordering::SeqCst);
+    }
+
+    /// Returns how often [`note_share_begins`](Log::note_share_begins) was called.
+    pub(crate) fn share_rewinds(&self) -> u64 {
+        self.share_rewinds.load(Ordering::SeqCst)
     }
 
     /// The error that keeps this log from being appended to, if there is one.

@@ -96,10 +96,11 @@ mod transactions;
 mod transactions_tests;
 mod usage;
 mod view;
+mod workspace;
 mod writer;
 
 pub(crate) use checkpoint::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint};
-pub(crate) use clean::{Cleanable, Cleaned, CleaningMemory, Pace};
+pub(crate) use clean::{Cleanable, Cleaned, CleaningMemory, Pace, UnfinishedOffsets, Urgency};
 pub(crate) use counts::LogCounts;
 pub(crate) use decision::{Found, Judge};
 pub(crate) use follow::PARTITION_METADATA;

@@ -167,12 +167,21 @@ impl Log {
                 })
                 .count()
         });
-        let by_age = self.config().get_retention().filter(|_| ages_count).map_or(0, |limit| {
-            let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
-            let (behind, now) = (candidates().skip(by_size), self.place.usage.expiry_time(now));
-            behind.take_while(|segment| now.saturating_sub(self.largest_timestamp(segment, now)) > limit).count()
-        });
-        by_size + by_age
+        let by_age =
+            candidates().skip(by_size).take_while(|segment| ages_count && self.is_too_old_to_keep(segment, now));
+        by_size + by_age.count()
+    }
+
+    /// Returns whether `retention.ms` has passed for a segment. A queue with zero retention does not consult the clock, so that
+    /// neither a clock jump nor a timestamp in the future keeps its finished jobs.
+    pub(super) fn is_too_old_to_keep(&self, segment: &Arc<Segment>, now: Timestamp) -> bool {
+        let Some(limit) = self.config().get_retention() else { return false };
+        if limit.is_zero() && self.is_queue() {
+            return true;
+        }
+        let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
+        let now = self.place.usage.expiry_time(now);
+        now.saturating_sub(self.largest_timestamp(segment, now)) > limit
     }
 
     /// The largest timestamp of a segment's records; where none has one, the time of the last change of its file.
@@ -197,6 +206,17 @@ impl Log {
             self.leave_active(&mut writer)?;
         }
         Ok(count)
+    }
+
+    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base of the new active segment.
+    pub(crate) fn roll_now(&self) -> Result<Offset> {
+        self.check_failure()?;
+        let _removing = self.begin_removing()?;
+        let mut writer = self.writer.lock();
+        if !writer.is_closed() && writer.end().file_pos > 0 {
+            self.leave_active(&mut writer)?;
+        }
+        Ok(writer.end().offset)
     }
 
     /// Rolls, so that the active segment can go. That needs a file more, before there is any room.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::deletions::Deletions;
 use crate::error::{Error, ErrorKind};
 use crate::segment::Readers;
-use crate::sync::{AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
+use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The bytes of all logs of a data directory, shared by them.
@@ -19,7 +19,7 @@ pub(crate) struct Usage {
     /// Bytes of record batches in the segments of all logs. Changed by each log under its writer's lock, so that it is the
     /// sum of their sizes; nothing is published by it, and a stale value lets in or keeps out a record too many.
     bytes: CachePadded<AtomicU64>,
-    /// Bytes that were appended. Only ever read to be shown.
+    /// Bytes that were appended. A change tells that there may be more to reclaim.
     appended: CachePadded<AtomicU64>,
     /// Most bytes there may be, if there is a limit.
     limit: Option<u64>,
@@ -28,6 +28,8 @@ pub(crate) struct Usage {
     freed: Condvar,
     /// Held by the one who removes records to make room.
     dropping: Mutex<()>,
+    /// Whether a record was rejected since the background thread last checked. A stale value delays reclaiming by one check.
+    has_rejected: AtomicBool,
     pins: Mutex<Vec<Pin>>,
     deletions: Deletions,
     /// The latest time at which ages may be measured, as of the last check for clock jumps. That check precedes each round of
@@ -124,7 +126,13 @@ impl Usage {
     /// The error of a record that there is no room for.
     #[cold]
     pub(crate) fn full(&self) -> Error {
+        self.has_rejected.store(true, Ordering::Relaxed);
         Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit.unwrap_or(u64::MAX) })
+    }
+
+    /// Returns whether [`full`](Usage::full) was called since the last call.
+    pub(crate) fn take_rejected(&self) -> bool {
+        self.has_rejected.swap(false, Ordering::Relaxed)
     }
 
     /// A log has `bytes` more.

@@ -265,6 +265,9 @@ impl Shared {
                 &made
             }
         };
+        if self.engine.topics.reserve().is_disk_full() {
+            self.engine.shares.reclaim();
+        }
         let usage = self.engine.topics.usage();
         if usage.limit().is_some() && !usage.has_room(size as u64 + queue.queued_bytes()) {
             return Err(Box::new(Unsent::Waits(Need::Room(size as u64 + queue.queued_bytes()))));

@@ -104,10 +104,10 @@ impl Broker {
             while offset < end {
                 let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
                 let shares = &self.engine().shares;
-                for record in
-                    records.iter().filter(|record| !shares.is_done(&redrive_group(&topic), &partition, record.offset()))
-                {
-                    letters.extend(DeadLetter::new(copy_of(records.partition(), &record)));
+                for record in &records {
+                    if !shares.is_done(&redrive_group(&topic), &partition, record.offset())? {
+                        letters.extend(DeadLetter::new(copy_of(records.partition(), &record)));
+                    }
                 }
                 if records.next_offset() <= offset {
                     break;

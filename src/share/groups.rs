@@ -7,6 +7,7 @@ use super::group::{Empty, ShareGroup, Shared};
 use super::member::ShareMember;
 use super::rules::Rules;
 use super::share_partition::SharePartition;
+use super::space::Space;
 use super::state_log::{StateLog, StateWriter, Stored};
 use super::state_record::StateKey;
 use crate::clock::Clock;
@@ -21,8 +22,7 @@ use crate::types::{Offset, TopicPartition};
 #[derive(Debug)]
 pub(crate) struct ShareGroups {
     pub(super) shared: Arc<Shared>,
-    /// Whether there is a topic that could not be read, and may have state that nobody knows here.
-    has_unknown: bool,
+    pub(super) space: Space,
     groups: Mutex<BTreeMap<String, Arc<ShareGroup>>>,
 }
 
@@ -39,7 +39,7 @@ impl ShareGroups {
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
         may_have_lost: impl Fn(&TopicPartition) -> bool,
-    ) -> Result<(Self, usize)> {
+    ) -> Result<(Arc<Self>, usize)> {
         let mut log = StateLog::new(topics, settings);
         let states = log.replay()?;
         let shared = Arc::new(Shared {
@@ -54,8 +54,11 @@ impl ShareGroups {
             settings: super::remote::StoredSettings::default(),
         });
         let has_unknown = !topics.are_all_readable();
-        let groups = ShareGroups { shared, has_unknown, groups: Mutex::default() };
+        let groups = Arc::new(ShareGroups { shared, space: Space::default(), groups: Mutex::default() });
+        groups.shared.log.set_owner(&groups);
         let by_id: BTreeMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
+        let may_exist = |topic_id: &_| has_unknown || by_id.contains_key(topic_id);
+        groups.shared.log.find_lost(coordinator, may_exist);
         let (mut clamped, mut written) = (0, Vec::new());
         for (key, stored) in states {
             let partition = by_id.get(&key.topic_id).and_then(|topic| topic.partition(key.partition).ok());
@@ -65,7 +68,7 @@ impl ShareGroups {
                     let is_clamped = groups.load(key, stored, partition, may_have_lost, &mut written)?;
                     clamped += usize::from(is_clamped);
                 }
-                None if has_unknown => {}
+                None if has_unknown => groups.shared.log.keep_orphan(key, stored),
                 None => {
                     // Its topic is gone. What cannot be written now the next open writes.
                     let log = groups.shared.log.partition(&key);
@@ -114,7 +117,7 @@ impl ShareGroups {
         self.groups.lock().get(name).cloned()
     }
 
-    fn all(&self) -> Vec<Arc<ShareGroup>> {
+    pub(super) fn all(&self) -> Vec<Arc<ShareGroup>> {
         self.groups.lock().values().cloned().collect()
     }
 
@@ -149,17 +152,22 @@ impl ShareGroups {
     /// Describes a group.
     pub(crate) fn describe(&self, name: &str) -> Result<ShareGroupDescription> {
         let group = self.known(name)?;
+        for lost in self.lost_partitions(name).iter().filter_map(|lost| self.shared.topics.partition(lost).ok()) {
+            self.check_state(name, &lost)?;
+        }
         Ok(describe(&group, self.state(name)))
     }
 
     /// The records of a partition that are in somebody's hands, or wait.
     pub(crate) fn records(&self, name: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
         let group = self.known(name)?;
-        let share = group.find(&*self.shared.topics.partition(partition)?);
+        let partition = self.shared.topics.partition(partition)?;
+        self.check_state(name, &partition)?;
+        let share = group.find(&partition);
         share.map_or(Ok(Vec::new()), |share| describe_records(&share))
     }
 
-    pub(super) fn known(&self, name: &str) -> Result<Arc<ShareGroup>> {
+    pub(crate) fn known(&self, name: &str) -> Result<Arc<ShareGroup>> {
         if !self.shared.coordinator.is_share_group(name) {
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
@@ -178,8 +186,10 @@ impl ShareGroups {
         for (partition, offset) in offsets {
             let partition = self.shared.topics.partition(partition)?;
             if group.find(&partition).is_none() {
-                self.shared.log.forgive(&group.key_of(&partition)); // if its state was damaged
+                let key = group.key_of(&partition);
+                self.shared.log.forgive(&key); // if its state was damaged
                 group.add(&[Arc::clone(&partition)], 0)?;
+                self.shared.log.forget_lost(|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
                 let mut writer = share.writing.lock();
@@ -193,15 +203,56 @@ impl ShareGroups {
         group.record_topics()
     }
 
-    /// Where a group would go on: the first record that is not done. `None` where it has nothing.
-    pub(crate) fn start(&self, name: &str, partition: &Partition) -> Option<Offset> {
-        Some(self.find(name)?.find(partition)?.state.lock().in_flight.start())
+    /// Returns the first record that a group has not finished, or `None` if it has no state for the partition.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`check_state`](ShareGroups::check_state).
+    pub(crate) fn start(&self, name: &str, partition: &Partition) -> Result<Option<Offset>> {
+        self.check_state(name, partition)?;
+        let share = self.find(name).and_then(|group| group.find(partition));
+        Ok(share.map(|share| share.state.lock().in_flight.start()))
     }
 
-    /// Whether a group is done with a record.
-    pub(crate) fn is_done(&self, name: &str, partition: &Partition, offset: Offset) -> bool {
-        let share = self.find(name).and_then(|group| group.find(partition));
-        share.is_some_and(|share| share.state.lock().in_flight.is_done(offset))
+    /// Returns whether a group has finished a record.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`check_state`](ShareGroups::check_state).
+    pub(crate) fn is_done(&self, name: &str, partition: &Partition, offset: Offset) -> Result<bool> {
+        match self.find(name).and_then(|group| group.find(partition)) {
+            Some(share) => Ok(share.state.lock().in_flight.is_done(offset)),
+            None => self.check_state(name, partition).map(|()| false),
+        }
+    }
+
+    /// Checks that a group's state for a partition is known.
+    ///
+    /// # Errors
+    ///
+    /// The corruption that has destroyed the state, until the group's offsets are reset or deleted.
+    pub(crate) fn check_state(&self, name: &str, partition: &Partition) -> Result<()> {
+        let (group, topic_id) = (name.to_owned(), partition.topic_id());
+        self.shared.log.check(&StateKey { group, topic_id, partition: partition.name().partition() })
+    }
+
+    /// Returns where a group would resume in each of its partitions. That is 0 where its state is lost.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn starts(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
+        let lost = self.lost_partitions(name).into_iter().map(|partition| (partition, 0));
+        let shares = self.find(name).map(|group| group.shares()).unwrap_or_default();
+        lost.chain(shares.iter().map(|share| (share.name().clone(), share.state.lock().in_flight.start()))).collect()
+    }
+
+    /// Returns the partitions for which a group has lost its state.
+    fn lost_partitions(&self, name: &str) -> Vec<TopicPartition> {
+        let lost = self.shared.log.lost().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
+        lost.map(|(key, topic)| TopicPartition::new(topic, key.partition)).collect()
+    }
+
+    /// Returns the corruption that was found in the state, with the partition of the state topic that has it.
+    pub(crate) fn damage(&self) -> Vec<(TopicPartition, Error)> {
+        self.shared.log.damage()
     }
 
     /// Where a group puts its dead letters, as far as a member has said so.
@@ -212,6 +263,9 @@ impl ShareGroups {
     /// Forgets what a group without members knows of a topic. Durable when it returns.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let empty = self.empty(name)?;
+        if self.shared.log.forget_lost(|key, lost| key.group == name && lost == topic) {
+            empty.group.record_topics()?;
+        }
         self.forget(&empty.group, |share| share.partition.name().topic() == topic)
     }
 
@@ -220,6 +274,7 @@ impl ShareGroups {
         let mut empty = self.empty(name)?;
         self.forget(&empty.group, |_| true)?;
         self.shared.coordinator.delete_share_group(name)?;
+        self.shared.log.forget_lost(|key, _| key.group == name);
         self.groups.lock().remove(name);
         empty.is_deleted = true;
         Ok(())
@@ -251,70 +306,6 @@ impl ShareGroups {
         group.record_topics()
     }
 
-    /// Tells partitions how far all their groups have come, for those whose topics keep what is not done. The state is durable
-    /// before.
-    pub(crate) fn note_done(&self) {
-        if self.has_unknown || !self.shared.log.is_all_known() {
-            return; // there may be a group that is not done
-        }
-        let groups = self.all();
-        let mut done: BTreeMap<TopicPartition, (Arc<Partition>, Offset)> = BTreeMap::new();
-        for share in groups.iter().flat_map(|group| group.shares()) {
-            let holds = share.partition.log().is_ok_and(|log| log.config().get_retention_share_hold());
-            if !holds {
-                continue;
-            }
-            let start = share.state.lock().in_flight.start();
-            let log = Arc::clone(&share.writing.lock().log);
-            let synced = log.log_end().and_then(|end| log.sync_to(end));
-            let start = if synced.is_ok() { start } else { 0 };
-            let entry = done.entry(share.partition.name().clone());
-            let (_, least) = entry.or_insert_with(|| (Arc::clone(&share.partition), start));
-            *least = (*least).min(start);
-        }
-        // A group that has the topic comes to a partition that was added when its next member does.
-        let is_new = |group: &Arc<ShareGroup>, partition: &Partition| {
-            let has_topic = |share: &Arc<SharePartition>| share.partition.topic_id() == partition.topic_id();
-            group.find(partition).is_none() && group.shares().iter().any(has_topic)
-        };
-        for (partition, end) in done.into_values() {
-            if groups.iter().any(|group| is_new(group, &partition)) {
-                continue;
-            }
-            if let Ok(log) = partition.log() {
-                log.note_shared(end);
-                // A group may have gone back meanwhile, or begun.
-                let starts = self.all().into_iter().filter_map(|group| group.find(&partition));
-                let start = starts.map(|share| share.state.lock().in_flight.start()).min();
-                start.into_iter().for_each(|start| log.note_share_begins(start));
-            }
-        }
-    }
-
-    /// Deletes state that does not count any more. What fails is tried again by the next call. What nobody could read, or
-    /// belongs to a topic that nobody could, stays.
-    pub(crate) fn prune(&self) {
-        let Ok(Some(topic)) = self.shared.log.existing_topic() else { return };
-        if self.has_unknown {
-            return;
-        }
-        let logs =
-            topic.partitions().iter().filter(|log| log.is_made() && self.shared.log.is_known(log.name().partition()));
-        // Before the shares are looked for: state that is written from now on is not touched.
-        let logs: Vec<_> = logs.filter_map(|log| Some((log, log.log_end().ok()?))).collect();
-        let mut by_log: BTreeMap<i32, Vec<Arc<SharePartition>>> = BTreeMap::new();
-        for share in self.all().iter().flat_map(|group| group.settled_shares()) {
-            let number = share.writing.lock().log.name().partition();
-            by_log.entry(number).or_default().push(share);
-        }
-        for (log, end) in logs {
-            let shares = by_log.remove(&log.name().partition()).unwrap_or_default();
-            if let Err(error) = prune(log, end, &shares) {
-                tracing::warn!("old state of share groups could not be deleted: {error}");
-            }
-        }
-    }
-
     /// The broker closes: what is in somebody's hands is given back, and does not count as a try.
     pub(crate) fn close(&self) {
         for share in self.all().iter().flat_map(|group| group.shares()) {
@@ -341,24 +332,6 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
         return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
     }
     Ok(())
-}
-
-/// Deletes what lies before `end`, if that is much more than counts. New snapshots take its place first.
-fn prune(log: &Arc<Partition>, end: Offset, shares: &[Arc<SharePartition>]) -> Result<()> {
-    let live: u64 = shares.iter().map(|share| share.writing.lock().place.bytes()).sum();
-    // Whole segments go: with less of them than that, there would be new snapshots each time, and the old ones would stay.
-    if log.size()? <= 2 * (log.log()?.config().get_segment_bytes() + live) {
-        return Ok(());
-    }
-    for share in shares {
-        let mut writer = share.writing.lock();
-        match share.usable().map(drop) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-            usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer, false))?,
-        }
-    }
-    log.sync_to(log.log_end()?)?; // before what they replace goes
-    log.delete_records(end).map(drop)
 }
 
 #[cfg(test)]

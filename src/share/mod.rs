@@ -5,6 +5,7 @@
 //!   written.
 //! - [`state_log`] is the topic `__share_group_state`, whose records are Kafka's, see [`state_record`].
 //! - [`ShareGroups`] knows all groups, [`ShareMember`] what a member has subscribed to.
+//! - [`space`] frees finished records and superseded state.
 //! - `remote` has the members that come through a server.
 //!
 //! What a crash leaves: what was acknowledged and waited for stays done. Records in somebody's hands come again at once, with
@@ -25,6 +26,7 @@ mod reading;
 pub(crate) mod remote;
 mod rules;
 mod share_partition;
+mod space;
 mod spans;
 mod state_log;
 mod state_record;

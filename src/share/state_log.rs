@@ -6,16 +6,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use uuid::Uuid;
+
+use super::groups::ShareGroups;
 use super::in_flight::{InFlight, Micros};
 use super::spans::{Span, Spans};
 use super::state_record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::partition_for_group;
+use crate::group::{Coordinator, SharedTopic, partition_for_group};
 use crate::record::{BatchBuilder, Compression};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{FetchOptions, Partition, SHARE_STATE_TOPIC, Topic, Topics};
-use crate::types::{Durability, Offset, Timestamp};
+use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// Bytes of updates behind a snapshot before there is a new one, at least.
 const SNAPSHOT_AFTER: usize = 64 << 10;
@@ -34,13 +37,19 @@ pub(super) struct StateLog {
     damaged: Mutex<HashMap<i32, Damaged>>,
     /// States that Kafka has made and that say nothing of any record yet: members begin where their rules say.
     unused: HashMap<StateKey, Place>,
+    /// The states that `__consumer_offsets` lists and damage has destroyed, with the names of their topics. `None` if both topics
+    /// are damaged, so that any state may be lost.
+    lost: Mutex<Option<BTreeMap<StateKey, String>>>,
+    /// States of topics whose files cannot be read. They are kept for the time after a repair.
+    orphans: Mutex<Vec<(StateKey, Stored)>>,
+    owner: OnceLock<Weak<ShareGroups>>,
 }
 
 /// A partition of the topic of which a part cannot be read.
 #[derive(Debug)]
 struct Damaged {
     error: Error,
-    /// States that were written anew behind the damage. Of all others nobody knows: who needs them gets the error.
+    /// States that were written anew behind the damage. Any other state in this partition is lost.
     known: BTreeSet<StateKey>,
 }
 
@@ -74,6 +83,11 @@ impl Place {
     /// Bytes that count.
     pub(super) fn bytes(&self) -> u64 {
         (self.snapshot_len + self.behind) as u64
+    }
+
+    /// Returns the size of the latest snapshot.
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_len as u64
     }
 }
 
@@ -161,6 +175,9 @@ impl StateLog {
             durability: settings.get_share_coordinator_state_topic_durability(),
             damaged: Mutex::default(),
             unused: HashMap::new(),
+            lost: Mutex::new(Some(BTreeMap::new())),
+            orphans: Mutex::default(),
+            owner: OnceLock::new(),
         }
     }
 
@@ -209,9 +226,119 @@ impl StateLog {
         !self.damaged.lock().contains_key(&number)
     }
 
-    /// The same of all partitions.
-    pub(super) fn is_all_known(&self) -> bool {
-        self.damaged.lock().is_empty()
+    /// Returns the damage of each partition that has some.
+    pub(super) fn damage(&self) -> Vec<(TopicPartition, Error)> {
+        let named = |(number, damaged): (&i32, &Damaged)| {
+            (TopicPartition::new(SHARE_STATE_TOPIC, *number), damaged.error.clone())
+        };
+        let mut damage: Vec<_> = self.damaged.lock().iter().map(named).collect();
+        damage.sort_by(|(a, _), (b, _)| a.cmp(b));
+        damage
+    }
+
+    /// Returns the number of the partition that stores the state of `key`, if the topic exists.
+    fn number_of(&self, key: &StateKey) -> Result<Option<i32>> {
+        Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.place(), topic.partition_count())))
+    }
+
+    /// Returns the damage that has destroyed the state of `key`, if it had any.
+    fn damage_at(&self, key: &StateKey) -> Option<Error> {
+        let number = match self.number_of(key) {
+            Ok(number) => number?,
+            Err(error) => return Some(error),
+        };
+        self.damaged
+            .lock()
+            .get(&number)
+            .filter(|damaged| !damaged.known.contains(key))
+            .map(|damaged| damaged.error.clone())
+    }
+
+    /// Determines which states the damage has destroyed. Called once, after the replay.
+    pub(super) fn find_lost(&self, coordinator: &Coordinator, may_exist: impl Fn(&Uuid) -> bool) {
+        if self.damaged.lock().is_empty() && self.existing_topic().is_ok() {
+            return;
+        }
+        let mut lost = BTreeMap::new();
+        for (group, topics) in coordinator.all_shared_topics() {
+            for SharedTopic { topic_id, name, partitions } in
+                topics.into_iter().filter(|topic| may_exist(&topic.topic_id))
+            {
+                let keys =
+                    partitions.into_iter().map(|partition| StateKey { group: group.clone(), topic_id, partition });
+                lost.extend(keys.filter(|key| self.damage_at(key).is_some()).map(|key| (key, name.clone())));
+            }
+        }
+        *self.lost.lock() = coordinator.knows_all_groups().then_some(lost);
+    }
+
+    /// Returns the lost states with the names of their topics, or `None` if any state may be lost.
+    pub(super) fn lost(&self) -> Option<BTreeMap<StateKey, String>> {
+        self.lost.lock().clone()
+    }
+
+    /// Stops counting states as lost, because they were reset or deleted. Returns whether there were any.
+    pub(super) fn forget_lost(&self, is_over: impl Fn(&StateKey, &str) -> bool) -> bool {
+        let mut lost = self.lost.lock();
+        let Some(lost) = lost.as_mut() else { return false };
+        let count = lost.len();
+        lost.retain(|key, topic| !is_over(key, topic));
+        lost.len() < count
+    }
+
+    /// Adds the partitions for which a group has lost its state to `topics`, so that the next open detects the loss again.
+    pub(super) fn add_lost_topics(&self, group: &str, topics: &mut Vec<SharedTopic>) {
+        for (key, name) in self.lost().into_iter().flatten().filter(|(key, _)| key.group == group) {
+            match topics.iter_mut().find(|topic| topic.topic_id == key.topic_id) {
+                Some(topic) if topic.partitions.contains(&key.partition) => {}
+                Some(topic) => topic.partitions.push(key.partition),
+                None => topics.push(SharedTopic { topic_id: key.topic_id, name, partitions: vec![key.partition] }),
+            }
+        }
+    }
+
+    /// Checks that the state of `key` is known, or never existed.
+    ///
+    /// # Errors
+    ///
+    /// The damage that has destroyed it.
+    pub(super) fn check(&self, key: &StateKey) -> Result<()> {
+        let may_be_lost = self.lost.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
+        if may_be_lost { self.damage_at(key).map_or(Ok(()), Err) } else { Ok(()) }
+    }
+
+    /// Keeps the state of a topic whose file cannot be read.
+    pub(super) fn keep_orphan(&self, key: StateKey, stored: Stored) {
+        self.orphans.lock().push((key, stored));
+    }
+
+    /// Returns the size of the orphaned states in a partition.
+    pub(super) fn orphan_bytes(&self, number: i32) -> u64 {
+        let orphans = self.orphans.lock();
+        let here = orphans.iter().filter(|(key, _)| self.number_of(key).is_ok_and(|found| found == Some(number)));
+        here.map(|(_, stored)| stored.place.bytes()).sum()
+    }
+
+    /// Appends snapshots of the orphaned states in `log`, so that everything before them can be deleted.
+    pub(super) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
+        for (key, stored) in self.orphans.lock().iter_mut() {
+            if self.number_of(key)? == Some(log.name().partition()) {
+                let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.place);
+                writer.snapshot((stored.start, stored.ranges(), 0), false, now)?;
+                stored.place = writer.place;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the groups whose state this is.
+    pub(super) fn set_owner(&self, groups: &Arc<ShareGroups>) {
+        let _ = self.owner.set(Arc::downgrade(groups));
+    }
+
+    /// Returns the groups whose state this is, unless they were dropped.
+    pub(super) fn owner(&self) -> Option<Arc<ShareGroups>> {
+        self.owner.get()?.upgrade()
     }
 
     /// Gives the topic the settings that it would be made with now: it may come from Kafka.
@@ -237,12 +364,8 @@ impl StateLog {
                 self.topics.get_or_create_on_demand(SHARE_STATE_TOPIC, self.partitions, Some(first), self.settings())?
             }
         };
+        self.check(key)?;
         let number = partition_for_group(&key.place(), topic.partition_count());
-        if let Some(damaged) = self.damaged.lock().get(&number)
-            && !damaged.known.contains(key)
-        {
-            return Err(damaged.error.clone());
-        }
         let partition = Arc::clone(topic.partition(number)?);
         self.topics.make(&partition)?;
         Ok(partition)

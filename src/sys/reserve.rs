@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::spare_files::SpareFiles;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// Name of the file in the data directory that holds space. Its content means nothing.
 pub(super) const RESERVE_FILE: &str = "thalweg.reserve";
@@ -13,16 +13,25 @@ pub(super) const RESERVE_FILE: &str = "thalweg.reserve";
 /// Given up at a time: several blocks, and enough for some commits and a checkpoint.
 const PIECE: u64 = 64 * 1024;
 
+/// A reserve that was smaller than this at the open grows to this size once there is room.
+const REGROWN_MAX: u64 = 1 << 20;
+
 /// What only some may use of the disk: removing records and topics, committing offsets and closing in order have to work on
 /// one that is full, too, and on one that can hold no more files. It is given up piece by piece when one of them finds no
 /// room, and taken back before anybody else gets some.
 ///
 /// The system has one error for a lack of space and of inodes, so there is a piece of both at a time.
+///
+/// The space has two parts. The base is `store.reserve.bytes`. The workspace grows and shrinks with the largest queue.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     held: Mutex<Held>,
     /// Whether a part of the space was given up. Written under the lock of `held`; a stale value costs one failed write more.
     is_missing: AtomicBool,
+    /// Whether the disk was full, and the reserve has not been complete since. A stale value delays reclaiming by one write.
+    is_disk_full: AtomicBool,
+    /// The number of attempts to take space back. Raised under the lock of `held`, after each attempt.
+    attempts: AtomicU64,
 }
 
 /// What is kept back at the moment.
@@ -30,37 +39,49 @@ pub(crate) struct Reserve {
 struct Held {
     space: Option<ReserveFile>,
     inodes: Option<SpareFiles>,
+    /// Operations that are making their last attempt. No space is taken back meanwhile.
+    last_attempts: usize,
 }
 
 #[derive(Debug)]
 struct ReserveFile {
     file: Arc<dyn DiskFile>,
-    /// Bytes that it had when it was opened.
-    whole: u64,
+    /// The part of `store.reserve.bytes` that the disk has had room for.
+    base: u64,
+    /// What `base` should be at least.
+    base_wanted: u64,
+    workspace: u64,
     /// Bytes that it has.
     left: u64,
 }
 
-/// How much of the reserve somebody may use.
+/// How much of the reserve an operation may use. Each leaves room for those above it, which free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Share {
     All,
+    /// All but half of the base.
     Half,
+    /// All but half of the base and a quarter of the workspace.
+    Move,
+    /// A quarter of the workspace.
+    Push,
 }
 
 impl Reserve {
     /// Takes `bytes` of the file system of `dir`, or as much as there is, and some inodes. What fails leaves a smaller
-    /// reserve, or none: it is no reason to keep a broker from opening.
+    /// reserve, or none: it is no reason to keep a broker from opening. What the file has beyond `bytes` becomes the workspace.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         if bytes == 0 {
             let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually not there
             SpareFiles::remove(&**disk, dir);
             return Reserve::default();
         }
-        let space = ReserveFile::open(&**disk, dir, bytes).ok().filter(|file| file.whole > 0);
+        let space = ReserveFile::open(&**disk, dir, bytes).ok().flatten();
+        let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base < file.base_wanted));
         let mut inodes = SpareFiles::open(disk, dir);
         inodes.take_back();
-        Reserve { held: Mutex::new(Held { space, inodes: Some(inodes) }), is_missing: AtomicBool::new(false) }
+        let held = Mutex::new(Held { space, inodes: Some(inodes), last_attempts: 0 });
+        Reserve { held, is_disk_full, ..Reserve::default() }
     }
 
     /// Does something that must not fail for want of room, if there is any left.
@@ -77,7 +98,7 @@ impl Reserve {
         self.with_share(Share::All, work, is_full)
     }
 
-    /// As [`with`](Reserve::with), for what may need more than there is: half of the reserve stays for others.
+    /// As [`with`](Reserve::with), for what may need more than there is: half of the base stays for others.
     pub(crate) fn with_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -91,6 +112,26 @@ impl Reserve {
         self.with_share(Share::Half, work, is_full)
     }
 
+    /// Runs `work`, which copies a job that is already on the disk, with most of the workspace.
+    pub(crate) fn for_move<T, E>(
+        &self,
+        work: impl FnMut() -> Result<T, E>,
+        wants_room: impl Fn(&E) -> bool,
+    ) -> Result<T, E> {
+        self.with_share(Share::Move, work, wants_room)
+    }
+
+    /// Runs `work`, which appends new jobs, with a small part of the workspace.
+    ///
+    /// The append that finds the disk full thus succeeds, and the next one knows in advance that it must reclaim space.
+    pub(crate) fn for_push<T, E>(
+        &self,
+        work: impl FnMut() -> Result<T, E>,
+        wants_room: impl Fn(&E) -> bool,
+    ) -> Result<T, E> {
+        self.with_share(Share::Push, work, wants_room)
+    }
+
     fn with_share<T, E>(
         &self,
         share: Share,
@@ -98,23 +139,44 @@ impl Reserve {
         wants_room: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         loop {
-            match work() {
-                Err(error) if wants_room(&error) && self.release(share) => {}
-                outcome => return outcome,
+            let attempts = self.attempts.load(Ordering::Acquire);
+            let outcome = work();
+            if !outcome.as_ref().is_err_and(&wants_room) {
+                return outcome;
             }
+            if self.release(share) {
+                continue;
+            }
+            if self.attempts.load(Ordering::Acquire) == attempts {
+                return outcome;
+            }
+            // An allocation that fails holds all free space for a moment, so another thread may have caused the error.
+            self.held.lock().last_attempts += 1;
+            let _last = LastAttempt(self);
+            return work();
         }
     }
 
     /// Gives up a piece. False if there is none left.
     fn release(&self, share: Share) -> bool {
         let mut held = self.held.lock();
-        let gave_inode = held.inodes.as_mut().is_some_and(|files| files.release(share == Share::Half));
-        let gave_space = held.space.as_mut().is_some_and(|file| file.release(share == Share::Half));
-        let gave_some = gave_inode || gave_space;
-        if gave_some {
-            self.is_missing.store(true, Ordering::Relaxed);
-        }
-        gave_some
+        let inodes = held.inodes.as_mut().filter(|_| share != Share::Push);
+        let gave_inode = inodes.is_some_and(|files| files.release(share != Share::All));
+        let gave_space = held.space.as_mut().is_some_and(|file| file.release(share));
+        self.mark_missing();
+        gave_inode || gave_space
+    }
+
+    /// Records that a write has found the disk full.
+    pub(crate) fn mark_missing(&self) {
+        self.is_missing.store(true, Ordering::Relaxed);
+        self.is_disk_full.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the disk was full, and the reserve has not been complete since.
+    #[inline]
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Takes back the space that was given up, before anybody else gets some.
@@ -131,16 +193,69 @@ impl Reserve {
     /// what is there can be written to without them.
     #[cold]
     pub(crate) fn take_back(&self) -> io::Result<()> {
-        let mut held = self.held.lock();
+        self.take_back_in(&mut self.held.lock())
+    }
+
+    fn take_back_in(&self, held: &mut Held) -> io::Result<()> {
         held.inodes.iter_mut().for_each(SpareFiles::take_back);
-        held.space.as_mut().map_or(Ok(()), ReserveFile::take_back)?;
+        if let Some(file) = held.space.as_mut().filter(|file| !file.is_complete()) {
+            if 0 < held.last_attempts {
+                return if file.left < file.whole() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
+            }
+            let taken = file.take_back();
+            self.attempts.fetch_add(1, Ordering::AcqRel);
+            taken?;
+        }
         self.is_missing.store(false, Ordering::Relaxed);
+        self.is_disk_full.store(held.space.as_ref().is_some_and(|file| !file.is_complete()), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Takes back as much as there is room for, so that another program does not get the space that was just freed.
+    pub(crate) fn refill(&self) {
+        let mut held = self.held.lock();
+        if self.take_back_in(&mut held).is_err()
+            && held.last_attempts == 0
+            && let Some(file) = &mut held.space
+        {
+            while file.left < file.whole() && file.grow_to(file.whole().min(file.left + PIECE)).is_ok() {}
+            self.attempts.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    /// Raises the workspace to `bytes`. If the disk has no room for that, the reserve counts as incomplete.
+    pub(crate) fn grow_workspace(&self, bytes: u64) {
+        let mut held = self.held.lock();
+        let Some(file) = held.space.as_mut().filter(|file| file.workspace < bytes) else { return };
+        (file.base, file.workspace) = (file.base.max(file.base_wanted), bytes);
+        if self.take_back_in(&mut held).is_err() {
+            self.mark_missing();
+        }
+    }
+
+    /// Lowers the workspace to `bytes`.
+    pub(crate) fn shrink_workspace(&self, bytes: u64) {
+        let mut held = self.held.lock();
+        let Some(file) = held.space.as_mut().filter(|file| bytes < file.workspace) else { return };
+        let left = file.left.min(file.base + bytes);
+        if left == file.left || file.file.set_len(left).is_ok() {
+            (file.workspace, file.left) = (bytes, left);
+        }
+    }
+}
+
+/// Ends a last attempt, even if it panics.
+struct LastAttempt<'a>(&'a Reserve);
+
+impl Drop for LastAttempt<'_> {
+    fn drop(&mut self) {
+        self.0.held.lock().last_attempts -= 1;
     }
 }
 
 impl ReserveFile {
-    fn open(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<Self> {
+    /// Returns `None` if the file system cannot reserve space.
+    fn open(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<Option<Self>> {
         let path = dir.join(RESERVE_FILE);
         let file = disk.open(&path, OpenMode::Write).or_else(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
@@ -148,21 +263,35 @@ impl ReserveFile {
             }
             disk.open(&path, OpenMode::Create)
         })?;
-        let had = file.len()?.min(bytes) / PIECE * PIECE;
-        let mut whole = bytes;
-        while had < whole {
-            match file.reserve(whole) {
-                Ok(true) => return Ok(ReserveFile { file, whole, left: whole }),
-                Ok(false) => return Ok(ReserveFile { file, whole: 0, left: 0 }), // a file system that cannot
-                Err(_) => whole = (whole / 2).max(had),
+        let left = file.len()?;
+        let (base, base_wanted) = (left.min(bytes), bytes.min(REGROWN_MAX));
+        let mut reserve = ReserveFile { file, base, base_wanted, workspace: left - base, left };
+        let mut wanted = bytes;
+        while reserve.base < wanted {
+            match reserve.grow_to(wanted) {
+                Ok(true) => reserve.base = wanted,
+                Ok(false) => return Ok(None),
+                Err(_) => wanted /= 2,
             }
         }
-        file.set_len(had)?;
-        Ok(ReserveFile { file, whole: had, left: had })
+        Ok(Some(reserve))
     }
 
-    fn release(&mut self, keeps_half: bool) -> bool {
-        let kept = if keeps_half { self.whole / 2 } else { 0 };
+    fn whole(&self) -> u64 {
+        self.base + self.workspace
+    }
+
+    fn is_complete(&self) -> bool {
+        self.whole() <= self.left && self.base_wanted <= self.base
+    }
+
+    fn release(&mut self, share: Share) -> bool {
+        let kept = match share {
+            Share::All => 0,
+            Share::Half => self.base / 2,
+            Share::Move => self.base / 2 + self.workspace / 4,
+            Share::Push => self.whole() - self.workspace / 4,
+        };
         let left = self.left.saturating_sub(PIECE);
         if self.left <= kept || self.file.set_len(left).is_err() {
             return false;
@@ -172,13 +301,22 @@ impl ReserveFile {
     }
 
     fn take_back(&mut self) -> io::Result<()> {
-        if self.left < self.whole {
-            self.file.reserve(self.whole).inspect_err(|_| {
-                let _ = self.file.set_len(self.left); // a part may have been taken; the next try begins with it
-            })?;
-            self.left = self.whole;
+        if self.left < self.whole() {
+            self.grow_to(self.whole())?;
+        }
+        if self.base < self.base_wanted && self.grow_to(self.base_wanted + self.workspace).is_ok() {
+            self.base = self.base_wanted;
         }
         Ok(())
+    }
+
+    /// Returns false if the file system cannot reserve space.
+    fn grow_to(&mut self, len: u64) -> io::Result<bool> {
+        let is_supported = self.file.reserve(len).inspect_err(|_| {
+            let _ = self.file.set_len(self.left); // a part may have been taken
+        })?;
+        self.left = len;
+        Ok(is_supported)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Making room in a store that is full: the oldest segments go.
+//! Making room in a store or on a disk that is full: the finished jobs of queues go, or the oldest segments.
 //!
 //! The limit counts active segments, too. What may go is what retention may remove, in the
 //! order of age over all topics instead of within each.
@@ -11,13 +11,48 @@ use super::topic::Topic;
 use super::topic_name::is_internal;
 use super::topics::Topics;
 use crate::error::{Error, Result};
-use crate::log::Usage;
+use crate::log::{Log, UnfinishedOffsets, Urgency, Usage};
 use crate::sync::Arc;
+use crate::sys::Reserve;
 
 impl Topics {
     /// What all logs hold together.
     pub(crate) fn usage(&self) -> &Usage {
         &self.place.usage
+    }
+
+    /// Returns the space that is kept for a full disk.
+    pub(crate) fn reserve(&self) -> &Reserve {
+        &self.place.reserve
+    }
+
+    /// Returns the partitions whose space is freed by finishing their records.
+    pub(crate) fn queue_partitions(&self) -> Vec<Arc<Partition>> {
+        let topics = self.all().into_iter().filter(|topic| topic.config.get_retention_share_hold());
+        let partitions = topics.flat_map(|topic| topic.partitions.to_vec());
+        partitions.filter(|partition| partition.log().is_ok_and(Log::is_queue)).collect()
+    }
+
+    /// Frees the space of the finished records of a queue's partition, and returns its size. The caller wakes the waiters of the
+    /// partition when it holds no lock.
+    pub(crate) fn free_finished(
+        &self,
+        partition: &Partition,
+        unfinished: &UnfinishedOffsets,
+        urgency: Urgency,
+    ) -> Result<u64> {
+        self.expiry_time(); // publishes it to the logs
+        match self.guarded(partition, || partition.free_finished(unfinished, urgency)) {
+            Err(_) if partition.log().is_err() => Ok(0), // it was deleted
+            freed => freed,
+        }
+    }
+
+    /// Shrinks the reserve's workspace to what the largest queue still needs.
+    pub(crate) fn shrink_workspace(&self) {
+        let needed =
+            self.queue_partitions().iter().filter_map(|partition| partition.log().ok()).map(Log::workspace).max();
+        self.place.reserve.shrink_workspace(needed.unwrap_or(0));
     }
 
     /// Removes the oldest segments until there is room for `size` bytes, with some to spare. One caller at a time; those

@@ -3,6 +3,8 @@
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
+mod queue;
+mod queue_space;
 mod small;
 
 use std::path::Path;
@@ -181,17 +183,10 @@ fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker))
         assert!(before > 300);
         consume_and_commit(&mut consumer);
         free(&broker);
-        let mut after = count_records(&broker);
+        let after = count_records(&broker);
         assert!(after < before, "{after} of {before}");
         let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
-        let send = || producer.send(ProducerRecord::new("t", "there is room again").timestamp(1)).unwrap().wait();
-        let mut sent = send();
-        while kind == FileSystem::Xfs && sent.is_err() && 1 < after {
-            free(&broker); // one deletion does not always make room there; why is not known
-            after = count_records(&broker);
-            sent = send();
-        }
-        sent.unwrap();
+        producer.send(ProducerRecord::new("t", "there is room again").timestamp(1)).unwrap().wait().unwrap();
         assert_eq!(count_records(&broker), after + 1);
         committed = consume_and_commit(&mut consumer);
         let error = fill(&broker, 1000);

@@ -2,8 +2,9 @@
 
 use std::thread::{self, ThreadId};
 
+use super::finished::Estimates;
 use crate::log::lock_order::{Ordered, OrderedGuard, Place};
-use crate::sync::{AtomicBool, AtomicI64, Mutex, Ordering};
+use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 use crate::types::Offset;
 
 /// The state of a log that is cleaned every now and then.
@@ -17,6 +18,8 @@ pub(in crate::log) struct Cleaning {
     busy: Ordered<()>,
     /// Who cleans, or did.
     cleaner: Mutex<Option<ThreadId>>,
+    /// Locked only by the thread that holds `busy`.
+    estimates: Mutex<Estimates>,
 }
 
 impl Cleaning {
@@ -26,6 +29,7 @@ impl Cleaning {
             stopped: AtomicBool::new(false),
             busy: Ordered::new(Place::Cleaning, ()),
             cleaner: Mutex::default(),
+            estimates: Mutex::default(),
         }
     }
 
@@ -43,6 +47,10 @@ impl Cleaning {
         let busy = self.busy.lock();
         *self.cleaner.lock() = Some(thread::current().id());
         (!self.is_stopped()).then_some(busy)
+    }
+
+    pub(super) fn estimates(&self) -> MutexGuard<'_, Estimates> {
+        self.estimates.lock()
     }
 
     pub(super) fn is_stopped(&self) -> bool {

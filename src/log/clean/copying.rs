@@ -9,6 +9,8 @@ use super::super::log::Log;
 use super::super::producers::LastOfProducer;
 use super::super::transactions::{Fate, read_marker};
 use super::cleanable::millis;
+use super::finished::UnfinishedOffsets;
+use super::offset_map::OffsetMap;
 use super::output::Output;
 use super::replacing::Group;
 use super::run::{Cleaned, Halt, Pace};
@@ -21,6 +23,8 @@ use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 /// What decides about the records of a cleaning, from its first segment to its last.
 pub(super) struct Copying {
     survey: Survey,
+    /// If set, exactly these records stay, and keys and tombstones have no meaning.
+    unfinished: Option<UnfinishedOffsets>,
     /// The offsets of the survey, minus its first, in order: of the dirty records these stay.
     survivors: Vec<u32>,
     /// Survivors that lie before the present batch.
@@ -75,6 +79,9 @@ impl Copying {
 
     /// Whether one of the survivors lies in a range of dirty offsets. Ranges are asked for in order.
     fn has_survivor(&mut self, first: Offset, last: Offset) -> bool {
+        if let Some(unfinished) = &self.unfinished {
+            return 0 < unfinished.count(first..last + 1);
+        }
         let relative = |offset: Offset| u32::try_from(offset - self.survey.first_dirty).unwrap_or(u32::MAX);
         let (first, last) = (relative(first), relative(last));
         while self.survivors.get(self.passed).is_some_and(|survivor| *survivor < first) {
@@ -139,6 +146,7 @@ impl Log {
         let (in_transaction, thinner) = (HashSet::default(), Thinner::default());
         Ok(Copying {
             survey,
+            unfinished: None,
             survivors,
             passed: 0,
             number: 0,
@@ -149,6 +157,17 @@ impl Log {
             in_transaction,
             thinner,
         })
+    }
+
+    /// Begins a pass that keeps only the `unfinished` records below `end`.
+    pub(super) fn begin_removing_finished(
+        &self,
+        unfinished: &UnfinishedOffsets,
+        end: Offset,
+        now: Timestamp,
+    ) -> Result<Copying, Halt> {
+        let survey = Survey { last: OffsetMap::new(0, 0, 0.5), first_dirty: 0, end, bytes: 0, superseded: None };
+        Ok(Copying { unfinished: Some(unfinished.clone()), ..self.begin_copying(survey, now)? })
     }
 
     /// Writes what stays of the first of `segments`, each with the base of the next one, and puts it in their place: of as many
@@ -196,7 +215,7 @@ impl Log {
         Ok(count)
     }
 
-    fn clean_segment(
+    pub(super) fn clean_segment(
         &self,
         segment: &Arc<Segment>,
         is_last: bool,
@@ -297,7 +316,8 @@ impl Log {
         let thinning = Thinning {
             keeps_header: if copying.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
             // Of what lies behind the survey nobody knows yet which tombstones stay.
-            horizon: (batch.last_offset() < copying.end()).then_some(copying.horizon),
+            horizon: (batch.last_offset() < copying.end() && (copying.unfinished.is_none() || batch.is_control()))
+                .then_some(copying.horizon),
             is_marker_of_nothing,
         };
         let mut thinner = std::mem::take(&mut copying.thinner);
@@ -308,6 +328,7 @@ impl Log {
                 _ if batch.is_control() => !(is_marker_of_nothing && is_due),
                 Fate::Aborted => false,
                 _ if copying.end() <= record.offset() => true,
+                _ if copying.unfinished.is_some() => copying.has_survivor(record.offset(), record.offset()),
                 _ => copying.is_latest(record, number) && (record.value().is_some() || !is_due),
             };
             count += u64::from(!stays);

@@ -10,6 +10,8 @@
 //!    segment, and writes that into a new one ([`copying`]). Where nothing goes, nothing is written.
 //! 3. The new segment takes the place of the group ([`replacing`]).
 //!
+//! Steps 2 and 3 also remove the [`finished`] jobs of a queue.
+//!
 //! # Invariants
 //!
 //! - For every key the last record of the cleaned part stays, until it is a tombstone that `delete.retention.ms` is over for.
@@ -34,6 +36,7 @@ mod cleaning;
 mod copying;
 #[cfg(test)]
 mod crash_tests;
+mod finished;
 mod offset_map;
 mod output;
 mod replacing;
@@ -45,4 +48,5 @@ mod tests;
 
 pub(crate) use cleanable::Cleanable;
 pub(super) use cleaning::Cleaning;
+pub(crate) use finished::{UnfinishedOffsets, Urgency};
 pub(crate) use run::{Cleaned, CleaningMemory, Pace};

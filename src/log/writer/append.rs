@@ -47,21 +47,34 @@ impl Log {
     }
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
+    ///
+    /// A copy into a queue or a dead-letter topic may use the reserve's workspace, because it lets its source be freed.
     pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
+        if self.is_queue() {
+            return self.place.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
+        }
         self.append_within(batch, now, |_| usize::MAX)
     }
 
     fn append_within(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
         let reserve = &self.place.reserve;
         if self.place.uses_reserve || is_marker(batch) {
-            return reserve
-                .with(|| self.append_once(batch, now, limit), |error| *error.kind() == ErrorKind::StorageFull);
+            return reserve.with(|| self.append_once(batch, now, limit), is_disk_full);
         }
         // What there is belongs to others first.
         let is_whole = reserve.make_whole();
         is_whole
             .map_err(|error| Error::io("write to the log", &self.place.dir, error).in_partition(self.partition()))?;
-        self.append_once(batch, now, limit)
+        if !self.is_queue() {
+            return self.append_once(batch, now, limit).inspect_err(|error| {
+                if is_disk_full(error) {
+                    reserve.mark_missing();
+                }
+            });
+        }
+        let appended = reserve.for_push(|| self.append_once(batch, now, limit), is_disk_full)?;
+        self.grow_workspace(batch.len());
+        Ok(appended)
     }
 
     fn append_once(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<Appended> {
@@ -177,6 +190,10 @@ impl Log {
         let unsynced = self.log_end().saturating_sub(self.durable());
         u64::try_from(unsynced).unwrap_or(0) >= self.config().get_flush_messages()
     }
+}
+
+fn is_disk_full(error: &Error) -> bool {
+    *error.kind() == ErrorKind::StorageFull
 }
 
 /// Whether it ends a transaction. Neither a full disk nor a setting may refuse that: readers wait for it.

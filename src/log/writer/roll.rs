@@ -21,7 +21,8 @@ impl Log {
         let (base, end) = (writer.active.base(), writer.active.written());
         // A segment that was opened with more in it than is configured has a larger map, not a larger limit.
         let capacity = writer.writing.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
-        let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity);
+        let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
+            || self.is_large_for_queue(end.file_pos);
         let too_far = batch.last_offset() - base > Offset::from(i32::MAX);
         full || too_far || writer.must_roll || (end.file_pos > 0 && self.is_too_old(writer, batch, now))
     }

@@ -108,6 +108,10 @@ impl Log {
         writer.stop_storing();
         writer.storing.written = WRITTEN_MIN; // not tried again soon where there cannot be one
         let config = self.config();
+        if self.is_large_for_queue(writer.end().file_pos) {
+            return; // the next batch is written, which rolls the segment
+        }
+        self.grow_workspace(usize::MAX); // stored batches are not counted
         // The reserve comes first: what room there is belongs to others.
         let may_store =
             config.get_durability() == Durability::Os && !writer.must_roll && self.place.reserve.make_whole().is_ok();

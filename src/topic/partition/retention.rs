@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Partition;
 use crate::error::Result;
-use crate::log::{Log, OldestSegment, Removed};
+use crate::log::{Log, OldestSegment, Removed, UnfinishedOffsets, Urgency};
 use crate::sync::Arc;
 use crate::topic::read_marks::{ReadMark, Unread};
 use crate::types::{Offset, Timestamp};
@@ -37,6 +37,15 @@ impl Partition {
             self.wake_all();
         }
         self.unless_deleted(removed)
+    }
+
+    /// Frees the space of the finished records of a queue, and returns its size. The caller wakes the waiters.
+    pub(in crate::topic) fn free_finished(&self, unfinished: &UnfinishedOffsets, urgency: Urgency) -> Result<u64> {
+        let (log, now) = (self.log()?, self.clock.now());
+        log.note_shared(unfinished);
+        let deleted = log.enforce_retention(now, true);
+        let rewritten = log.remove_finished(unfinished, urgency, now);
+        self.unless_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
     }
 
     /// The first segment, if it may go. With `is_active` the one that is appended to, where there is no other.

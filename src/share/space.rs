@@ -1,0 +1,286 @@
+//! The space of finished records and of superseded share state.
+//!
+//! A record is removed only after every share group of its topic has durably finished it. A group whose state is lost has finished
+//! nothing. Space is freed at each retention check, and on demand when the disk or the store is full.
+//!
+//! No waiter is woken while `freeing` or `pruning` is locked, because a woken task may push or acknowledge a job.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+
+use uuid::Uuid;
+
+use super::group::Shared;
+use super::groups::ShareGroups;
+use super::share_partition::SharePartition;
+use crate::config::TopicConfig;
+use crate::error::{ErrorKind, Result};
+use crate::log::{UnfinishedOffsets, Urgency};
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::topic::Partition;
+use crate::types::Offset;
+
+/// On a full disk, the state is checked for pruning whenever this many bytes were appended.
+const PRUNE_CHECK_BYTES: u64 = 64 << 10;
+
+/// The superseded state that may remain on a full disk, in all partitions together. It is a small part of the default reserve.
+const SUPERSEDED_BYTES_MAX: u64 = 128 << 10;
+
+/// A sender inspects at most this many unfinished ranges of a share partition, because its workers wait meanwhile.
+const SENDER_RANGES_MAX: usize = 10_000;
+
+/// The locks and the progress of freeing. `freeing` is locked before `pruning`, and both before any lock of a group.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    /// Held while finished records are removed. Contains the bytes appended to all logs when a sender last did so.
+    freeing: Mutex<Option<u64>>,
+    /// Held while state is pruned.
+    pruning: Mutex<()>,
+    /// The bytes appended to all logs when a worker last pruned. Written under `pruning`; a stale value costs one more check.
+    pruned_at: AtomicU64,
+}
+
+impl Shared {
+    /// Prunes the state on a full disk, before it uses up the reserve. Called after each write of state, with no lock held.
+    pub(super) fn after_write(&self) {
+        if self.topics.reserve().is_disk_full()
+            && let Some(groups) = self.log.owner()
+        {
+            groups.prune_for_worker();
+        }
+    }
+}
+
+impl ShareGroups {
+    /// Frees what can be freed, for a sender that has found the disk or the store full. The caller holds no lock.
+    ///
+    /// It returns at once if nothing was appended since the last call, because no record can have been finished.
+    #[cold]
+    pub(crate) fn reclaim(&self) {
+        let mut changed = Vec::new();
+        {
+            let mut last = self.space.freeing.lock();
+            let appended = Some(self.shared.topics.usage().appended());
+            if std::mem::replace(&mut *last, appended) != appended {
+                // The sender reports the lack of space. Other errors recur at the next retention check.
+                let _ = self.free(Urgency::Full, SENDER_RANGES_MAX, &mut changed);
+            }
+        }
+        wake(&changed);
+    }
+
+    /// Frees the finished records of all queues, and superseded state. Returns the bytes of the records, and the first error.
+    pub(crate) fn free_finished(&self, urgency: Urgency) -> (u64, Result<()>) {
+        let mut changed = Vec::new();
+        let outcome = {
+            let _freeing = self.space.freeing.lock();
+            self.free(urgency, usize::MAX, &mut changed)
+        };
+        wake(&changed);
+        outcome
+    }
+
+    /// Deletes superseded state. What fails is tried again by the next call.
+    pub(crate) fn prune(&self) {
+        let is_full = self.shared.topics.reserve().is_disk_full();
+        let mut changed = Vec::new();
+        {
+            let _pruning = self.space.pruning.lock();
+            self.prune_logs(if is_full { Urgency::Full } else { Urgency::Routine }, &mut changed);
+        }
+        wake(&changed);
+    }
+
+    /// Other workers wait here while one prunes, so that they cannot use up the space that it needs.
+    fn prune_for_worker(&self) {
+        let (topics, space) = (&self.shared.topics, &self.space);
+        let is_due = || space.pruned_at.load(Ordering::Relaxed) + PRUNE_CHECK_BYTES <= topics.usage().appended();
+        let mut changed = Vec::new();
+        if is_due() {
+            let _pruning = space.pruning.lock();
+            if is_due() {
+                self.prune_logs(Urgency::Full, &mut changed);
+                topics.reserve().refill();
+                space.pruned_at.store(topics.usage().appended(), Ordering::Relaxed);
+            }
+        }
+        wake(&changed);
+    }
+
+    /// Adds the partitions whose waiters must be woken to `changed`.
+    fn free(&self, urgency: Urgency, ranges_max: usize, changed: &mut Vec<Arc<Partition>>) -> (u64, Result<()>) {
+        let topics = &self.shared.topics;
+        // The rewinds are read first, so that they reveal any group that the next step misses.
+        let queues = topics.queue_partitions().into_iter();
+        let queues: Vec<_> = queues.filter_map(|queue| Some((queue.log().ok()?.share_rewinds(), queue))).collect();
+        let readers = self.readers();
+        let (mut freed, mut outcome) = (0, Ok(()));
+        for (rewinds, queue) in queues {
+            let ranges = readers.unfinished(&queue, ranges_max, changed);
+            let everything = || std::iter::once(0..Offset::MAX).collect();
+            let unfinished = UnfinishedOffsets::new(ranges.unwrap_or_else(everything), rewinds);
+            match topics.free_finished(&queue, &unfinished, urgency) {
+                Ok(bytes) => freed += bytes,
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+            changed.push(queue);
+        }
+        {
+            let _pruning = self.space.pruning.lock();
+            self.prune_logs(urgency, changed);
+        }
+        topics.shrink_workspace();
+        topics.reserve().refill();
+        (freed, outcome)
+    }
+
+    fn readers(&self) -> Readers {
+        let mut readers = Readers::default();
+        // Lost state is read first, because a reset adds the share partition before it stops counting as lost.
+        let Some(lost) = self.shared.log.lost() else { return readers };
+        for key in lost.into_keys() {
+            readers.groups.entry(key.topic_id).or_default().insert(key.group.into());
+        }
+        for share in self.all().iter().flat_map(|group| group.shares()) {
+            let (topic_id, number) = (share.partition.topic_id(), share.partition.name().partition());
+            readers.groups.entry(topic_id).or_default().insert(Arc::clone(&share.group.name));
+            readers.shares.entry((topic_id, number)).or_default().push(share);
+        }
+        readers
+    }
+
+    /// The caller holds `pruning`. A partition with corrupt state stays as it is, or the loss would no longer be detected.
+    fn prune_logs(&self, urgency: Urgency, changed: &mut Vec<Arc<Partition>>) {
+        let Ok(Some(topic)) = self.shared.log.existing_topic() else { return };
+        let is_usable = |log: &&Arc<Partition>| log.is_made() && self.shared.log.is_known(log.name().partition());
+        let logs: Vec<_> = topic.partitions().iter().filter(is_usable).collect();
+        let superseded_max = match urgency {
+            // Whole segments are deleted, so a smaller limit would only write more snapshots.
+            Urgency::Routine => 2 * topic.config().get_segment_bytes(),
+            Urgency::Full => {
+                let of_store = self.shared.topics.usage().limit().map_or(u64::MAX, |limit| limit / 32);
+                (SUPERSEDED_BYTES_MAX.min(of_store) / logs.len().max(1) as u64).max(4 << 10)
+            }
+        };
+        let logs: Vec<_> = logs.into_iter().filter(|log| log.size().is_ok_and(|size| superseded_max < size)).collect();
+        if logs.is_empty() {
+            return;
+        }
+        let by_log = self.shares_by_log();
+        for log in logs {
+            let number = log.name().partition();
+            let shares = by_log.get(&number).into_iter().flatten();
+            let live =
+                shares.map(|share| live_bytes(share, urgency)).sum::<u64>() + self.shared.log.orphan_bytes(number);
+            if log.size().is_ok_and(|size| 2 * live + superseded_max < size) {
+                if let Err(error) = self.prune_log(log) {
+                    tracing::warn!("old state of share groups could not be deleted: {error}");
+                }
+                changed.push(Arc::clone(log));
+            }
+        }
+    }
+
+    /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
+    fn prune_log(&self, partition: &Arc<Partition>) -> Result<()> {
+        let (log, now) = (partition.log()?, self.shared.clock.now());
+        // The shares are listed after this, so that state which is added meanwhile is not deleted.
+        let end = log.roll_now().unwrap_or_else(|_| log.log_end());
+        for share in self.shares_by_log().remove(&partition.name().partition()).unwrap_or_default() {
+            let mut writer = share.writing.lock();
+            match share.usable().map(drop) {
+                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
+                usable => _ = usable.and_then(|()| share.write_snapshot(&mut writer, false))?,
+            }
+        }
+        self.shared.log.rewrite_orphans(partition, now)?;
+        log.sync_to(log.log_end())?;
+        log.delete_records(end, now).map(drop)
+    }
+
+    /// Returns the share partitions by the number of the partition that stores their state.
+    fn shares_by_log(&self) -> BTreeMap<i32, Vec<Arc<SharePartition>>> {
+        let mut by_log: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for share in self.all().iter().flat_map(|group| group.settled_shares()) {
+            let number = share.writing.lock().log.name().partition();
+            by_log.entry(number).or_default().push(share);
+        }
+        by_log
+    }
+}
+
+/// Estimates the size of a share partition's next snapshot.
+fn live_bytes(share: &SharePartition, urgency: Urgency) -> u64 {
+    /// A batch with a snapshot that has no ranges.
+    const EMPTY_SNAPSHOT: u64 = 200;
+    let writer = share.writing.lock();
+    let state = share.state.lock();
+    match urgency {
+        Urgency::Routine => writer.place.bytes(),
+        Urgency::Full if state.in_flight.start() == state.in_flight.end() => EMPTY_SNAPSHOT,
+        Urgency::Full => EMPTY_SNAPSHOT + writer.place.snapshot_bytes(),
+    }
+}
+
+/// The share groups that read each topic.
+#[derive(Default)]
+struct Readers {
+    /// By topic id: the groups that have state for some partition of the topic, or have lost it.
+    groups: HashMap<Uuid, BTreeSet<Arc<str>>>,
+    /// By topic id and partition number.
+    shares: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
+}
+
+impl Readers {
+    /// Returns the offsets that some group has not durably finished, or `None` if that is unknown.
+    fn unfinished(
+        &self,
+        queue: &Partition,
+        ranges_max: usize,
+        changed: &mut Vec<Arc<Partition>>,
+    ) -> Option<Vec<Range<Offset>>> {
+        let (topic_id, name) = (queue.topic_id(), queue.name());
+        let (groups, shares) = (self.groups.get(&topic_id)?, self.shares.get(&(topic_id, name.partition()))?);
+        // A group may have lost its state for this partition, or not yet have reached a partition that was added.
+        if shares.len() < groups.len() {
+            return None;
+        }
+        if keeps_dead_letters(&queue.log().ok()?.config()) && !groups.contains(&*format!("redrive.{}", name.topic())) {
+            return None;
+        }
+        let mut ranges = Vec::new();
+        for share in shares {
+            let state_log = {
+                // The state in memory is the one in the log while no write is in progress.
+                let writer = share.writing.lock();
+                let state = share.state.lock();
+                let (mut from, mut count) = (0, 0);
+                while let Some((first, last)) = state.in_flight.unfinished_from(from) {
+                    count += 1;
+                    from = if count < ranges_max { last + 1 } else { Offset::MAX };
+                    ranges.push(first..from);
+                }
+                let behind_keys = state.in_flight.waiting().filter(|(_, _, until, _)| until.is_none());
+                ranges.extend(behind_keys.map(|(first, last, ..)| first..last + 1));
+                ranges.push(state.in_flight.end()..Offset::MAX);
+                Arc::clone(&writer.log)
+            };
+            let log = state_log.log().ok()?;
+            let end = log.log_end();
+            if log.durable() < end {
+                changed.push(Arc::clone(&state_log));
+                log.sync_to(end).ok()?;
+            }
+        }
+        Some(ranges)
+    }
+}
+
+/// Returns whether a topic keeps its records until they are redriven or discarded, whatever other groups have read.
+fn keeps_dead_letters(config: &TopicConfig) -> bool {
+    config.get_retention_bytes() == Some(0) && config.clone().errors_deadletterqueue_group_enable(true) == *config
+}
+
+fn wake(partitions: &[Arc<Partition>]) {
+    partitions.iter().for_each(|partition| partition.wake_all());
+}

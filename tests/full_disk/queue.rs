@@ -1,0 +1,47 @@
+//! A queue whose backlog has filled the file system can be worked off, with default settings.
+
+use std::time::Duration;
+
+use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
+
+use crate::small::{FileSystem, Small};
+
+#[test]
+#[expect(clippy::print_stdout, reason = "a test that is skipped says so")]
+fn backlog_is_worked_off_after_a_restart() {
+    for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs] {
+        match Small::mount(kind) {
+            Ok(disk) => work_off(&disk, kind),
+            Err(complaint) => println!("skipped: {kind:?} cannot be mounted here: {complaint}"),
+        }
+    }
+}
+
+fn work_off(disk: &Small, kind: FileSystem) {
+    let push = |broker: &Broker| {
+        let producer = broker.producer(ProducerConfig::new().retries(0))?;
+        producer.send_all((0..100).map(|_| ProducerRecord::new("jobs", &[7; 500])))?.wait().map(drop)
+    };
+    let broker = Broker::open(disk.data()).unwrap();
+    drop(broker.queue("jobs").unwrap());
+    disk.leave(4 << 20);
+    let error = std::iter::repeat_with(|| push(&broker)).find_map(Result::err).unwrap();
+    assert_eq!(error.kind(), &ErrorKind::StorageFull, "{kind:?}: {error}");
+    disk.take_the_rest();
+    broker.close().unwrap();
+
+    let broker = Broker::open(disk.data()).unwrap();
+    let queue = broker.queue("jobs").unwrap();
+    assert!(queue.len().unwrap() > 4000, "{kind:?}: the backlog is too small to exhaust the reserve");
+    while let Some(job) = queue.take(Duration::ZERO).unwrap_or_else(|error| panic!("{kind:?}: {error}")) {
+        match job.offset() {
+            0 => job.postpone(Duration::from_secs(3600)).detach(),
+            1 => job.reject("no such address").detach(),
+            _ => job.accept().detach(),
+        }
+    }
+    push(&broker).unwrap_or_else(|error| panic!("{kind:?}: {error}"));
+    while broker.dead_letters("jobs").unwrap().is_empty() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
