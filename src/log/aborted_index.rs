@@ -5,14 +5,16 @@
 //! ```
 //!
 //! Readers here do [not use it](super::transactions). An entry is durable before its marker is written. Where a crash takes the
-//! marker, the next open writes one again, and entries go that lie behind the end of the log then.
+//! marker, the next open removes the entry, and writes both again if records of the transaction have survived.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::log::Log;
 use super::side_file::copy_file;
-use crate::sys::{DiskFile, OpenMode, SyncPoint};
+use super::stale_tail::erase_beyond_end;
+use crate::segment::SegmentFile;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 use crate::types::Offset;
 
 /// Bytes of an entry (Kafka's `AbortedTxn.json`).
@@ -73,6 +75,19 @@ impl Log {
             let _ = self.place.disk.remove_file(&path); // without its segment it means nothing
         }
     }
+}
+
+/// Returns the base offset in the name of a transaction index.
+pub(super) fn aborted_index_base(name: &str) -> Option<Offset> {
+    SegmentFile::Log.base_of(&format!("{}.log", name.strip_suffix(".txnindex")?))
+}
+
+/// Durably removes the entries of markers at or after `end` from the index at `path`.
+pub(super) fn truncate_aborted_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::Write)?;
+    keep_below(&*file, end)?;
+    erase_beyond_end(disk, &*file, path)?;
+    file.sync(SyncPoint::AbortedIndex)
 }
 
 /// Cuts off what is torn, and the entries of markers from `end` on. Returns the bytes that are left.

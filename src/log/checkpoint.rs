@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 0
-//! 7
+//! 9
 //! recovery-point 00000000000000004711
 //! log-start-offset 00000000000000000000
 //! cleaner-offset 00000000000000000000
@@ -13,8 +13,12 @@
 //! log-end-offset 00000000000000004711
 //! active-base 00000000000000004000
 //! active-size 00000000000000081920
+//! topic-id 8XvtwWhcQ4WbGEcuGqCYmA
+//! partition 00000000000000000003
 //! crc32 1c291ca3
 //! ```
+//!
+//! The last two entries name its [owner](super::checkpoint_owner). A checkpoint of another partition counts as damaged.
 //!
 //! One without `gaps-below` is from before there was compaction: what it calls `cleaner-offset` is where gaps end, and
 //! nothing was compacted here.
@@ -32,10 +36,10 @@
 //! tells where the log starts and what was durable, and where it is gone, the former. What the copy says of places in files
 //! may be out of date, and is not used. Versions that do not know it leave it alone, so each open brings it up to date.
 
-use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::checkpoint_owner::{Owner, contradicts_segments, first_base};
 use super::partition_recovery::DamagedFile;
 use crate::segment::End;
 use crate::sys::{Disk, OpenMode, SyncPoint, damage_of, write_atomically, write_copy};
@@ -88,33 +92,20 @@ impl Checkpoint {
 
     /// Writes the file, and then its second copy; durable when it returns.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let points = [SyncPoint::Checkpoint, SyncPoint::CheckpointName];
-        write_atomically(disk, &path(dir), self.to_text().as_bytes(), points)?;
-        self.renew_copy(disk, dir);
-        Ok(())
+        Stored { checkpoint: *self, owner: Owner::of(disk, dir)? }.store(disk, dir)
     }
 
-    /// Brings the second copy up to date. If that cannot be done now, the next checkpoint does it: the first copy is whole.
-    /// Returns the file, if it was damaged.
-    pub(super) fn renew_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        let path = dir.join(CHECKPOINT_COPY);
-        let found = read(disk, &path).ok().flatten();
-        let former = found.flatten();
-        if former == Some(*self) || (found.is_none() && self.log_end == 0) {
-            return None; // of a new log nothing can be lost
+    /// Rewrites a valid checkpoint with `topic_id`, before `partition.metadata` gets that id.
+    pub(crate) fn reassign(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
+        match read(disk, dir, CHECKPOINT_FILE)? {
+            FileState::Valid(stored) => Stored { owner: Owner::new(topic_id, dir), ..stored }.store(disk, dir),
+            _ => Ok(()),
         }
-        let damage = (found == Some(None)).then(|| damage_of(disk, &path));
-        let is_older =
-            |former: Checkpoint| former.log_start == self.log_start && former.recovery_point <= self.recovery_point;
-        let _ = write_copy(disk, &path, self.to_text().as_bytes()).and_then(|file| match former {
-            Some(former) if is_older(former) => Ok(()),
-            None if self.log_start == 0 => Ok(()),
-            Some(_) => file.sync(SyncPoint::CheckpointInPlace),
-            None => {
-                file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
-            }
-        });
-        damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
+    }
+
+    /// Brings the second copy up to date with a valid first one. Returns the copy, if it was damaged.
+    pub(super) fn renew_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        parse_file(disk, &path(dir)).ok().flatten().flatten()?.renew_copy(disk, dir)
     }
 
     /// As [`store`](Checkpoint::store), over the old file, which takes no new block: deleting records has to work on a disk
@@ -122,35 +113,53 @@ impl Checkpoint {
     pub(super) fn store_in_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let file = disk.open(&path(dir), OpenMode::Write)?;
         let len = file.len()?;
-        let texts = [self.to_text(), self.to_old_text()];
-        let text = texts.into_iter().find(|text| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
+        // The file keeps its format, and with it its length.
+        let formats =
+            [(Owner::of(disk, dir)?, Format::Current), (None, Format::Current), (None, Format::BeforeCompaction)];
+        let mut texts = formats.into_iter().map(|(owner, format)| {
+            let stored = Stored { checkpoint: *self, owner };
+            (stored.to_text(format), stored)
+        });
+        let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
         if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY), OpenMode::Write) {
             copy.sync(SyncPoint::CheckpointInPlace)?; // it may be half written as well
         }
         disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both may have got their names just now
         file.write_at(text.as_bytes(), 0)?;
         file.sync(SyncPoint::CheckpointInPlace)?;
-        self.renew_copy(disk, dir);
+        stored.renew_copy(disk, dir);
         Ok(())
     }
 
-    /// Reads the file, or what its second copy knows if it is damaged or missing; `None` if there is neither. The other value
-    /// says what is wrong, if anything is: a log that never had a checkpoint has no damaged one.
+    /// Reads the file, or what its second copy knows if it is damaged, missing or another partition's; `None` if there is neither.
+    /// The other value says what is wrong, if anything is: a log that never had a checkpoint has no damaged one.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
-        let first = read(disk, &path(dir))?;
-        if let Some(Some(checkpoint)) = first {
+        let first = read(disk, dir, CHECKPOINT_FILE)?;
+        if let FileState::Valid(Stored { checkpoint, owner: Some(_) }) = first {
             return Ok((Some(checkpoint), None));
         }
-        let mut second = read(disk, &dir.join(CHECKPOINT_COPY))?.flatten().map(Checkpoint::without_places);
+        let mut second = match read(disk, dir, CHECKPOINT_COPY)? {
+            FileState::Valid(copy) => Some(copy.checkpoint.without_places()),
+            _ => None,
+        };
         let what = match (first, &mut second) {
-            (None, None) => return Ok((None, None)),
-            (None, Some(copy)) => {
+            (FileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
+                "it names no partition and disagrees with its second copy, which says where the log starts"
+            }
+            (FileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
+            (FileState::Missing, None) => return Ok((None, None)),
+            (FileState::Missing, Some(copy)) => {
                 copy.recovery_point = 0; // whoever removed it wants the log looked at without it
                 "missing: its second copy says where the log starts"
             }
-            (Some(_), Some(_)) => "damaged: its second copy says where the log starts",
-            (Some(_), None) => {
+            (FileState::Damaged, Some(_)) => "damaged: its second copy says where the log starts",
+            (FileState::Damaged, None) => {
                 "damaged, without a second copy: the log starts with its first segment, and deleted records may be back"
+            }
+            (FileState::Foreign, Some(_)) => "it belongs to another log: its second copy says where the log starts",
+            (FileState::Foreign, None) => {
+                "it belongs to another log, and there is no valid second copy: the log starts with its first segment, and \
+                 deleted records may be back"
             }
         };
         Ok((second, Some(what)))
@@ -193,39 +202,110 @@ impl Checkpoint {
     fn without_places(self) -> Self {
         Checkpoint { cleaner_offset: 0, gaps_below: Offset::MAX, active_base: NO_BASE, active_size: 0, ..self }
     }
+}
 
-    fn to_text(self) -> String {
-        text_of(&[
-            ("recovery-point", self.recovery_point),
-            ("log-start-offset", self.log_start),
-            ("cleaner-offset", self.cleaner_offset),
-            ("gaps-below", self.gaps_below),
-            ("log-end-offset", self.log_end),
-            ("active-base", self.active_base),
-            ("active-size", Offset::from(self.active_size)),
-        ])
+/// The content of a checkpoint file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Stored {
+    checkpoint: Checkpoint,
+    /// `None` in the files of earlier releases, and for a log without a topic id.
+    owner: Option<Owner>,
+}
+
+/// The entries that a checkpoint file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Current,
+    /// The format of version 0.1.0, which has no `gaps-below`.
+    BeforeCompaction,
+}
+
+/// The result of reading one of the two files.
+enum FileState {
+    Missing,
+    Damaged,
+    /// Well formed, but it describes another log.
+    Foreign,
+    Valid(Stored),
+}
+
+impl Stored {
+    fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let points = [SyncPoint::Checkpoint, SyncPoint::CheckpointName];
+        write_atomically(disk, &path(dir), self.to_text(Format::Current).as_bytes(), points)?;
+        self.renew_copy(disk, dir);
+        Ok(())
     }
 
-    /// The text from before there was compaction.
-    fn to_old_text(self) -> String {
-        text_of(&[
-            ("recovery-point", self.recovery_point),
-            ("log-start-offset", self.log_start),
-            ("cleaner-offset", self.gaps_below),
-            ("log-end-offset", self.log_end),
-            ("active-base", self.active_base),
-            ("active-size", Offset::from(self.active_size)),
-        ])
+    /// Brings the second copy up to date. If that cannot be done now, the next checkpoint does it: the first copy is whole.
+    /// Returns the file, if it was damaged.
+    fn renew_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
+        let found = parse_file(disk, &path).ok().flatten();
+        let former = found.as_ref().and_then(Option::as_ref);
+        if former == Some(self) || (found.is_none() && new.log_end == 0) {
+            return None; // of a new log nothing can be lost
+        }
+        let damage = match former {
+            Some(former) => {
+                (former.owner.is_some() && former.owner != self.owner).then_some("it belongs to another log")
+            }
+            None => found.is_some().then(|| damage_of(disk, &path)),
+        };
+        let is_older =
+            |former: Checkpoint| former.log_start == new.log_start && former.recovery_point <= new.recovery_point;
+        let _ = write_copy(disk, &path, self.to_text(Format::Current).as_bytes()).and_then(|file| match former {
+            Some(former) if is_older(former.checkpoint) && former.owner == self.owner => Ok(()),
+            None if new.log_start == 0 => Ok(()),
+            Some(_) => file.sync(SyncPoint::CheckpointInPlace),
+            None => {
+                file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
+            }
+        });
+        damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
+    }
+
+    /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
+    ///
+    /// The copy is durable before a deletion returns and before any segment is removed. So a higher start in the first file is
+    /// either an unfinished deletion or another partition's, unless the segments confirm it. A lower start is never right.
+    fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        let log_start = self.checkpoint.log_start;
+        if log_start <= copy.log_start {
+            return Ok(log_start < copy.log_start);
+        }
+        // Version 0.1.0 does not maintain the copy.
+        let is_from_first_release = disk.entry(&path(dir))?.len == self.to_text(Format::BeforeCompaction).len() as u64;
+        Ok(!is_from_first_release && first_base(disk, dir)?.is_some_and(|base| base <= copy.log_start))
+    }
+
+    fn to_text(&self, format: Format) -> String {
+        let Checkpoint { recovery_point, log_start, cleaner_offset, gaps_below, log_end, active_base, active_size } =
+            self.checkpoint;
+        let mut numbers = vec![("recovery-point", recovery_point), ("log-start-offset", log_start)];
+        match format {
+            Format::Current => numbers.extend([("cleaner-offset", cleaner_offset), ("gaps-below", gaps_below)]),
+            Format::BeforeCompaction => numbers.push(("cleaner-offset", gaps_below)),
+        }
+        numbers.extend([
+            ("log-end-offset", log_end),
+            ("active-base", active_base),
+            ("active-size", active_size.into()),
+        ]);
+        let mut lines: Vec<_> = numbers.into_iter().map(|(key, value)| format!("{key} {value:020}")).collect();
+        if let Some(Owner { topic_id, partition }) = &self.owner {
+            lines.extend([format!("topic-id {topic_id}"), format!("partition {partition:020}")]);
+        }
+        let text = format!("0\n{}\n{}\n", lines.len(), lines.join("\n"));
+        format!("{text}crc32 {:08x}\n", crc32fast::hash(text.as_bytes()))
     }
 
     fn from_text(text: &str) -> Option<Self> {
-        let value = |key: &str| -> Option<Offset> {
-            let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
-            value.parse().ok().filter(|value| 0 <= *value)
-        };
-        let (cleaner_offset, gaps_below) = match value("gaps-below") {
-            Some(gaps_below) => (value("cleaner-offset")?, gaps_below),
-            None => (0, value("cleaner-offset")?),
+        let entry = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+        let value = |key: &str| entry(key)?.parse().ok().filter(|value: &Offset| 0 <= *value);
+        let (format, cleaner_offset, gaps_below) = match value("gaps-below") {
+            Some(gaps_below) => (Format::Current, value("cleaner-offset")?, gaps_below),
+            None => (Format::BeforeCompaction, 0, value("cleaner-offset")?),
         };
         let checkpoint = Checkpoint {
             recovery_point: value("recovery-point")?,
@@ -236,27 +316,32 @@ impl Checkpoint {
             active_base: value("active-base")?,
             active_size: FilePos::try_from(value("active-size")?).ok()?,
         };
+        let owner = match entry("topic-id") {
+            Some(id) => Some(Owner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? }),
+            None => None,
+        };
         // Version, count, CRC and order in one go.
-        (checkpoint.to_text() == text || checkpoint.to_old_text() == text).then_some(checkpoint)
+        Some(Stored { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
     }
-}
-
-fn text_of(lines: &[(&str, Offset)]) -> String {
-    let mut text = format!("0\n{}\n", lines.len());
-    for (key, value) in lines {
-        let _ = writeln!(text, "{key} {value:020}"); // a String takes everything
-    }
-    let crc = crc32fast::hash(text.as_bytes());
-    let _ = writeln!(text, "crc32 {crc:08x}");
-    text
 }
 
 fn path(dir: &Path) -> PathBuf {
     dir.join(CHECKPOINT_FILE)
 }
 
+/// Reads the checkpoint file `name` and checks that it describes the log in `dir`.
+fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<FileState> {
+    let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(FileState::Missing) };
+    let Some(stored) = parsed else { return Ok(FileState::Damaged) };
+    let is_own = match &stored.owner {
+        Some(owner) => owner.owns(disk, dir)?,
+        None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
+    };
+    Ok(if is_own { FileState::Valid(stored) } else { FileState::Foreign })
+}
+
 /// What the file at `path` says: `None` if it is missing, and within if it is damaged.
-fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Checkpoint>>> {
+fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Stored>>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
@@ -264,7 +349,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Checkpoint>>> 
     let mut content = vec![0; 1024]; // longer than any such file
     let read = file.read_at(&mut content, 0)?;
     let text = content.get(..read).and_then(|text| std::str::from_utf8(text).ok());
-    Ok(Some(text.and_then(Checkpoint::from_text)))
+    Ok(Some(text.and_then(Stored::from_text)))
 }
 
 #[cfg(test)]
@@ -283,6 +368,11 @@ mod tests {
         active_size: 81920,
     };
 
+    fn sample_text() -> String {
+        let owner = Some(Owner { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
+        Stored { checkpoint: SAMPLE, owner }.to_text(Format::Current)
+    }
+
     #[test]
     fn round_trip() {
         let dir = tempfile::tempdir().unwrap();
@@ -297,8 +387,8 @@ mod tests {
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
             |path| std::fs::write(path, [0; 200]).unwrap(),
-            |path| std::fs::write(path, SAMPLE.to_text().replace("log-start-offset 0", "log-start-offset 1")).unwrap(),
-            |path| std::fs::write(path, SAMPLE.to_text().trim_end()).unwrap(),
+            |path| std::fs::write(path, sample_text().replace("log-start-offset 0", "log-start-offset 1")).unwrap(),
+            |path| std::fs::write(path, sample_text().trim_end()).unwrap(),
         ];
         for (number, spoil) in spoil.into_iter().enumerate() {
             let dir = tempfile::tempdir().unwrap();
@@ -350,21 +440,24 @@ mod tests {
         let text = "0\n6\nrecovery-point 00000000000000004711\nlog-start-offset 00000000000000000003\n\
                     cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
                     active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";
-        assert_eq!(Checkpoint::from_text(text), Some(Checkpoint { cleaner_offset: 0, ..SAMPLE }));
+        assert_eq!(
+            Stored::from_text(text).map(|stored| stored.checkpoint),
+            Some(Checkpoint { cleaner_offset: 0, ..SAMPLE })
+        );
     }
 
     #[test]
     fn no_damage_goes_unnoticed() {
-        let text = SAMPLE.to_text();
+        let text = sample_text();
         for len in 0..text.len() {
-            assert_eq!(Checkpoint::from_text(&text[..len]), None, "cut to {len}");
+            assert_eq!(Stored::from_text(&text[..len]), None, "cut to {len}");
         }
         for at in 0..text.len() {
             for bit in 0..7 {
                 let mut bytes = text.clone().into_bytes();
                 bytes[at] ^= 1 << bit;
                 let changed = String::from_utf8(bytes).unwrap();
-                assert_eq!(Checkpoint::from_text(&changed), None, "byte {at}, bit {bit}");
+                assert_eq!(Stored::from_text(&changed), None, "byte {at}, bit {bit}");
             }
         }
     }

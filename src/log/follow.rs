@@ -17,10 +17,12 @@
 use std::io;
 
 use super::checkpoint::Checkpoint;
+use super::leftovers::LeftoverPlan;
 use super::log::{Log, LogPlace, Start};
+use super::recover::corrupt;
 use super::view::View;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{CLEANED, End, SWAP, ScanOffsets, Segment, SegmentFile, SegmentFollower, scan_whole, with_suffix};
+use crate::segment::{End, SWAP, ScanOffsets, Segment, SegmentFile, SegmentFollower, scan_whole, with_suffix};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{Durability, FilePos, Offset};
@@ -182,7 +184,7 @@ impl Looking<'_> {
             // After the listing: there is no gap before it is allowed.
             let gaps_below = self::checkpoint(place).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
             let place = LogPlace { gaps_below, ..place.clone() };
-            let Some(files) = without_replaced(&place, &found)? else { continue };
+            let Some(files) = without_replaced(&place, &found, checkpoint)? else { continue };
             let looked = Looking { place: &place, checkpoint }.look(&files, before);
             let now = list(&place)?;
             let last_base = found.last().map_or(0, |last| last.id.base);
@@ -314,11 +316,9 @@ fn unknown(place: &LogPlace) -> Error {
 fn list(place: &LogPlace) -> Result<Vec<Found>> {
     let entries = place.disk.list(&place.dir).map_err(|error| not_there(place, error))?;
     let base_of = |name: &str, suffix| SegmentFile::Log.base_of(name.strip_suffix(suffix)?);
-    // As long as something with a smaller base is being written, it does not count.
-    let written = entries.iter().filter_map(|entry| base_of(&entry.name, CLEANED)).min().unwrap_or(Offset::MAX);
     let segments = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| {
         let swapped = base_of(&entry.name, SWAP);
-        let base = SegmentFile::Log.base_of(&entry.name).or(swapped.filter(|base| *base < written))?;
+        let base = SegmentFile::Log.base_of(&entry.name).or(swapped)?;
         let id = FileId { base, inode: entry.inode, is_swap: swapped.is_some() };
         Some(Found { id, len: FilePos::try_from(entry.len).ok()? })
     });
@@ -327,23 +327,34 @@ fn list(place: &LogPlace) -> Result<Vec<Found>> {
     Ok(found)
 }
 
-/// The files without those for which a replacement stands; `None` if that has got its own name by now.
-fn without_replaced(place: &LogPlace, found: &[Found]) -> Result<Option<Vec<Found>>> {
-    let mut swapped = found.iter().filter(|file| file.id.is_swap);
-    let Some(first) = swapped.next() else { return Ok(Some(found.to_vec())) };
-    let last = swapped.next_back().unwrap_or(first);
-    let path = with_suffix(&place.segment(last.id.base).path(SegmentFile::Log), SWAP);
-    let end = match place.disk.open(&path, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file.and_then(|file| {
-            let offsets = ScanOffsets { base: last.id.base, from: last.id.base, gaps_below: Offset::MAX };
-            Ok(scan_whole(&*file, (0, last.len), offsets, |_, _| {})?.next_offset)
-        }),
+/// Returns the files that recovery would keep as segments, or `None` if the owner has renamed or removed one meanwhile.
+fn without_replaced(place: &LogPlace, found: &[Found], checkpoint: Option<Checkpoint>) -> Result<Option<Vec<Found>>> {
+    if !found.iter().any(|file| file.id.is_swap) {
+        return Ok(Some(found.to_vec()));
+    }
+    let entries = place.disk.list(&place.dir).map_err(|error| not_there(place, error))?;
+    let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
+    // The plan has to be about the same files as `found`.
+    let is_listed = |file: &Found| {
+        let name = format!("{:020}.log{}", file.id.base, if file.id.is_swap { SWAP } else { "" });
+        names.binary_search(&name).is_ok()
     };
-    let end = end.map_err(|error| refused(place, last.id.base, error))?;
-    // Also where the replacement is damaged, or by now another one than was listed: it has the name of the last one for good.
-    let replaced = first.id.base..end.max(last.id.base + 1);
-    Ok(Some(found.iter().filter(|file| file.id.is_swap || !replaced.contains(&file.id.base)).copied().collect()))
+    if !found.iter().all(is_listed) {
+        return Ok(None);
+    }
+    let plan = match LeftoverPlan::of(&*place.disk, &place.dir, &names, checkpoint) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        plan => plan.map_err(|error| not_there(place, error))?,
+    };
+    if let Some((name, end, damage)) = &plan.corrupt {
+        let reason = format!("a replacement of segments is damaged: {damage}");
+        return Err(corrupt(place, &place.dir.join(name), *end, reason));
+    }
+    let counts = |file: &&Found| match file.id {
+        FileId { base, is_swap: true, .. } => plan.installs(base),
+        FileId { base, .. } => !plan.replaces(base) && !plan.superseded.contains(&base),
+    };
+    Ok(Some(found.iter().filter(counts).copied().collect()))
 }
 
 fn ids(found: &[Found]) -> Vec<FileId> {

@@ -34,6 +34,7 @@ mod aborted_index;
 mod backup;
 mod batch_check;
 mod checkpoint;
+mod checkpoint_owner;
 mod clean;
 mod counts;
 mod cut;
@@ -87,6 +88,7 @@ mod seal;
 mod settings;
 mod side_file;
 mod slice;
+mod stale_tail;
 mod sync;
 mod sync_together;
 #[cfg(test)]

@@ -210,7 +210,14 @@ impl Log {
             if offset < first_base {
                 break;
             }
-            match self.place.read_snapshot(offset, now)? {
+            let read =
+                self.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
+                    true => {
+                        Err("its newest batch is not the one in the log, so it belongs to another partition".to_owned())
+                    }
+                    false => Ok(states),
+                });
+            match read {
                 Ok(states) => found = Some((offset, states)),
                 Err(why) => {
                     tracing::warn!("{}: the producer snapshot at {offset} does not count: {why}", self.partition());
@@ -372,6 +379,21 @@ impl Log {
         let has_some = states.as_ref().map_or(*may_be_lost, |states| !states.is_empty());
         (fits.max(), has_some || !files.is_empty())
     }
+}
+
+/// Returns whether the log has a different batch at the offset of the newest batch in a snapshot. Such a snapshot could make a new
+/// batch look like a duplicate, which is acknowledged without being written.
+fn contradicts_log(states: &ProducerStates, view: &View) -> bool {
+    let last_batches = states.sorted().into_iter().filter_map(|(id, state)| Some((id, *state.batches().last()?)));
+    let Some((id, newest)) = last_batches.max_by_key(|(_, batch)| batch.last_offset) else { return false };
+    let in_log = view.segments_from(newest.last_offset).first().and_then(|segment| {
+        let (_, header) = segment.reader().ok()?.find(newest.last_offset, segment.written()).ok()??;
+        (header.base_offset() <= newest.last_offset).then_some(header)
+    });
+    in_log.is_some_and(|header| {
+        (header.producer_id(), header.last_offset(), header.last_sequence())
+            != (Some(id), newest.last_offset, newest.last_sequence)
+    })
 }
 
 /// Adds what the batches of a segment from `from` on say.

@@ -44,22 +44,21 @@ use super::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use super::cut::Keep;
 use super::decision::{Decision, Found, Judge, Where, decide};
 use super::leader_epochs::{EMPTY as EMPTY_EPOCHS, LEADER_EPOCHS, LeaderEpochs};
-use super::leftovers::finish_replacement;
+use super::leftovers::resolve_leftovers;
 use super::log::{DamagedRange, Log, LogPlace, Start};
 use super::partition_recovery::{DamagedFile, PartitionRecovery};
 use super::producer_snapshot::snapshot_name;
 use super::producers::{Producers, snapshots};
 use super::room::ends_with_a_batch;
 use super::seal::{Anchor, Seal};
+use super::stale_tail::{erase_beyond_end, truncate_aborted_indexes};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
     Damage, End, Indexer, Indexes, ReadFailure, Room, Scan, ScanOffsets, Segment, SegmentFile, SegmentPlace,
     holds_batch_behind, scan,
 };
 use crate::sync::Arc;
-use crate::sys::{
-    DiskFile, INHERITED_BESIDE, OpenMode, SEGMENT_BESIDE, SyncPoint, damage_of, is_full, replace_with_copy, rewrite,
-};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, damage_of, is_full, replace_with_copy, rewrite};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the last user left a log.
@@ -92,15 +91,12 @@ impl Log {
     ) -> Result<(Self, PartitionRecovery)> {
         let refused = |what, error| Error::io(what, &place.dir, error).in_partition(&place.partition);
         let mut names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
-        for beside in names.iter().filter(|name| [SEGMENT_BESIDE, INHERITED_BESIDE].contains(&name.as_str())) {
-            let _ = place.disk.remove_file(&place.dir.join(beside)); // half a copy takes room, and nothing else
-        }
-        let leftovers = finish_replacement(&place, &names)?;
-        if leftovers > 0 {
-            names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
-        }
         let (checkpoint, damage) =
             Checkpoint::load(&*place.disk, &place.dir).map_err(|error| refused("read the checkpoint", error))?;
+        let leftovers = resolve_leftovers(&place, &names, checkpoint, left_by)?;
+        if leftovers.count > 0 {
+            names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
+        }
         let (epochs, damaged_epochs) =
             LeaderEpochs::load(&*place.disk, &place.dir).map_err(|error| refused("read the leader epochs", error))?;
         place.gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
@@ -111,13 +107,8 @@ impl Log {
             strays.extend(files.map(|file| place.segment(base).path(file)));
         }
         let mut recovery = PartitionRecovery::new(&place.partition, found.len().max(1));
-        recovery.leftovers = leftovers;
+        (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.kept);
         let own = checkpoint.filter(|_| damage.is_none());
-        if let Some(own) = own {
-            let damaged_copy = own.renew_copy(&*place.disk, &place.dir);
-            // It is not always synced, so a crash may tear it.
-            recovery.damaged_files.extend(damaged_copy.filter(|_| left_by == LeftBy::Close));
-        }
         let checkpoint = checkpoint.or_else(|| {
             // A Kafka broker removes segments before it says that the log starts behind them.
             let first_base = found.first().map_or(0, |(base, _)| *base);
@@ -156,11 +147,19 @@ impl Log {
         recovering.stale |= checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
         recovering.remove_snapshots(segments.1.written().offset)?;
         let start = recovering.start(&segments)?;
-        let Recovering { recovery, stale, made, outdated, .. } = recovering;
+        let Recovering { mut recovery, stale, made, outdated, is_closed, .. } = recovering;
         let is_damaged = !start.damaged.is_empty();
         if !is_damaged {
+            if own.is_some() {
+                // Only now that the segments have confirmed the checkpoint. The copy is not always synced, so a crash may tear it.
+                let damaged_copy = Checkpoint::renew_copy(&*place.disk, &place.dir);
+                recovery.damaged_files.extend(damaged_copy.filter(|_| left_by == LeftBy::Close));
+            }
             made.iter().for_each(|(segment, indexes)| segment.write_indexes(indexes));
             outdated.iter().for_each(SegmentPlace::remove_indexes);
+            if !is_closed {
+                truncate_aborted_indexes(&place, &names, segments.1.base(), segments.1.written().offset);
+            }
             if !has_epochs {
                 let _ = start.epochs.store(&*place.disk, &place.dir); // or the next open does it
             }
@@ -520,7 +519,8 @@ impl Recovering<'_> {
         let disk = &*place.disk;
         let file = disk.open(path, OpenMode::Write)?;
         // What could not be synced stays in the cache: with a little luck it is all there, for the copy.
-        if file.sync(SyncPoint::RecoveredSegment).is_ok() && file.drop_cache()? {
+        let erased = erase_beyond_end(disk, &*file, path);
+        if erased.is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok() && file.drop_cache()? {
             return Ok(file);
         }
         // Open as long as it is read, so that the system does not forget what it could not write. Windows may not replace it then.

@@ -1,19 +1,22 @@
 //! The index files of a segment that is written to.
 //!
 //! They get their new entries every now and then, so that whoever [believes](super::skim()) what a killed process has left begins
-//! near its end. An entry counts if the batch is there that it names.
+//! near its end. The last entry of each file is checked against the batches before it is used.
 
 use std::io;
+use std::path::Path;
 
 use super::end::End;
+use super::headers::{Headers, before_damage};
 use super::indexes::{Indexer, Indexes};
-use super::names::SegmentFile;
+use super::names::{SegmentFile, segment_path};
 use super::offset_index::{self, OffsetIndex};
+use super::reader::follows;
 use super::segment::SegmentPlace;
+use super::time_check::BatchSpan;
 use super::time_index::{self, TimeIndex};
-use crate::record::{BatchHeader, HEADER_LEN};
-use crate::sys::{DiskFile, OpenMode};
-use crate::types::{FilePos, Offset};
+use crate::sys::{Disk, FileBytes, OpenMode};
+use crate::types::{FilePos, Offset, ReadMode};
 
 /// How much of the indexes the files have.
 #[derive(Debug)]
@@ -35,8 +38,8 @@ struct Counts {
 /// Bytes of batches in between.
 const INTERVAL: FilePos = 16 << 20;
 
-/// Entries that are read from the end of a file.
-const TAIL: usize = 64;
+/// Entries that are read from the end of a file. With the default `index.interval.bytes` they cover [`INTERVAL`].
+const TAIL: usize = 4096;
 
 impl Default for IndexFiles {
     /// Nothing is known of them: the first write makes them anew.
@@ -85,14 +88,12 @@ fn append(place: &SegmentPlace, indexes: &Indexes, known: Counts, there: Counts)
 /// `None` where they are missing or say what is not there.
 pub(super) fn last_indexed(
     place: &SegmentPlace,
-    file: &dyn DiskFile,
+    headers: &mut Headers<'_>,
     len: FilePos,
 ) -> io::Result<Option<(End, Indexer, Indexes, IndexFiles)>> {
-    let tails = read_tail(place, SegmentFile::OffsetIndex, offset_index::ENTRY_LEN).zip(read_tail(
-        place,
-        SegmentFile::TimeIndex,
-        time_index::ENTRY_LEN,
-    ));
+    let tail = |file, entry_len| read_tail(&*place.disk, &place.path(file), entry_len, TAIL);
+    let tails = tail(SegmentFile::OffsetIndex, offset_index::ENTRY_LEN)
+        .zip(tail(SegmentFile::TimeIndex, time_index::ENTRY_LEN));
     let Some(((offsets, offsets_before), (times, times_before))) = tails else { return Ok(None) };
     let parsed = OffsetIndex::from_bytes(&offsets, len).zip(TimeIndex::from_bytes(&times));
     let Some(indexes) = parsed.map(|(offsets, times)| Indexes { offsets, times }) else { return Ok(None) };
@@ -100,10 +101,18 @@ pub(super) fn last_indexed(
     if indexes.times.last().is_some_and(|(_, offset)| last.relative_offset < offset) {
         return Ok(None); // the process was killed between the two files
     }
-    let mut header = [0; HEADER_LEN];
-    let read = file.read_at(&mut header, u64::from(last.file_pos))?;
-    let found =
-        BatchHeader::first(header.get(..read).unwrap_or_default(), (len - last.file_pos) as usize).ok().flatten();
+    // The time index can also lag: its last entry must be the maximum of everything up to the last offset entry.
+    let largest = indexes.times.last();
+    let from = match largest.and_then(|(_, offset)| indexes.offsets.lookup(offset).0) {
+        Some(entry) => entry.file_pos,
+        None if offsets_before == 0 => 0,
+        None => return Ok(None),
+    };
+    let span = BatchSpan { from, through: last.relative_offset };
+    if !span.has_maximum(largest, place.base, headers)? {
+        return Ok(None);
+    }
+    let found = before_damage(headers.at(last.file_pos))?;
     let named = place.base.saturating_add(Offset::from(last.relative_offset));
     let Some(batch) = found.filter(|batch| batch.last_offset() == named) else { return Ok(None) };
     let from = End { offset: batch.base_offset(), file_pos: last.file_pos };
@@ -113,11 +122,34 @@ pub(super) fn last_indexed(
     Ok(Some((from, indexer, indexes, IndexFiles { there, known, due: last.file_pos.saturating_add(1) })))
 }
 
-/// The last entries of an index file, and how many there are before them.
-fn read_tail(place: &SegmentPlace, file: SegmentFile, entry_len: usize) -> Option<(Vec<u8>, usize)> {
-    let file = place.disk.open(&place.path(file), OpenMode::Read).ok()?;
+/// Returns the offset after the last batch of the segment at `base`, or `None` if its headers are corrupt. Reads only the
+/// headers after the last index entry, and verifies no checksum.
+pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<Option<Offset>> {
+    let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
+    let Ok(len) = FilePos::try_from(file.len()?) else { return Ok(None) };
+    let bytes = FileBytes::of_whole(ReadMode::Pread, file, len)?;
+    let mut headers = Headers::new(&bytes, End { offset: base, file_pos: len });
+    let tail = read_tail(disk, &segment_path(dir, base, SegmentFile::OffsetIndex), offset_index::ENTRY_LEN, 1);
+    let mut end = End { offset: base, file_pos: 0 };
+    if let Some(entry) = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last())
+        && let Some(batch) = before_damage(headers.at(entry.file_pos))?
+        && batch.last_offset() == base.saturating_add(Offset::from(entry.relative_offset))
+    {
+        end = End { offset: batch.base_offset(), file_pos: entry.file_pos };
+    }
+    while let Some(batch) = before_damage(headers.at(end.file_pos))?
+        && follows(batch, end.offset, Offset::MAX)
+    {
+        end = End { offset: batch.next_offset(), file_pos: end.file_pos + batch.size() as FilePos };
+    }
+    Ok((end.file_pos == len).then_some(end.offset))
+}
+
+/// Reads at most `limit` entries from the end of an index file. Also returns the number of entries before them.
+fn read_tail(disk: &dyn Disk, path: &Path, entry_len: usize, limit: usize) -> Option<(Vec<u8>, usize)> {
+    let file = disk.open(path, OpenMode::Read).ok()?;
     let count = usize::try_from(file.len().ok()?).ok()? / entry_len;
-    let before = count.saturating_sub(TAIL);
+    let before = count.saturating_sub(limit);
     let mut bytes = vec![0; (count - before) * entry_len];
     let read = file.read_at(&mut bytes, (before * entry_len) as u64).ok()?;
     (read == bytes.len()).then_some((bytes, before))

@@ -43,11 +43,13 @@ mod scan;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod segment;
 mod skim;
+mod time_check;
 mod time_index;
 
 pub(crate) use end::End;
 pub(crate) use follower::SegmentFollower;
 pub(crate) use headers::{DamageAt, ReadFailure};
+pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
 pub(crate) use names::{CLEANED, SWAP, SegmentFile, segment_path, with_suffix};
 pub(crate) use reader::{Readers, SegmentReader, bad_offsets, follows};

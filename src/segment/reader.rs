@@ -10,6 +10,7 @@ use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::{IndexEntry, OffsetIndex};
 use super::segment::SegmentPlace;
+use super::time_check;
 use super::time_index::TimeIndex;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -497,7 +498,10 @@ impl SegmentReader {
             Some(entry) => self.is_last_time(&indexes.offsets, entry, end)?,
             None => true,
         };
-        Ok((is_right && indexes.times.last() == last_time).then_some(indexes))
+        let is_right = is_right
+            && indexes.times.last() == last_time
+            && time_check::is_complete(&indexes, self.base(), &mut headers)?;
+        Ok(is_right.then_some(indexes))
     }
 
     /// What the index files hold, if it can be right. They are a cache: one that cannot be read is made anew.

@@ -12,7 +12,7 @@ use super::reader::{Readers, SegmentReader};
 use super::segment::{Segment, SegmentPlace};
 use crate::record::Batch;
 use crate::sync::{Arc, Ordering};
-use crate::sys::{DiskFile, FileBytes, OpenMode, Reserve, SyncPoint};
+use crate::sys::{DiskFile, FileBytes, Reserve, SyncPoint, create_temporary};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Bytes that are collected for one write.
@@ -40,7 +40,7 @@ impl Replacement {
     /// Begins an empty one. What another attempt left under its name is gone.
     pub(crate) fn create(place: SegmentPlace, reserve: &Arc<Reserve>) -> io::Result<Self> {
         let path = with_suffix(&place.path(SegmentFile::Log), CLEANED);
-        let file = reserve.with_half_io(|| place.disk.open(&path, OpenMode::Create))?;
+        let file = reserve.with_half_io(|| create_temporary(&*place.disk, &path))?;
         let indexer = Indexer::new(place.index_interval);
         let (buffer, indexes) = (Vec::with_capacity(PIECE), Indexes::default());
         let reserve = Arc::clone(reserve);

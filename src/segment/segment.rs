@@ -654,13 +654,11 @@ impl SegmentPlace {
     /// Writes the index files. They are a cache: not synced, looked at before they are used, and built again where they are
     /// missing, so a full disk does no harm.
     pub(crate) fn write_indexes(&self, indexes: &Indexes) {
-        let files = [
-            (SegmentFile::OffsetIndex, indexes.offsets.to_bytes()),
-            (SegmentFile::TimeIndex, indexes.times.to_bytes()),
-        ];
-        for (file, content) in files {
-            let created = self.disk.open(&self.path(file), OpenMode::Create);
-            let _ = created.and_then(|file| file.write_at(&content, 0));
-        }
+        let create = |file| self.disk.open(&self.path(file), OpenMode::Create);
+        // The offset index is emptied first and filled last, so a kill never leaves it ahead of the time index.
+        let _ = create(SegmentFile::OffsetIndex).and_then(|offsets| {
+            create(SegmentFile::TimeIndex)?.write_at(&indexes.times.to_bytes(), 0)?;
+            offsets.write_at(&indexes.offsets.to_bytes(), 0)
+        });
     }
 }

@@ -27,7 +27,9 @@ pub(crate) struct Skim {
 /// Looks at the headers of the batches in `file` from `from`, or from the last one that is indexed, up to byte `len`. Reads
 /// through the file, as [`scan`](super::scan()) does.
 pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, (from, len): (End, FilePos)) -> io::Result<Skim> {
-    let indexed = last_indexed(place, &**file, len)?.filter(|(indexed, ..)| from.file_pos <= indexed.file_pos);
+    let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(file), len)?;
+    let mut headers = Headers::new(&bytes, End { offset: from.offset, file_pos: len });
+    let indexed = last_indexed(place, &mut headers, len)?.filter(|(indexed, ..)| from.file_pos <= indexed.file_pos);
     let (mut next, indexer, indexes, files) = match indexed {
         Some((indexed, indexer, indexes, files)) => (indexed, indexer, indexes, Some(files)),
         None => {
@@ -36,8 +38,6 @@ pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, (from, len): 
         }
     };
     let mut skim = Skim { last: next, indexer, indexes, files };
-    let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(file), len)?;
-    let mut headers = Headers::new(&bytes, End { offset: next.offset, file_pos: len });
     let mut last: Option<BatchHeader> = None;
     while let Some(batch) = before_damage(headers.at(next.file_pos))? {
         if !follows(batch, next.offset, place.gaps_below) {

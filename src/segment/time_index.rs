@@ -44,6 +44,11 @@ impl TimeIndex {
         self.entry(self.offsets.len().checked_sub(1)?)
     }
 
+    /// Returns all entries in order.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (Timestamp, u32)> {
+        (0..self.len()).filter_map(|at| self.entry(at))
+    }
+
     fn entry(&self, at: usize) -> Option<(Timestamp, u32)> {
         Some((self.timestamps.get(at)? as Timestamp, self.offsets.get(at)? as u32))
     }

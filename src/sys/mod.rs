@@ -76,8 +76,8 @@ pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use place_io::FileExt;
 pub(crate) use prefetch::{prefetch, prefetch_room};
 pub(crate) use replace::{
-    INHERITED_BESIDE, SEGMENT_BESIDE, TEMPORARY, damage_of, replace_by_way_of, replace_with_copy, rewrite,
-    write_atomically, write_by_way_of, write_copy,
+    INHERITED_BESIDE, SEGMENT_BESIDE, TEMPORARY, create_temporary, damage_of, replace_by_way_of, replace_with_copy,
+    rewrite, write_atomically, write_by_way_of, write_copy,
 };
 pub(crate) use reserve::{Reserve, is_full};
 pub(crate) use running_mark::{RUNNING, RunningMark};

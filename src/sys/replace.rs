@@ -24,6 +24,19 @@ pub(crate) fn damage_of(disk: &dyn Disk, path: &Path) -> &'static str {
     if is_blank { "empty, as a power cut leaves what was just written" } else { "damaged" }
 }
 
+/// Creates an empty file under a temporary name.
+///
+/// After a power cut, such a name can reappear as a second link to the file that it was renamed to. Truncating it would destroy
+/// that file, so it is unlinked first.
+pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    match disk.entry(path) {
+        Ok(entry) if !entry.is_dir && entry.names > 1 => disk.remove_file(path)?,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    disk.open(path, OpenMode::Create)
+}
+
 /// Replaces the content of `path` so that a power cut at any moment leaves the old file or the new one: written beside
 /// it, synced, renamed over it, and the directory synced. Durable when it returns.
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
@@ -42,7 +55,7 @@ pub(crate) fn write_by_way_of(
 ) -> io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let beside = dir.join(beside);
-    let file = disk.open(&beside, OpenMode::Create)?;
+    let file = create_temporary(disk, &beside)?;
     file.write_at(content, 0)?;
     file.sync(content_point)?;
     drop(file);
@@ -83,7 +96,7 @@ pub(crate) fn replace_by_way_of(
 ) -> io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let beside = dir.join(beside);
-    let (file, copied) = (disk.open(path, OpenMode::Read)?, disk.open(&beside, OpenMode::Create)?);
+    let (file, copied) = (disk.open(path, OpenMode::Read)?, create_temporary(disk, &beside)?);
     let written = copy(&*file, &*copied, len).and_then(|()| copied.sync(point));
     drop((file, copied)); // not every system lets a file be replaced that is open
     written.and_then(|()| disk.rename(&beside, path)).inspect_err(|_| {

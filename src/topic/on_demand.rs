@@ -16,6 +16,7 @@ use super::topic::Topic;
 use super::topic_file::{TopicFile, TopicState};
 use super::topic_name::{holds_state, is_kafkas_own_topic};
 use super::topics::Topics;
+use super::without_file::is_created_before_its_file;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
@@ -26,8 +27,9 @@ impl Topics {
     /// The topic of this name. If it is not there, it is created with `partitions`, of which `first` alone is made, if any is;
     /// durable when it returns.
     ///
-    /// The first consumer waits for this. The partition comes before the file, which so is written once, and a directory of
-    /// such a topic without a file is what a crash in between has left: the next open removes it.
+    /// The first consumer waits for this, so an internal topic writes its file only once, after the partition. The next open
+    /// recognises the empty directory that a crash in between leaves by its name. Any other name could belong to an imported log,
+    /// so such a topic first writes a file with the state `creating`, as [`create`](Topics::create) does.
     pub(crate) fn get_or_create_on_demand(
         &self,
         name: &str,
@@ -52,7 +54,14 @@ impl Topics {
         let partitions = (0..partitions).map(partition).collect();
         let topic = Arc::new(Topic::new(name.into(), file.id, file.config.clone(), partitions));
         match first {
-            Some(first) => self.make_with_file(topic.partition(first)?, file)?,
+            Some(first) => {
+                if !is_created_before_its_file(name) {
+                    self.place.leftovers(name, 0..file.partitions, None)?; // the file must not claim an imported log
+                    let creating = TopicFile { state: TopicState::Creating, ..file.clone() };
+                    self.place.write_topic_file_beside(name, &creating)?;
+                }
+                self.make_with_file(topic.partition(first)?, file)?;
+            }
             None => self.place.write_topic_file_beside(name, &file)?,
         }
         self.publish(name, Some(&topic));

@@ -1,6 +1,7 @@
 //! Opening a data directory: what is found in it becomes topics, and what was cut short is finished or taken back.
 
 use std::collections::{BTreeSet, HashMap};
+use std::path::Path;
 
 use uuid::Uuid;
 
@@ -8,9 +9,9 @@ use super::file_names::{PARTITION_METADATA, topic_of_file};
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::report::RecoveryReport;
 use super::topic::Topic;
-use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, partition_metadata};
+use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, id_text, partition_metadata};
 use super::topic_map::TopicMap;
-use super::topic_name::{is_deleted_dir, is_kafkas_own_dir};
+use super::topic_name::{deleted_partition, is_deleted_dir, is_kafkas_own_dir};
 use super::topic_place::TopicPlace;
 use super::topics::Deletion;
 use super::without_file::partition_directories;
@@ -91,12 +92,58 @@ impl<'a> Opening<'a> {
     /// the meaning of stays.
     fn set_aside(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
-            if is_deleted_dir(name) && self.place.disk.remove_dir(&self.place.dir.join(name)).is_ok() {
+            if self.is_only_copy(name, entries) {
+                let what = "it is marked as deleted, but its topic still exists and has no other copy of the partition: \
+                            kept; rename it to the partition's directory to restore the records";
+                self.report.damaged_files.push(DamagedFile::new(self.place.dir.join(name), what));
+                self.report.ignored.push(name.clone());
+            } else if is_deleted_dir(name) && self.place.disk.remove_dir(&self.place.dir.join(name)).is_ok() {
                 self.report.removed.push(name.clone());
             } else if is_deleted_dir(name) || is_kafkas_own_dir(name) {
                 self.report.ignored.push(name.clone());
             }
         }
+    }
+
+    /// Returns whether a directory with the name of a deleted partition holds the only copy of a live partition.
+    fn is_only_copy(&self, name: &str, entries: &[DiskEntry]) -> bool {
+        let Some((prefix, number)) = deleted_partition(name) else { return false };
+        let dir = self.place.dir.join(name);
+        if self.place.is_leftover(&dir, None).unwrap_or(false) {
+            return false;
+        }
+        let id = self.topic_id_in(&dir);
+        // A long topic name is truncated in the name of the directory.
+        let topics = entries.iter().filter_map(|entry| topic_of_file(&entry.name));
+        topics.filter(|topic| topic.starts_with(prefix)).any(|topic| {
+            let is_live = match self.place.read_topic_file(topic) {
+                Ok((file, _)) => file.state == TopicState::Live && id.map_or(topic == prefix, |id| id == file.id),
+                Err(_) => topic == prefix,
+            };
+            is_live && !self.has_segment(&TopicPartition::new(topic, number)).unwrap_or(false)
+        })
+    }
+
+    /// Reads the topic id from the `partition.metadata` in `dir`.
+    fn topic_id_in(&self, dir: &Path) -> Option<Uuid> {
+        id_in_partition_metadata(&self.place.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+    }
+
+    /// Fails if finishing the deletion that `file` announces would remove the records of a different topic with the same name.
+    fn check_deletion(&self, name: &str, file: &TopicFile, there: &[i32]) -> Result<()> {
+        for number in there.iter().filter(|number| **number < file.partitions) {
+            let dir = self.place.partition_dir(&TopicPartition::new(name, *number));
+            let is_foreign = self.topic_id_in(&dir).is_some_and(|id| id != file.id);
+            if is_foreign && !self.place.is_leftover(&dir, None).unwrap_or(false) {
+                let reason = format!(
+                    "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
+                     to keep that log, or remove the directory to finish the deletion",
+                    dir.display()
+                );
+                return Err(Error::storage(reason).at_file(&self.place.topic_file_path(name)));
+            }
+        }
+        Ok(())
     }
 
     /// Reads the file of a topic, and mends it, or its second copy, which a power cut may have taken, and which versions that do
@@ -134,6 +181,7 @@ impl<'a> Opening<'a> {
                 return Ok(Some(topic));
             }
             TopicState::Deleting => {
+                self.check_deletion(name, &file, there)?;
                 self.deletions.insert(name.to_owned(), Deletion { file, error: None });
             }
             TopicState::Creating => {
@@ -194,7 +242,11 @@ impl<'a> Opening<'a> {
         let path = self.place.partition_dir(partition).join(PARTITION_METADATA);
         let Ok(text) = self.place.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
-            let _ = write_copy(&*self.place.disk, &path, partition_metadata(id).as_bytes()); // or the next open does it
+            // The checkpoint first: once the old id is gone, a checkpoint that carries it counts as another partition's.
+            let (disk, dir) = (&*self.place.disk, self.place.partition_dir(partition));
+            if Checkpoint::reassign(disk, &dir, &id_text(id)).is_ok() {
+                let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // or the next open does it
+            }
             self.report.damaged_files.push(DamagedFile::new(path, "it does not have the topic's id: written anew"));
         }
     }
@@ -269,7 +321,13 @@ impl<'a> Opening<'a> {
     /// Directories without a topic file: logs that somebody put here, with or without records, or something else. Ours are
     /// never without, from before the first is made until after the last is gone.
     fn open_without_file(&mut self, name: &str, there: &[i32]) -> Result<Option<Topic>> {
-        if self.takes_back_making(name, there) {
+        if self.place.is_unfinished_creation(name, there) {
+            for partition in there.iter().map(|number| TopicPartition::new(name, *number)) {
+                // A directory that cannot be removed is not adopted either: the next creation replaces it.
+                let is_gone = self.place.disk.remove_dir(&self.place.partition_dir(&partition)).is_ok();
+                let names = if is_gone { &mut self.report.removed } else { &mut self.report.ignored };
+                names.push(partition.to_string());
+            }
             return Ok(None);
         }
         if let Some(file) = self.place.file_of_logs(name, there)? {
@@ -278,15 +336,6 @@ impl<'a> Opening<'a> {
         let ignored = there.iter().map(|number| TopicPartition::new(name, *number).to_string());
         self.report.ignored.extend(ignored);
         Ok(None)
-    }
-
-    /// Removes the first partition of a topic whose partitions are made [on demand](super::on_demand), if a crash came before its
-    /// file. There has been no record in it.
-    fn takes_back_making(&mut self, name: &str, there: &[i32]) -> bool {
-        let Some(partition) = self.place.being_made(name, there) else { return false };
-        let is_gone = self.place.disk.remove_dir(&self.place.partition_dir(&partition)).is_ok();
-        self.report.removed.extend(is_gone.then(|| partition.to_string()));
-        is_gone
     }
 
     fn adopt(&mut self, name: &str, file: &TopicFile, there: &[i32]) -> Result<Topic> {

@@ -108,7 +108,7 @@ impl TopicPlace {
             return Ok(live(file));
         }
         let there = there()?;
-        if there.is_empty() || self.being_made(name, &there).is_some() {
+        if there.is_empty() || self.is_unfinished_creation(name, &there) {
             return Ok(None);
         }
         let file = self.file_of_logs(name, &there);

@@ -117,6 +117,11 @@ pub(super) fn is_deleted_dir(name: &str) -> bool {
     is_set_aside(name, "-delete")
 }
 
+/// Returns the topic name, which may be truncated, and the partition number in the name of a deleted partition's directory.
+pub(super) fn deleted_partition(name: &str) -> Option<(&str, i32)> {
+    parse_partition_dir(name.rsplit_once('.').filter(|_| is_deleted_dir(name))?.0)
+}
+
 /// Whether a directory of this name is what a Kafka broker makes of a partition for reasons that do not concern us.
 pub(super) fn is_kafkas_own_dir(name: &str) -> bool {
     is_set_aside(name, "-future") || is_set_aside(name, "-stray")

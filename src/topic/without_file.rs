@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::file_names::PARTITION_METADATA;
+use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
 use super::topic_copy::count_partitions;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_name::{
@@ -64,16 +64,25 @@ impl TopicPlace {
         self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(refused)
     }
 
-    /// The first partition of a topic whose partitions are made [on demand](super::on_demand), if its file is still to come. There
-    /// has been no record in it.
-    pub(super) fn being_made(&self, name: &str, there: &[i32]) -> Option<TopicPartition> {
-        let ([first], OFFSETS_TOPIC | SHARE_STATE_TOPIC | SCHEDULE_TOPIC | TRANSACTION_STATE_TOPIC) = (there, name)
-        else {
-            return None;
+    /// Returns whether the directories `there` of a topic without a file are the empty remains of an interrupted
+    /// [on-demand](super::on_demand) creation.
+    pub(super) fn is_unfinished_creation(&self, name: &str, there: &[i32]) -> bool {
+        let dirs = || there.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
+        let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
+        let matches_creation = if is_created_before_its_file(name) {
+            // Earlier attempts that failed at the topic file have left complete directories. Kafka's have no checkpoint.
+            lacking(CHECKPOINT_FILE) <= 1
+        } else {
+            // Earlier releases also created dead-letter topics in this order. A finished topic has a copy of its file.
+            name.starts_with("dlq.") && there == [0] && lacking(TOPIC_COPY) == 1
         };
-        let partition = TopicPartition::new(name, *first);
-        self.is_leftover(&self.partition_dir(&partition), None).unwrap_or(false).then_some(partition)
+        matches_creation && dirs().all(|dir| self.is_leftover(&dir, None).unwrap_or(false))
     }
+}
+
+/// Returns whether the first partition of this topic is created before the topic's file.
+pub(super) fn is_created_before_its_file(name: &str) -> bool {
+    [OFFSETS_TOPIC, SHARE_STATE_TOPIC, SCHEDULE_TOPIC, TRANSACTION_STATE_TOPIC].contains(&name)
 }
 
 /// Partition numbers that have a directory, by topic.

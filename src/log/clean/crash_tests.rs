@@ -36,7 +36,7 @@ fn several_segments_take_the_place_of_a_group_at_once() {
         let mut replacement = Replacement::create(log.new_segment_place(segment.base()), &log.place.reserve).unwrap();
         let file = log.open_for_cleaning(segment).unwrap();
         let copied = log.scan_for_cleaning((segment, &*file), &|_| true, |_, batch| {
-            if batch.next_offset() == group.next_base || batch.base_offset() % 2 == 0 {
+            if batch.next_offset() == segment.written().offset || batch.base_offset() % 2 == 0 {
                 replacement.push(batch).unwrap();
             }
             Ok(std::ops::ControlFlow::Continue(()))
@@ -51,7 +51,9 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     assert!(new.len() < old.len());
     let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());
     for (at, seed) in (began..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
-        let survival = *Survival::ALL.get(seed as usize).unwrap_or(&Survival::Some);
+        // With old names, each output is judged by itself. The search `revived` shows that no record is lost then.
+        let survival = Survival::ALL.get(seed as usize).copied().filter(|survival| *survival != Survival::OldNames);
+        let survival = survival.unwrap_or(Survival::Some);
         let cut = Cut { at, survival, seed };
         let mut survived = disk.cut(&cut);
         // Most seeds leave what another one has left.

@@ -20,12 +20,14 @@ pub(super) struct Output<'a> {
     /// Whether to keep it out of the system's cache, like all that it replaces.
     pub(super) is_cold: bool,
     replacements: Vec<Replacement>,
+    /// The offset after the last batch written, or the base of the group.
+    end: Offset,
 }
 
 impl<'a> Output<'a> {
     /// For a group that begins with `first`.
     pub(super) fn new(log: &'a Log, first: &'a Arc<Segment>, pace: &'a Pace<'a>) -> Self {
-        Output { log, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new() }
+        Output { log, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new(), end: first.base() }
     }
 
     /// Bytes that stay so far.
@@ -56,14 +58,15 @@ impl<'a> Output<'a> {
         self.skip()?;
         let has_room = |replacement: &Replacement| replacement.has_room(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
-            // The first one has the name of the first segment that it replaces.
-            let base = if self.replacements.is_empty() { self.first.base() } else { batch.base_offset() };
+            // Each one begins where the previous one ends: recovery takes a replacement that leaves a gap for a stale one.
+            let base = self.end;
             let replacement = Replacement::create(self.log.new_segment_place(base), &self.log.place.reserve);
             self.replacements.push(replacement.map_err(|error| self.not_written(base, error))?);
         }
         let Some(replacement) = self.replacements.last_mut() else { return Ok(()) };
         let base = replacement.base();
         replacement.push(batch).map_err(|error| self.not_written(base, error))?;
+        self.end = batch.next_offset();
         if self.log.goes_on(self.pace, batch.size()) { Ok(()) } else { Err(Halt::Over) }
     }
 

@@ -43,6 +43,11 @@ pub(super) enum Change {
         inode: Inode,
         is_dir: bool,
     },
+    /// The last block of a file that was there before holds these bytes after the end of the file.
+    Tail {
+        inode: Inode,
+        bytes: Arc<[u8]>,
+    },
     Entry(EntryChange),
     SyncDir {
         dir: Inode,

@@ -18,6 +18,8 @@ const SECTOR: u64 = 512;
 pub(super) struct Content {
     /// What a sync has made durable.
     stable: Vec<u8>,
+    /// What the device has after `stable` in the same block. Reads do not show it, and writing the block erases it.
+    tail: Vec<u8>,
     /// What was changed since, by page, in order.
     pages: BTreeMap<u64, Vec<Piece>>,
     /// Lengths that it had since the last sync.
@@ -40,6 +42,10 @@ struct Piece {
 impl Content {
     pub(super) fn durable(bytes: &[u8]) -> Self {
         Content { stable: bytes.to_vec(), len: bytes.len() as u64, ..Content::default() }
+    }
+
+    pub(super) fn set_tail(&mut self, bytes: &[u8]) {
+        self.tail = bytes.to_vec();
     }
 
     pub(super) fn write(&mut self, pos: u64, bytes: &Arc<[u8]>) {
@@ -86,6 +92,11 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
+        let stable_len = self.stable.len() as u64;
+        let last_block = self.pages.get(&(stable_len / PAGE));
+        if self.len != stable_len || last_block.is_some_and(|pieces| pieces.iter().any(|piece| piece.dirty)) {
+            self.tail.clear();
+        }
         let longest = self.len.max(self.stable.len() as u64);
         resize_with_zeros(&mut self.stable, longest as usize);
         for pieces in self.pages.values_mut() {
@@ -129,8 +140,8 @@ impl Content {
         dropped.into_iter().filter_map(on_device).collect()
     }
 
-    /// What a power cut leaves.
-    pub(super) fn cut(&self, chance: Chance, random: &mut Random) -> Vec<u8> {
+    /// What a power cut leaves: the file, and the rest of its last block.
+    pub(super) fn cut(&self, chance: Chance, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
         let stable_len = self.stable.len() as u64;
         let len = match chance.len {
             0 => stable_len,
@@ -141,26 +152,36 @@ impl Content {
                 at => self.lens.get(at - 1).copied().unwrap_or(stable_len),
             },
         };
-        let mut content = self.stable.clone();
-        resize_with_zeros(&mut content, len as usize);
+        let mut content = [&*self.stable, &self.tail].concat();
+        let stale_end = content.len() as u64;
+        resize_with_zeros(&mut content, len.next_multiple_of(PAGE) as usize);
+        // A separate generator, so that the bytes beyond the end have no influence on the file.
+        let mut beyond_end = Random::new(len, stable_len ^ chance.content);
         for (page, pieces) in &self.pages {
             for sector in 0..PAGE / SECTOR {
                 let start = page * PAGE + sector * SECTOR;
                 let range = (start, start + SECTOR);
                 let touching = || pieces.iter().filter(|piece| piece.start < range.1 && range.0 < piece.end);
                 let count = touching().count();
-                if count == 0 || len <= start {
+                if count == 0 || content.len() as u64 <= start {
                     continue;
                 }
+                let random = if len <= start { &mut beyond_end } else { &mut *random };
                 let survive = if random.chance(chance.content) { count } else { random.below(count) };
                 let survive = if chance.content == 0 { 0 } else { survive };
-                if survive == 0 && stable_len <= start && chance.garbage && random.chance(2) {
-                    garble(&mut content, range, random);
+                if survive == 0 && stable_len <= start && start < len && chance.garbage && random.chance(2) {
+                    garble(&mut content, (start, range.1.min(len)), random);
+                }
+                if survive > 0 {
+                    // The sector comes from the cache, which has zeros in place of the stale bytes.
+                    let stale = start.max(stable_len) as usize..range.1.min(stale_end) as usize;
+                    content.get_mut(stale).unwrap_or_default().fill(0);
                 }
                 touching().take(survive).for_each(|piece| piece.apply(&mut content, range));
             }
         }
-        content
+        let tail = content.split_off(len as usize);
+        (content, tail)
     }
 }
 

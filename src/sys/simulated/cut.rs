@@ -37,6 +37,9 @@ pub enum Survival {
     Lengths,
     /// Any part of it, as the seed has it.
     Some,
+    /// As [`Some`](Survival::Some), and old names can come back although their directory was synced, as seen on Btrfs: a name that
+    /// a file had before a rename, which is then a second link to it, and the name of a removed segment.
+    OldNames,
 }
 
 impl Survival {
@@ -48,6 +51,7 @@ impl Survival {
         Survival::Content,
         Survival::Lengths,
         Survival::Some,
+        Survival::OldNames,
     ];
 
     pub(super) fn chance(self, seed: u64) -> Chance {
@@ -58,7 +62,7 @@ impl Survival {
             Survival::Entries => chance(0, 0, 8),
             Survival::Content => chance(8, 8, 0),
             Survival::Lengths => chance(0, 8, 8),
-            Survival::Some => {
+            Survival::Some | Survival::OldNames => {
                 let mut random = Random::new(seed, 0);
                 let mut likely = || [1, 4, 7][random.below(3)];
                 let (content, len, entries) = (likely(), likely(), likely());
@@ -92,6 +96,8 @@ impl fmt::Display for Cut {
 pub struct Survived {
     pub(super) dirs: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
     pub(super) files: HashMap<Inode, Vec<u8>>,
+    /// Bytes that follow the end of a file in its last block, unless they are zeros.
+    pub(super) tails: HashMap<Inode, Vec<u8>>,
     /// Files that were laid out, and where.
     pub(super) written: HashMap<Inode, PathBuf>,
 }
@@ -108,6 +114,11 @@ impl Survived {
         };
         self.write_dir(dir, to.as_ref())?;
         Ok(true)
+    }
+
+    /// Returns the paths of the files laid out so far that have bytes beyond their length, with those bytes.
+    pub(super) fn tails(&self) -> impl Iterator<Item = (&Path, &[u8])> {
+        self.tails.iter().filter_map(|(inode, tail)| Some((self.written.get(inode)?.as_path(), tail.as_slice())))
     }
 
     /// Every name with the bytes of its file. Two cuts have left the same if this is equal.

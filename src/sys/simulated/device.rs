@@ -1,10 +1,11 @@
 //! The device: all files and names, and what is on its way to them.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 
 use super::change::{Change, EntryChange, Inode, Link, Place};
 use super::content::Content;
-use super::cut::{Chance, Cut, Survived};
+use super::cut::{Chance, Cut, Survival, Survived};
 use super::random::Random;
 use super::state::ROOT;
 
@@ -15,6 +16,8 @@ pub(super) struct Device {
     names: Names,
     /// Changes of names that no sync has made durable, in order.
     pending: Vec<EntryChange>,
+    /// Names that [`Survival::OldNames`] can bring back, in the order in which they went.
+    former: Vec<(Place, Link, Inode)>,
 }
 
 /// Who is where.
@@ -51,6 +54,7 @@ impl Device {
                 }
             }
             Change::New { inode, is_dir } => self.add(*inode, (!is_dir).then_some(&[])),
+            Change::Tail { inode, bytes } => self.change(*inode, |content| content.set_tail(bytes)),
             Change::Entry(change) => self.pending.push(change.clone()),
             Change::SyncDir { dir } => self.sync_dir(*dir),
             Change::Write { inode, pos, bytes } => self.change(*inode, |content| content.write(*pos, bytes)),
@@ -85,6 +89,7 @@ impl Device {
         for change in std::mem::take(&mut self.pending) {
             if [&change.from, &change.to].into_iter().flatten().any(|place| place.dir == dir) {
                 self.names.apply(&change);
+                self.remember_former_name(&change);
                 left.retain(|former| former.link != change.link && (change.to.is_none() || former.to != change.to));
             } else {
                 left.push(change);
@@ -93,11 +98,36 @@ impl Device {
         self.pending = left;
     }
 
+    fn remember_former_name(&mut self, change: &EntryChange) {
+        // Only the last file that had a name can get it back.
+        self.former.retain(|(place, ..)| ![&change.from, &change.to].into_iter().flatten().any(|other| other == place));
+        if let Some(from) = &change.from
+            && self.files.contains_key(&change.inode)
+            && (change.to.is_some() || Path::new(&from.name).extension().is_some_and(|kind| kind == "log"))
+        {
+            self.former.push((from.clone(), change.link, change.inode));
+        }
+    }
+
+    /// Brings back about half of the former names that are free.
+    fn resurrect(&self, names: &mut Names, seed: u64) {
+        let mut random = Random::new(seed, u64::MAX);
+        for (place, link, inode) in self.former.iter().filter(|_| random.chance(4)) {
+            if let Some(dir) = names.dirs.get_mut(&place.dir) {
+                dir.entry(place.name.clone()).or_insert((*link, *inode));
+            }
+        }
+    }
+
     /// What a power cut leaves now.
     pub(super) fn cut(&self, cut: &Cut) -> Survived {
         let chance = cut.survival.chance(cut.seed);
-        let names = self.cut_names(chance, cut.seed);
-        let mut survived = Survived { dirs: HashMap::new(), files: HashMap::new(), written: HashMap::new() };
+        let mut names = self.cut_names(chance, cut.seed);
+        if cut.survival == Survival::OldNames {
+            self.resurrect(&mut names, cut.seed);
+        }
+        let (files, tails, written) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let mut survived = Survived { dirs: HashMap::new(), files, tails, written };
         let mut dirs = vec![ROOT];
         while let Some(dir) = dirs.pop() {
             let entries = names.dirs.get(&dir).cloned().unwrap_or_default();
@@ -105,8 +135,11 @@ impl Device {
                 match self.files.get(inode) {
                     None => dirs.push(*inode),
                     Some(content) => {
-                        let content = || content.cut(chance, &mut Random::new(cut.seed, *inode as u64 + 2));
-                        survived.files.entry(*inode).or_insert_with(content);
+                        let (content, tail) = content.cut(chance, &mut Random::new(cut.seed, *inode as u64 + 2));
+                        survived.files.insert(*inode, content);
+                        if tail.iter().any(|byte| *byte != 0) {
+                            survived.tails.insert(*inode, tail);
+                        }
                     }
                 }
             }

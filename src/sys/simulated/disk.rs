@@ -40,6 +40,20 @@ impl SimulatedDisk {
         SimulatedDisk { state: Arc::new(Mutex::new(DiskState::new())), clock: SimulatedClock::new(), writes, syncs }
     }
 
+    /// Creates the disk that comes up after a power cut, once [`Survived::write`] has laid out its files.
+    ///
+    /// Unlike a [`new`](SimulatedDisk::new) one, it knows the bytes that the cut has left beyond the end of a file, in its last
+    /// block. They reappear if the file grows and a second cut loses the block that was to overwrite them.
+    pub fn after(survived: &Survived) -> Self {
+        let disk = SimulatedDisk::new();
+        let mut tails: Vec<_> = survived.tails().collect();
+        tails.sort_unstable(); // the same cut must number the files in the same way
+        for (path, bytes) in tails {
+            disk.state.lock().add_tail(path, bytes);
+        }
+        disk
+    }
+
     /// The clock of the brokers that are opened on it.
     pub fn clock(&self) -> &SimulatedClock {
         &self.clock

@@ -8,6 +8,9 @@
 //!   and nothing else. Systems do more, but promise no more.
 //! - What was not synced survives by sectors of 512 bytes, in any order; a length survives by itself, and what it shows
 //!   without its content reads as zeros, or rarely as garbage. Each change of names survives whole or not at all.
+//! - Sectors can survive without the length that covers them. They stay in the file's last block, invisible, until the block is
+//!   written again: see [`SimulatedDisk::after`].
+//! - [`Survival::OldNames`] breaks the promise of a directory sync, as Btrfs does: former names of files come back.
 //! - After a failed sync the pages are clean in the cache and not on the device: a later sync has nothing to write, and
 //!   succeeds. Who has the file open at that time is told once; who opens it later only if nobody was told.
 

@@ -165,6 +165,15 @@ impl DiskState {
         (link, inode)
     }
 
+    /// Gives a file that was there before `bytes` beyond its length.
+    pub(super) fn add_tail(&mut self, path: &Path, bytes: &[u8]) {
+        let Some((_, inode)) = self.look_up(path) else { return };
+        let tail = Change::Tail { inode, bytes: bytes.into() };
+        self.device.apply(&tail);
+        self.found.push(tail);
+        self.replay = None;
+    }
+
     fn next_link(&mut self) -> Link {
         self.links += 1;
         self.links - 1

@@ -11,13 +11,13 @@ use crate::story::{After, Story, read};
 /// The last value of every key. Values begin with their key.
 type Latest = BTreeMap<String, String>;
 
-fn create_topic(broker: &Broker, segment_bytes: u64) {
+pub(crate) fn create_topic(broker: &Broker, segment_bytes: u64) {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(segment_bytes);
     broker.create_topic("t", 1, config.delete_retention(Duration::from_secs(1))).unwrap();
 }
 
 /// A batch for each record: a key, with a value if there is a number behind it.
-fn send(broker: &Broker, records: &[&str]) {
+pub(crate) fn send(broker: &Broker, records: &[&str]) {
     let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
     for record in records {
         let key = &record[..1];
@@ -26,7 +26,7 @@ fn send(broker: &Broker, records: &[&str]) {
     }
 }
 
-fn latest(broker: &Broker) -> Result<Latest, String> {
+pub(crate) fn latest(broker: &Broker) -> Result<Latest, String> {
     let seen = read(broker)?;
     if !seen.is_sorted_by(|a, b| a.offset < b.offset) {
         return Err(format!("offsets go back: {seen:?}"));
@@ -36,7 +36,7 @@ fn latest(broker: &Broker) -> Result<Latest, String> {
 }
 
 /// As it is found, and after another compaction.
-fn is_still(after: &After, expected: &Latest) -> Result<(), String> {
+pub(crate) fn is_still(after: &After, expected: &Latest) -> Result<(), String> {
     let is_it = |broker: &Broker| {
         let found = latest(broker)?;
         if found == *expected { Ok(()) } else { Err(format!("there is {found:?}")) }

@@ -23,6 +23,7 @@ mod failing;
 mod kind;
 mod random;
 mod removed;
+mod revived;
 mod scripts;
 mod shares;
 mod small_files;

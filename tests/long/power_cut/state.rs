@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, SyncPoint};
+use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, Survived, SyncPoint};
 use thalweg::{Broker, ConsumerConfig, Finding, ProducerConfig, Severity};
 
 use crate::random::Random;
@@ -43,10 +43,10 @@ fn try_in(workload: &Workload, cut: Cut, to: &Path) -> Result<(), String> {
     }
     let first = Promised { world: &workload.world, at: cut.at };
     let goes_twice = random.percent(if workload.switched_off.is_some() { 100 } else { 35 });
-    first.try_out(workload.switched_off, to, goes_twice.then_some(&mut random))?;
+    first.try_out(workload.switched_off, &survived, to, goes_twice.then_some(&mut random))?;
     for (to, backup) in backups {
         let promised = Promised { world: &backup.world, at: usize::MAX };
-        let outcome = promised.try_out(workload.switched_off, &to, goes_twice.then_some(&mut random));
+        let outcome = promised.try_out(workload.switched_off, &survived, &to, goes_twice.then_some(&mut random));
         outcome.map_err(|wrong| format!("{}: {wrong}", to.display()))?;
     }
     Ok(())
@@ -61,8 +61,17 @@ struct Promised<'a> {
 
 impl Promised<'_> {
     /// Opens what is left and goes on; with choices, the power is cut once more meanwhile.
-    fn try_out(self, off: Option<SyncPoint>, dir: &Path, again: Option<&mut Random>) -> Result<(), String> {
-        let (disk, mut is_closed) = (workload::disk(off), self.world.is_closed(self.at));
+    fn try_out(
+        self,
+        off: Option<SyncPoint>,
+        survived: &Survived,
+        dir: &Path,
+        again: Option<&mut Random>,
+    ) -> Result<(), String> {
+        let (disk, mut is_closed) = (SimulatedDisk::after(survived), self.world.is_closed(self.at));
+        if let Some(point) = off {
+            disk.switch_off(point);
+        }
         let mut again = again;
         if off.is_none()
             && let Some(random) = again.as_mut()

@@ -1,0 +1,87 @@
+//! The offsets that a segment file or a leftover holds, according to its batches.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use crate::segment::{Damage, End, ScanOffsets, find_batch_behind, scan};
+use crate::sys::{Disk, OpenMode};
+use crate::types::{FilePos, Offset};
+
+/// The result of reading a file with all checksums.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Content {
+    pub(super) base: Offset,
+    /// End of the valid batches.
+    pub(super) end: End,
+    /// Records in the valid batches that end after the log start.
+    pub(super) records: u64,
+    /// What follows the valid batches, unless the file ends there.
+    pub(super) damage: Option<Damage>,
+}
+
+impl Content {
+    pub(super) fn read(disk: &dyn Disk, path: &Path, base: Offset, log_start: Offset) -> io::Result<Self> {
+        let file = disk.open(path, OpenMode::Read)?;
+        let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+        let mut records = 0;
+        let found = scan(&*file, (0, len), with_gaps(base, base), |_, batch| {
+            if log_start < batch.next_offset() {
+                records += u64::from(batch.record_count().unsigned_abs());
+            }
+        })?;
+        let end = End { offset: found.next_offset, file_pos: found.valid_end };
+        Ok(Content { base, end, records, damage: found.damage })
+    }
+
+    /// Returns the offsets that the file accounts for. Compaction has removed those in the range that it lacks.
+    pub(super) fn range(&self) -> Range<Offset> {
+        self.base..self.end.offset
+    }
+}
+
+/// Returns the first offset in one of `ranges` that a valid batch in the file at `path` holds.
+///
+/// Batches after corrupt bytes count only below `durable_end`, because they could be the payload of a torn batch.
+pub(super) fn first_offset_in(
+    disk: &dyn Disk,
+    path: &Path,
+    base: Offset,
+    ranges: &[Range<Offset>],
+    durable_end: Offset,
+) -> io::Result<Option<Offset>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let (mut from, mut limit, mut first) = (End { offset: base, file_pos: 0 }, Offset::MAX, None);
+    loop {
+        let found = scan(&*file, (from.file_pos, len), with_gaps(base, from.offset), |_, batch| {
+            let end = batch.next_offset().min(limit);
+            let shared = |range: &Range<Offset>| (range.start.max(batch.base_offset())..range.end.min(end)).next();
+            first = first.or_else(|| ranges.iter().find_map(shared));
+        })?;
+        if first.is_some() || matches!(found.damage, None | Some(Damage::Zeros)) {
+            return Ok(first);
+        }
+        let Some(file_pos) = find_batch_behind(&*file, (found.valid_end, len), (base, found.next_offset))? else {
+            return Ok(None);
+        };
+        (from, limit) = (End { offset: found.next_offset, file_pos }, durable_end);
+    }
+}
+
+/// Returns the parts of `range` that none of `held` covers.
+pub(super) fn uncovered(range: Range<Offset>, mut held: Vec<Range<Offset>>) -> Vec<Range<Offset>> {
+    held.sort_unstable_by_key(|held| held.start);
+    let (mut from, mut gaps) = (range.start, Vec::new());
+    for held in held.into_iter().filter(|held| !held.is_empty()) {
+        gaps.push(from..held.start.min(range.end));
+        from = from.max(held.end);
+    }
+    gaps.push(from..range.end);
+    gaps.retain(|gap| !gap.is_empty());
+    gaps
+}
+
+pub(super) fn with_gaps(base: Offset, from: Offset) -> ScanOffsets {
+    ScanOffsets { base, from, gaps_below: Offset::MAX }
+}

@@ -1,0 +1,93 @@
+//! Validation of a time index against the batch headers of its segment.
+//!
+//! An entry claims that no earlier batch has a timestamp as large as its own. An index that has lost entries still looks well
+//! formed, but lookups then skip records and retention underestimates the age limit. Entries can only be missing where the offset
+//! index has entries and the time index has none, so those spans are the ones to read.
+
+use std::cmp::Reverse;
+use std::io;
+
+use super::headers::{Headers, before_damage};
+use super::indexes::Indexes;
+use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
+
+/// Bytes of a segment that are checked when its indexes are loaded, in addition to the first span and the longest one.
+const BUDGET: u64 = 256 << 10;
+
+/// Consecutive batches of a segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchSpan {
+    /// Position of the first batch.
+    pub(super) from: FilePos,
+    /// An offset in the last batch, relative to the segment's base.
+    pub(super) through: u32,
+}
+
+impl BatchSpan {
+    /// Returns whether `entry` names the first batch with the largest timestamp of the span. `None` claims that no batch has a
+    /// timestamp.
+    pub(super) fn has_maximum(
+        self,
+        entry: Option<(Timestamp, u32)>,
+        base: Offset,
+        headers: &mut Headers<'_>,
+    ) -> io::Result<bool> {
+        let absolute = |relative| base.saturating_add(Offset::from(relative));
+        let (largest, offset) = entry.map_or((NO_TIMESTAMP, None), |(time, relative)| (time, Some(absolute(relative))));
+        let (mut file_pos, mut is_found) = (self.from, offset.is_none());
+        while let Some(batch) = before_damage(headers.at(file_pos))? {
+            if largest < batch.max_timestamp() {
+                return Ok(false);
+            }
+            if !is_found && largest == batch.max_timestamp() {
+                is_found = offset.is_some_and(|offset| (batch.base_offset()..=batch.last_offset()).contains(&offset));
+                if !is_found {
+                    return Ok(false);
+                }
+            }
+            if absolute(self.through) <= batch.last_offset() {
+                return Ok(is_found);
+            }
+            file_pos += batch.size() as FilePos;
+        }
+        // The rest is corrupt. Rebuilding the indexes would only lose the entries that lead past the corruption.
+        Ok(true)
+    }
+}
+
+/// Returns whether the time index lacks no entry before its last one.
+///
+/// Reads the span before the first entry, then the spans between entries from the longest down, until [`BUDGET`] is used up.
+/// Entries are lost as a run, which makes their span a long one. `verify` reads all spans.
+pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut Headers<'_>) -> io::Result<bool> {
+    let position = |relative| indexes.offsets.lookup(relative).0.map_or(0, |entry| entry.file_pos);
+    let mut entries = indexes.times.entries();
+    let first = entries.next();
+    let through = first.map_or_else(|| indexes.offsets.last().map_or(0, |last| last.relative_offset), |first| first.1);
+    if !(BatchSpan { from: 0, through }).has_maximum(first, base, headers)? {
+        return Ok(false);
+    }
+    let (mut from, mut spans) = (position(through), Vec::new());
+    for entry in entries {
+        let to = position(entry.1);
+        // The writer adds a time entry with every offset entry, unless the maximum has not changed.
+        if indexes.offsets.entry_from(from.saturating_add(1)).is_some_and(|next| next.file_pos < to) {
+            spans.push((to - from, BatchSpan { from, through: entry.1 }, entry));
+        }
+        from = to;
+    }
+    spans.sort_unstable_by_key(|(len, span, _)| Reverse((*len, span.from)));
+    let mut checked = 0;
+    for (number, (len, span, entry)) in spans.into_iter().enumerate() {
+        if number > 0 {
+            checked += u64::from(len);
+        }
+        if BUDGET < checked {
+            break;
+        }
+        if !span.has_maximum(Some(entry), base, headers)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,99 @@
+//! Power cuts that revive old names or old bytes. Each search has a control which shows that it finds the fault.
+
+use std::fs;
+use std::path::Path;
+
+use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
+use thalweg::{BrokerConfig, Durability, TopicConfig};
+
+use crate::compacted;
+use crate::story::{After, Story, read, send};
+
+#[test]
+fn compacted_records_survive_resurrected_names() {
+    search_compactions(|_| {}).unwrap();
+    let lost = search_compactions(delete_leftovers_by_name);
+    assert!(lost.is_err(), "the search misses a recovery that goes by names alone");
+}
+
+/// Cuts the power throughout the second of two compactions. `prepare` runs on the partition's directory before each open.
+fn search_compactions(prepare: fn(&Path)) -> Result<(), String> {
+    let story = Story::begin(None);
+    let broker = story.open();
+    compacted::create_topic(&broker, 300);
+    compacted::send(&broker, &["a1", "a2", "a3", "b1", "a4", "a5", "a6", "c1", "a7", "f1", "a8", "a9", "g1"]);
+    broker.compact_now().unwrap();
+    compacted::send(&broker, &["c2", "a1", "a2", "c3", "a3", "a4", "d1", "e1", "e2"]);
+    let (sent, expected) = (story.now(), compacted::latest(&broker)?);
+    assert!(broker.compact_now().unwrap().records_removed > 0);
+    story.disk.kill_broker(broker);
+    for (at, seed) in (sent..=story.now()).flat_map(|at| (0..5).map(move |seed| (at, at as u64 * 5 + seed))) {
+        let (cut, dir) = (Cut { at, survival: Survival::OldNames, seed }, crate::directory());
+        let mut survived = story.disk.cut(&cut);
+        survived.write(&story.data, dir.path()).unwrap();
+        prepare(&dir.path().join("t-0"));
+        let after = After { at, disk: SimulatedDisk::after(&survived), data: dir.path().to_owned() };
+        compacted::is_still(&after, &expected).map_err(|wrong| format!("{cut}: {wrong}"))?;
+    }
+    Ok(())
+}
+
+/// Applies Kafka's rule: every `.cleaned` is deleted, and every `.swap` from the first of them on.
+fn delete_leftovers_by_name(dir: &Path) {
+    let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    let has_suffix = |path: &Path, suffix: &str| path.extension().is_some_and(|found| found == suffix);
+    let uncommitted = paths.iter().skip_while(|path| !has_suffix(path, "cleaned"));
+    for path in uncommitted.filter(|path| has_suffix(path, "cleaned") || has_suffix(path, "swap")) {
+        fs::remove_file(path).unwrap();
+    }
+}
+
+#[test]
+fn records_beyond_the_file_length_stay_lost_after_a_second_cut() {
+    for (mode, reopens) in [(Durability::Os, false), (Durability::Interval, true)] {
+        search_second_cuts(mode, reopens, None).unwrap();
+    }
+    let revived = search_second_cuts(Durability::Os, false, Some(SyncPoint::RecoveredSegment)).unwrap_err();
+    assert!(revived.contains("old"), "{revived}");
+}
+
+/// The first cut keeps the data of unsynced appends but not the file length. The second one hits the appends that replace them.
+fn search_second_cuts(mode: Durability, reopens: bool, off: Option<SyncPoint>) -> Result<(), String> {
+    let mut story = Story::begin(None);
+    story.log(TopicConfig::new().durability(mode), &["synced"]);
+    let broker = story.open();
+    for number in 0..6 {
+        send(&broker, &format!("old {number}"))?;
+    }
+    let at = story.now();
+    story.disk.kill_broker(broker);
+    for seed in 0..24 {
+        let dir = crate::directory();
+        let mut survived = story.disk.cut(&Cut { at, survival: Survival::Some, seed });
+        survived.write(&story.data, dir.path()).unwrap();
+        let disk = SimulatedDisk::after(&survived);
+        if let Some(point) = off {
+            disk.switch_off(point);
+        }
+        let open = || disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+        if reopens {
+            open().close().unwrap();
+        }
+        let broker = open();
+        for number in 0..6 {
+            send(&broker, &format!("new {number}"))?;
+        }
+        let (sent, at) = (read(&broker)?, disk.operations());
+        disk.kill_broker(broker);
+        for survival in [Survival::Lengths, Survival::Some] {
+            let again = crate::directory();
+            disk.cut(&Cut { at, survival, seed }).write(dir.path(), again.path()).unwrap();
+            let found = read(&After { at, disk: SimulatedDisk::new(), data: again.path().to_owned() }.open()?)?;
+            if !sent.starts_with(&found) {
+                return Err(format!("seed {seed}, {survival:?}: {found:?}"));
+            }
+        }
+    }
+    Ok(())
+}
