@@ -237,6 +237,22 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
 }
 
 #[test]
+fn transactional_records_are_durable_when_acknowledged_in_an_os_topic() {
+    let server = serve(ServerConfig::new());
+    server.broker().alter_topic("t", TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
+    let (mut writer, local) =
+        (Writer::new(Wire::to(&server)), server.broker().producer(thalweg::ProducerConfig::new()).unwrap());
+    assert_eq!(writer.add(&["t"]), [Code::None]);
+    for (sequence, acks) in [(0, 1), (1, -1)] {
+        let request =
+            k::ProduceRequestData { transactional_id: Some(s("id")), acks, ..produce("t", &writer.batch(sequence)) };
+        let offset = produced(writer.wire.ask(9, &request)).base_offset;
+        let probe = local.send(thalweg::ProducerRecord::new("t", "probe").partition(0)).unwrap().wait().unwrap();
+        assert!(offset < probe.durable_offset, "acks={acks}");
+    }
+}
+
+#[test]
 fn records_whose_marker_may_be_damaged_are_not_sent_as_committed() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
