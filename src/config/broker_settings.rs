@@ -536,6 +536,8 @@ settings! {
         /// broker opens. There is none if the file system cannot reserve space (`fallocate`). A few empty files also reserve
         /// inodes.
         ///
+        /// The file is larger than this while a queue has a backlog, so that the queue can be worked off on a full disk.
+        ///
         /// Compaction may use half of the reserve. It works on a full disk if the surviving records of a segment fit into that.
         ///
         /// ```

@@ -310,7 +310,7 @@ impl Log {
         let path = self.place.dir.join(snapshot_name(offset));
         let disk = &self.place.disk;
         let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-        let written = self.place.reserve.with_io(write); // what it speaks of may be removed next
+        let written = self.place.reserve.with_half_io(write); // what it speaks of may be removed next
         if let Err(error) = written {
             tracing::warn!("{}: the producer snapshot at {offset} was not written: {error}", self.partition());
             let _ = disk.remove_file(&path);

@@ -173,7 +173,7 @@ impl Log {
     fn trim(&self, segment: &Segment) -> Result<()> {
         self.place
             .reserve
-            .with_io(|| segment.trim()) // some file systems write anew what they cut
+            .with_half_io(|| segment.trim()) // some file systems write anew what they cut
             .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(self.partition()))
     }
 
@@ -193,7 +193,8 @@ impl Log {
             active_size: end.file_pos,
         };
         let LogPlace { disk, dir, reserve, .. } = &self.place;
-        let stored = match reserve.with_io(|| checkpoint.store(&**disk, dir)) {
+        // Another program may take each piece of the reserve as it is released. Commits must still find some afterwards.
+        let stored = match reserve.with_half_io(|| checkpoint.store(&**disk, dir)) {
             Err(full) if is_full(&full) => match checkpoint.store_in_place(&**disk, dir) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has none to write over
                 stored => stored,

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use thalweg::queue::{Queue, QueueConfig, ShareConsumerConfig};
-use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 use thalweg::{
     Broker, BrokerConfig, ErrorKind, FetchOptions, Offset, OffsetReset, ProducerConfig, ProducerRecord, TopicConfig,
     TopicPartition,
@@ -154,6 +154,19 @@ fn a_rejected_job_does_not_block_a_full_store_or_disk() {
         Background::of(&broker).run_timers();
         assert_eq!((broker.dead_letters("jobs").unwrap().len(), queue.len().unwrap()), (1, 1), "store: {is_store}");
     }
+}
+
+/// A file creation that keeps failing is what the broker sees while another program takes every byte that is released.
+#[test]
+fn sealing_leaves_half_of_the_reserve() {
+    const ENOSPC: i32 = 28;
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("jobs", 1, TopicConfig::new().internal_segment_bytes(30_000)).unwrap();
+    push(&broker, &JOB, 2).unwrap();
+    disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).for_ever());
+    Background::of(&broker).flush();
+    assert_eq!(std::fs::metadata(dir.path().join("thalweg.reserve")).unwrap().len(), 512 << 10);
 }
 
 /// Flips a bit in the last state record of `group`.
