@@ -184,7 +184,10 @@ impl Broker {
         threads
             .clean(looked_after, Arc::clone(&clock), Schedule::new(&config, began))
             .map_err(|error| Error::io("start the background threads of", path, error))?;
-        topics.finish_deletions(|topic| coordinator.forget_topic(topic), &mut recovery); // shares of a topic that is gone went above
+        crate::share::upgrade_dead_letter_topics(&topics);
+        let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &lingering, &config);
+        let forget = |topic: &str| schedule.forget_topic(topic).and_then(|()| coordinator.forget_topic(topic));
+        topics.finish_deletions(forget, &mut recovery); // shares of a topic that is gone went above
         if recovery.is_whole() {
             // Otherwise something is left as it is that nobody has looked through.
             open_files.running.leave(&directory.disk, path);
@@ -194,7 +197,6 @@ impl Broker {
         recovery.clean = directory.clean;
         recovery.clamped_offsets = clamped + clamped_shares;
         recovery.elapsed = clock.instant().duration_since(began);
-        let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &lingering, &config);
         let closed = AtomicBool::new(false);
         let producer_ids = ProducerIds::new(Arc::clone(&directory.disk), path, Arc::clone(&reserve));
         recovery.damaged_files.extend(directory.damaged_file().into_iter().chain(producer_ids.damaged_file()));

@@ -10,6 +10,9 @@ impl Engine {
     /// As [`Broker::create_topic`](super::Broker::create_topic).
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         self.check_change(name)?;
+        if 0 < partitions && config.check().is_ok() {
+            self.shares.discard_letters_of_deleted(name)?;
+        }
         let topic = self.topics.create(name, partitions, config)?;
         self.coordinator.begin_with(&topic);
         Ok(topic)

@@ -1,16 +1,14 @@
 //! What a group has given up: to be looked at, tried again, or dropped.
 
-use std::time::Duration;
-
-use super::deliveries::Deliveries;
-use super::delivery::{Delivery, copy_of};
+use super::delivery::copy_of;
+use super::peek::read_unfinished;
+use super::redrive::Redrive;
 use crate::broker::Broker;
-use crate::client::ProducerRecord;
-use crate::config::{ProducerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::{Ack, Producer};
-use crate::share::DEAD_LETTER_PREFIX;
-use crate::topic::FetchOptions;
+use crate::record::Record;
+use crate::share::{DEAD_LETTER_PREFIX, EMPTY_COPY_HEADER};
+use crate::sync::Arc;
+use crate::topic::Partition;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 /// A record that a share group has given up.
@@ -60,10 +58,38 @@ impl DeadLetter {
             letter,
         })
     }
+
+    /// Returns whether the letter holds a copy of its record.
+    pub(super) fn has_copy(&self) -> bool {
+        let is_copied = |(name, _): &(String, _)| name == EMPTY_COPY_HEADER || !name.starts_with(DEAD_LETTER_PREFIX);
+        self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
+    }
+
+    /// Returns whether a record with this timestamp can be the letter's. Letters of Kafka and of corrupt records state none.
+    pub(super) fn may_have_timestamp(&self, timestamp: Timestamp) -> bool {
+        let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
+        timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
+    }
 }
 
-/// Dead letters that are sent again with one wait.
-const LETTERS_AT_A_TIME: usize = 500;
+/// Reads up to `max` unhandled letters that follow `after`. `open` returns a partition, and a function that maps an offset to the
+/// first unhandled one from there on.
+pub(super) fn read_page<F: Fn(Offset) -> Offset>(
+    partitions: i32,
+    after: Option<&DeadLetter>,
+    max: usize,
+    open: impl Fn(i32) -> Result<(Arc<Partition>, F)>,
+) -> Result<Vec<DeadLetter>> {
+    let mut letters = Vec::new();
+    let (first, mut from) =
+        after.map_or((0, 0), |last| (last.letter.partition.partition(), last.letter.offset.saturating_add(1)));
+    for number in first..partitions {
+        let (partition, next_unhandled) = open(number)?;
+        letters.extend(read_unfinished(&partition, next_unhandled, from, max - letters.len(), DeadLetter::new)?);
+        from = 0;
+    }
+    Ok(letters)
+}
 
 impl Broker {
     /// Returns the unhandled dead letters of a share group or queue, in the order of arrival. Reading them changes nothing.
@@ -93,166 +119,93 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// The error from reading the topic.
+    /// [`CorruptRecord`](ErrorKind::CorruptRecord) if a letter is corrupt, or the state that says which letters were handled, and
+    /// other errors from reading the topic.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
+        self.dead_letters_page(group, None, usize::MAX)
+    }
+
+    /// Returns up to `max` of the [dead letters](Broker::dead_letters) that follow `after`, the last letter of the previous page.
+    ///
+    /// Pass `None` for the first page. A page with fewer than `max` letters is the last one.
+    ///
+    /// ```
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = thalweg::Broker::open(dir.path())?;
+    /// let mut page = broker.dead_letters_page("mails", None, 100)?;
+    /// while let Some(last) = page.last() {
+    ///     println!("{} letters, up to job {}", page.len(), last.offset);
+    ///     page = broker.dead_letters_page("mails", Some(last), 100)?;
+    /// }
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same as [`dead_letters`](Broker::dead_letters).
+    pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group) else { return Ok(Vec::new()) };
-        let mut letters = Vec::new();
-        for number in 0..self.topic(&topic)?.partitions() {
+        read_page(self.topic(&topic)?.partitions(), after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            let (mut offset, end) = (partition.log_start()?, partition.high_watermark()?);
-            while offset < end {
-                let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
-                let shares = &self.engine().shares;
-                for record in &records {
-                    if !shares.is_done(&redrive_group(&topic), &partition, record.offset())? {
-                        letters.extend(DeadLetter::new(copy_of(records.partition(), &record)));
-                    }
-                }
-                if records.next_offset() <= offset {
-                    break;
-                }
-                offset = records.next_offset();
-            }
-        }
-        Ok(letters)
+            self.engine().shares.unhandled_letters(&partition).map(|next_unhandled| (partition, next_unhandled))
+        })
     }
 
     /// Resends the dead letters that `filter` selects, to their original topic or to the topic `to`. The others are kept.
     ///
-    /// A resent record gets a new offset, and its delivery count starts again. It is durable when the call returns. A crash
+    /// The call considers each letter that exists when it begins once, and no later letters. A resent record gets a new offset,
+    /// and its delivery count starts again. It is durable when the call returns, whatever the durability mode of its topic. A crash
     /// during the call can send a record twice.
     ///
-    /// Other groups that read the topic also see the record again. Pass a different topic to avoid that. In each partition of
-    /// dead letters, the call stops searching after 100,000 that it has to keep.
+    /// The original topic takes the record back even if its `max.message.bytes` is lower by now. Other groups that read the topic
+    /// also see the record again. Pass a different topic to avoid that.
     ///
     /// # Errors
     ///
-    /// - The error of [`Producer::send`] for the first record that could not be sent. That record is kept, and the others are
-    ///   sent.
+    /// - The error of the first record that could not be sent, such as [`RecordTooLarge`](ErrorKind::RecordTooLarge). That record
+    ///   is kept, and the others are sent.
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
+    /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
-        let producer = self.producer(ProducerConfig::new().max_request_size(i32::MAX as usize))?; // its topic had room
-        let (mut redriven, mut failed) = (Redriven::default(), None);
-        self.deal_with(group, filter, |letters| {
-            let send = |letter| match &failed {
-                Some(error) => Err(Error::clone(error)),
-                None => self.send_again(&producer, letter, to).inspect_err(|error| {
-                    failed = Some(error.clone()).filter(|error| !is_about_record(error));
-                }),
-            };
-            let sent: Vec<_> = letters.iter().map(send).collect();
-            let outcome = |sent: Result<Option<Ack>>| {
-                match sent? {
-                    Some(ack) => ack.wait().map(|_| redriven.sent += 1)?,
-                    None => redriven.missing += 1,
-                }
-                Ok(())
-            };
-            sent.into_iter().map(outcome).collect()
-        })?;
-        Ok(redriven)
+        let mut redrive = Redrive::new(self.engine(), to);
+        self.handle_letters(group, filter, |letters| redrive.send(letters))?;
+        redrive.finish()
     }
 
     /// Discards the dead letters that `filter` selects, and returns their number. The change is durable when the call returns.
     ///
-    /// Like [`redrive`](Broker::redrive), the call stops searching a partition after 100,000 dead letters that it has to keep.
+    /// Like [`redrive`](Broker::redrive), the call considers the letters that exist when it begins.
     ///
     /// # Errors
     ///
-    /// A disk error.
+    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) if the state that says which letters were handled is corrupt, or if a letter
+    ///   is. The letters around a corrupt one are still handled.
+    /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
-        self.deal_with(group, filter, |letters| {
+        self.handle_letters(group, filter, |letters| {
             count += letters.len();
-            letters.iter().map(|_| Ok(())).collect()
+            vec![true; letters.len()]
         })?;
         Ok(count)
     }
 
-    /// Has `deal` do something with the letters that `filter` chooses, few at a time. Each is done with when that has worked.
-    fn deal_with(
+    /// Passes the letters that `filter` selects to `handle`, a few at a time, and marks those for which it returns true.
+    fn handle_letters(
         &self,
         group: &str,
         filter: impl Fn(&DeadLetter) -> bool,
-        mut deal: impl FnMut(&[DeadLetter]) -> Vec<Result<()>>,
+        handle: impl FnMut(Vec<DeadLetter>) -> Vec<bool>,
     ) -> Result<()> {
+        self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group) else { return Ok(()) };
-        let letters = self.letters_to_take(&topic)?;
-        // Those that stay are held until the end, so that each is looked at once, and given back.
-        let mut kept: Vec<Delivery> = Vec::new();
-        let mut outcome = Ok(());
-        loop {
-            let (mut chosen, mut found) = (Vec::new(), Vec::new());
-            while chosen.len() < LETTERS_AT_A_TIME
-                && let Some(delivery) = letters.try_take()?
-            {
-                match DeadLetter::new(delivery.to_consumed()).filter(&filter) {
-                    Some(letter) => {
-                        found.push(letter);
-                        chosen.push(delivery);
-                    }
-                    None => kept.push(delivery),
-                }
-            }
-            if chosen.is_empty() {
-                break;
-            }
-            let mut acks = Vec::new();
-            for (delivery, dealt) in chosen.into_iter().zip(deal(&found)) {
-                match dealt {
-                    Ok(()) => acks.push(delivery.accept()),
-                    Err(error) => {
-                        kept.push(delivery);
-                        outcome = outcome.and(Err(error));
-                    }
-                }
-            }
-            acks.into_iter().try_for_each(|ack| ack.wait())?;
-        }
-        kept.into_iter().for_each(|delivery| drop(delivery.postpone(Duration::ZERO)));
-        outcome
-    }
-
-    /// The letters of a topic, for whoever deals with them: how far that has come is known as a share group's state.
-    fn letters_to_take(&self, topic: &str) -> Result<Deliveries> {
-        let config = ShareConsumerConfig::new()
-            .group_id(redrive_group(topic))
-            .errors_deadletterqueue_topic_name("")
-            .share_delivery_count_limit(i32::from(i16::MAX))
-            .share_retry_backoff(Duration::ZERO)
-            .share_partition_max_record_locks(100_000);
-        let mut consumer = self.share_consumer(config)?;
-        consumer.subscribe(&[topic])?;
-        Ok(consumer.into_deliveries())
-    }
-
-    /// Sends the record of a dead letter again; `None` if it has no copy and the record is gone.
-    fn send_again(&self, producer: &Producer, dead: &DeadLetter, to: Option<&str>) -> Result<Option<Ack>> {
-        let mut record = dead.letter.clone();
-        if record.key.is_none() && record.value.is_none() {
-            let Some(original) = self.original(dead)? else { return Ok(None) };
-            record = original;
-        }
-        record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
-        record.timestamp = -1; // that of the new record
-        let topic = to.unwrap_or_else(|| dead.origin.topic());
-        self.engine().topics.get(topic)?; // a producer would wait for somebody to make it
-        producer.send(ProducerRecord::forward(topic, &record)).map(Some)
-    }
-
-    fn original(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
-        let read = || {
-            let partition = self.partition(&dead.origin)?;
-            partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1))?.decode(true)
+        let select = |partition: &Partition, record: &Record<'_>| {
+            DeadLetter::new(copy_of(partition.name(), record)).filter(&filter)
         };
-        let records = match read() {
-            Ok(records) => records,
-            Err(error) if is_gone(&error) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let record = records.iter().find(|record| record.offset() == dead.offset);
-        Ok(record.map(|record| copy_of(records.partition(), &record)))
+        self.engine().shares.handle_letters(&topic, select, handle)
     }
 
     /// The topic with the dead letters of a group, if there is one.
@@ -260,32 +213,8 @@ impl Broker {
         // A queue's own topic has the name of its group: who looked for dead letters there would hold back its space.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
         let names = [self.engine().shares.dead_letter_topic(group), Some(format!("dlq.{group}")), topic];
-        names.into_iter().flatten().find(|name| self.engine().topics.get(name).is_ok())
+        // A topic that cannot be opened is found, so that the caller gets its error.
+        let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+        names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown))
     }
-}
-
-/// The group whose state says which letters of a topic were dealt with.
-pub(super) fn redrive_group(topic: &str) -> String {
-    format!("redrive.{topic}")
-}
-
-/// Whether others can be sent all the same. Else each of them would wait for as long as the first.
-fn is_about_record(error: &Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::UnknownTopicOrPartition { .. }
-            | ErrorKind::RecordTooLarge { .. }
-            | ErrorKind::InvalidRecord { .. }
-            | ErrorKind::InvalidTopic { .. }
-    )
-}
-
-fn is_gone(error: &Error) -> bool {
-    let kind = error.kind();
-    matches!(
-        kind,
-        ErrorKind::OffsetOutOfRange { .. }
-            | ErrorKind::UnknownTopicOrPartition { .. }
-            | ErrorKind::CorruptRecord { .. }
-    )
 }

@@ -15,6 +15,7 @@ mod idle;
 mod peek;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod queue;
+mod redrive;
 mod share_consumer;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};

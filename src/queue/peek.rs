@@ -1,13 +1,13 @@
 //! Looking at what is to be done without taking it, whoever has the directory open.
 
-use super::dead_letters::{DeadLetter, redrive_group};
+use super::dead_letters::{DeadLetter, read_page};
 use super::delivery::copy_of;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
 use crate::schedule::recorded_overdue_records;
-use crate::share::Unfinished;
+use crate::share::{Unfinished, redrive_group};
 use crate::topic::{FetchOptions, Partition};
-use crate::types::{ConsumedRecord, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 impl ReadOnlyBroker {
     /// The first `max` records of a partition that a share group, or the group of a [`Queue`](super::Queue), is not done with, in
@@ -48,7 +48,8 @@ impl ReadOnlyBroker {
             Vec::new()
         };
         let partition = self.partition(partition)?;
-        let mut found = read_unfinished(&partition, &Unfinished::read(self.place(), group, &partition)?, max)?;
+        let unfinished = Unfinished::read(self.place(), group, &partition)?;
+        let mut found = read_unfinished(&partition, |from| unfinished.next_from(from), 0, max, Some)?;
         found.extend(overdue.into_iter().take(max - found.len()));
         Ok(found)
     }
@@ -59,6 +60,15 @@ impl ReadOnlyBroker {
     ///
     /// Why something cannot be read.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
+        self.dead_letters_page(group, None, usize::MAX)
+    }
+
+    /// As [`Broker::dead_letters_page`](crate::Broker::dead_letters_page). Each call reads all of `__share_group_state`.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Broker::dead_letters`](crate::Broker::dead_letters).
+    pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
         let partitions = |name: &str| match self.topic(name) {
             Ok(topic) => Ok(Some((name.to_owned(), topic.partitions()))),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
@@ -70,8 +80,7 @@ impl ReadOnlyBroker {
             found = partitions(group)?;
         }
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
-        let mut letters = Vec::new();
-        for number in 0..partitions {
+        read_page(partitions, after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
             let unfinished = match Unfinished::read(self.place(), &redrive_group(&topic), &partition) {
                 Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
@@ -79,24 +88,37 @@ impl ReadOnlyBroker {
                 }
                 unfinished => unfinished?,
             };
-            let found = read_unfinished(&partition, &unfinished, usize::MAX)?;
-            letters.extend(found.into_iter().filter_map(DeadLetter::new));
-        }
-        Ok(letters)
+            Ok((partition, move |from| unfinished.next_from(from)))
+        })
     }
 }
 
-fn read_unfinished(partition: &Partition, unfinished: &Unfinished, max: usize) -> Result<Vec<ConsumedRecord>> {
+/// Reads unfinished records from offset `from` on, until `convert` has accepted `max` of them. `next_unfinished` maps an offset to
+/// the first unfinished one from there on.
+pub(super) fn read_unfinished<T>(
+    partition: &Partition,
+    next_unfinished: impl Fn(Offset) -> Offset,
+    from: Offset,
+    max: usize,
+    convert: impl Fn(ConsumedRecord) -> Option<T>,
+) -> Result<Vec<T>> {
     let mut found = Vec::new();
-    let (mut offset, end) = (unfinished.next_from(partition.log_start()?), partition.high_watermark()?);
+    let (mut offset, end) = (next_unfinished(from.max(partition.log_start()?)), partition.high_watermark()?);
     while offset < end && found.len() < max {
-        let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
-        let left = records.iter().filter(|record| unfinished.next_from(record.offset()) == record.offset());
-        found.extend(left.take(max - found.len()).map(|record| copy_of(records.partition(), &record)));
+        let records = match partition.fetch(offset, &FetchOptions::new()) {
+            Err(_) if offset < partition.log_start()? => {
+                offset = next_unfinished(partition.log_start()?); // retention has run meanwhile
+                continue;
+            }
+            fetched => fetched?.decode(true)?,
+        };
+        let left = records.iter().filter(|record| next_unfinished(record.offset()) == record.offset());
+        let left = left.filter_map(|record| convert(copy_of(records.partition(), &record)));
+        found.extend(left.take(max - found.len()));
         if records.next_offset() <= offset {
             break;
         }
-        offset = unfinished.next_from(records.next_offset());
+        offset = next_unfinished(records.next_offset());
     }
     Ok(found)
 }

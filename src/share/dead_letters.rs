@@ -8,12 +8,12 @@ use std::thread;
 use std::time::Duration;
 
 use super::in_flight::InFlight;
+use super::letter_topic::{append_moved, get_or_create};
 use super::reading::Reader;
 use super::rules::Rules;
 use super::share_partition::{SharePartition, micros};
-use crate::config::{Acks, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression, Record};
+use crate::error::{ErrorKind, Result};
+use crate::record::{BatchBuilder, Record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -21,16 +21,19 @@ use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 /// What the headers of dead letters begin with (Kafka's `ShareGroupDLQRecordHelper`).
 pub(crate) const PREFIX: &str = "__dlq.";
 
+/// The header of a letter whose record has neither key nor value. Without it, such a letter has no copy of its record.
+pub(crate) const EMPTY_COPY_HEADER: &str = "__dlq.errors.empty";
+
 /// Dead letters that share a sync.
 const LETTERS_AT_A_TIME: i64 = 100;
 
 /// Time until one is tried again, and the longest.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Who writes dead letters. Whatever ends that, the timer sees to those that are left.
-struct Burying<'a>(&'a SharePartition);
+/// Held by the one thread that moves the dead letters of a partition. After it is dropped, the timer writes those that are left.
+pub(super) struct DeadLetterGuard<'a>(pub(super) &'a SharePartition);
 
-impl Drop for Burying<'_> {
+impl Drop for DeadLetterGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.buried_by = None;
@@ -55,7 +58,7 @@ impl SharePartition {
             }
             state.buried_by = Some(thread::current().id());
         }
-        let _burying = Burying(self);
+        let _guard = DeadLetterGuard(self);
         loop {
             let (first, last, is_sent, letters) = {
                 let state = self.usable()?;
@@ -100,7 +103,7 @@ impl SharePartition {
     /// Writes letters, and why one could not be written. All before the returned offset are there and durable.
     fn send(&self, rules: &Rules, letters: &[(Offset, i16, Option<String>)]) -> (Offset, Result<()>) {
         let first = letters.first().map_or(0, |(offset, ..)| *offset);
-        let topic = rules.dead_letters.as_ref().map(|name| self.dead_letter_topic(name)).transpose();
+        let topic = rules.dead_letters.as_ref().map(|name| get_or_create(&self.group.shared.topics, name)).transpose();
         let target = topic.and_then(|topic| {
             let of = |topic: Arc<Topic>| {
                 topic.partition(self.partition.name().partition() % topic.partition_count()).cloned()
@@ -133,26 +136,23 @@ impl SharePartition {
         reader: &mut Reader,
         (offset, count, reason): (Offset, i16, Option<&str>),
     ) -> Result<()> {
-        let options = FetchOptions::new().max_bytes(1).isolation_level(rules.isolation_level);
+        let topics = &self.group.shared.topics;
+        // At any isolation level: the record was delivered, perhaps under other settings.
+        let options = FetchOptions::new().max_bytes(1);
         let records = match reader.read(&self.partition, &InFlight::look_at(offset, offset), 1, false, &options) {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // it is gone
             Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                let letter = self.letter((offset, NO_TIMESTAMP), count, reason, None)?;
-                return target.append_batch(&letter, Acks::Leader).map(drop);
+                let mut letter = self.letter((offset, NO_TIMESTAMP), count, reason, None);
+                return append_moved(topics, target, &mut letter, false, false).map(drop);
             }
             records => records?,
         };
         for record in &records {
-            let place = (record.offset(), record.timestamp());
-            let letter = |copied| self.letter(place, count, reason, copied);
-            let sent = target.append_batch(&letter(rules.copies_dead.then_some(&record))?, Acks::Leader);
-            let is_too_large =
-                sent.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::RecordTooLarge { .. }));
-            if rules.copies_dead && is_too_large {
-                target.append_batch(&letter(None)?, Acks::Leader)?; // it says where the record is
-            } else {
-                sent?;
-            }
+            let letter = |copied| self.letter((record.offset(), record.timestamp()), count, reason, copied);
+            // The limit of the dead-letter topic applies to what a letter adds. The record has passed that of its own topic.
+            let is_accepted = letter(None).len() <= target.log()?.config().get_max_message_bytes();
+            let copied = rules.copies_dead.then_some(&record);
+            append_moved(topics, target, &mut letter(copied), copied.and_then(Record::key).is_some(), is_accepted)?;
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl SharePartition {
         count: i16,
         reason: Option<&str>,
         copied: Option<&Record<'_>>,
-    ) -> Result<Vec<u8>> {
+    ) -> BatchBuilder {
         let name = self.partition.name();
         let cut = format!("the process ended during delivery {count}");
         let own = [
@@ -179,29 +179,16 @@ impl SharePartition {
         let own: Vec<_> = own.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect();
         let kept = copied.into_iter().flat_map(Record::headers);
         let kept: Vec<_> = kept.map(|header| (header.key().into_owned(), header.value())).collect();
-        let kept = kept.iter().filter(|(name, _)| !own.iter().any(|(own, _)| own == name));
+        let kept = kept.iter().filter(|(name, _)| name != EMPTY_COPY_HEADER && !own.iter().any(|(own, _)| own == name));
         let headers = kept.map(|(name, value)| (name.as_str(), *value));
         let headers = headers.chain(own.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes()))));
-        let headers: Vec<_> = headers.collect();
+        let mut headers: Vec<_> = headers.collect();
         let (key, value) = (copied.and_then(Record::key), copied.and_then(Record::value));
+        if copied.is_some() && key.is_none() && value.is_none() {
+            headers.push((EMPTY_COPY_HEADER, Some(b"true")));
+        }
         let mut batch = BatchBuilder::new();
         batch.push(self.group.shared.clock.now(), key, value, headers.iter().copied());
-        let batch = batch.finish(Compression::None, None).map_err(|malformed| {
-            Error::new(ErrorKind::InvalidRecord { reason: "its dead letter is too large" }).caused_by(malformed)
-        })?;
-        Ok(batch.to_vec())
-    }
-
-    /// The topic, made if it is not there.
-    fn dead_letter_topic(&self, name: &str) -> Result<Arc<Topic>> {
-        let topics = &self.group.shared.topics;
-        match topics.get(name) {
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-                let config = TopicConfig::new().retention(None).errors_deadletterqueue_group_enable(true);
-                // Not as others are created: that can wait for a backup, and this is the thread that producers need.
-                topics.get_or_create_on_demand(name, 1, Some(0), config)
-            }
-            known => known,
-        }
+        batch
     }
 }

@@ -214,18 +214,6 @@ impl ShareGroups {
         Ok(share.map(|share| share.state.lock().in_flight.start()))
     }
 
-    /// Returns whether a group has finished a record.
-    ///
-    /// # Errors
-    ///
-    /// The same as [`check_state`](ShareGroups::check_state).
-    pub(crate) fn is_done(&self, name: &str, partition: &Partition, offset: Offset) -> Result<bool> {
-        match self.find(name).and_then(|group| group.find(partition)) {
-            Some(share) => Ok(share.state.lock().in_flight.is_done(offset)),
-            None => self.check_state(name, partition).map(|()| false),
-        }
-    }
-
     /// Checks that a group's state for a partition is known.
     ///
     /// # Errors

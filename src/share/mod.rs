@@ -17,8 +17,10 @@ mod dead_letters;
 mod description;
 mod group;
 mod groups;
+mod handled_letters;
 mod in_flight;
 mod key_order;
+mod letter_topic;
 mod member;
 mod read_only;
 mod reading;
@@ -33,12 +35,13 @@ mod state_record;
 
 pub use ack::ShareAck;
 pub(crate) use ack::Written;
-pub(crate) use dead_letters::PREFIX as DEAD_LETTER_PREFIX;
+pub(crate) use dead_letters::{EMPTY_COPY_HEADER, PREFIX as DEAD_LETTER_PREFIX};
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
 };
 pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::Part;
+pub(crate) use letter_topic::{append_moved, redrive_group, upgrade_dead_letter_topics};
 pub(crate) use member::ShareMember;
 pub(crate) use read_only::{Unfinished, describe_all_recorded, describe_recorded};
 pub(crate) use share_partition::{Acquired, Round, SharePartition, Verdict, Want};

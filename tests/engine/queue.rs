@@ -1,5 +1,7 @@
 //! Queues: jobs, dead letters, order by key, types, and what else works on the same topic and group.
 
+mod dead_letters;
+
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

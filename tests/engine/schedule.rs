@@ -1,5 +1,7 @@
 //! Records for later: when they come, and what keeps them.
 
+mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::Path;

@@ -20,6 +20,9 @@ use crate::units::{self, counted};
 /// Characters of a job that a table shows.
 const VALUE_SHOWN: usize = 60;
 
+/// Dead letters that are in memory at a time.
+const LETTERS_PER_PAGE: usize = 1000;
+
 const EXAMPLES: &str = "\
 Examples:
   thalweg queue                                        what is to be done
@@ -93,8 +96,12 @@ impl Queue {
             QueueCommand::Redrive { queue, reason, to, execute } => {
                 let is_chosen = |letter: &DeadLetter| reason.as_ref().is_none_or(|text| letter.message.contains(text));
                 if !execute {
-                    let count = known_letters(common, queue)?.iter().filter(|letter| is_chosen(letter)).count();
-                    let letters = counted(count as u64, "dead letter");
+                    let mut count = 0;
+                    for_each_letter(common, queue, |letter| {
+                        count += u64::from(is_chosen(letter));
+                        Ok(())
+                    })?;
+                    let letters = counted(count, "dead letter");
                     writeln!(out, "{letters} would be sent again; nothing was changed: --execute does it")?;
                     return Ok(out.flush()?);
                 }
@@ -176,41 +183,47 @@ fn push(broker: &Broker, name: &str, jobs: &[String], files: &[PathBuf], delay: 
     sending.end(sent)
 }
 
-/// Those of a queue that is there.
-fn known_letters(common: &Common, queue: &str) -> Result<Vec<DeadLetter>> {
+/// Visits the dead letters of a queue a page at a time. Fails if the queue does not exist.
+fn for_each_letter(common: &Common, queue: &str, mut visit: impl FnMut(&DeadLetter) -> Result<()>) -> Result<()> {
     let broker = common.read()?;
-    let letters = broker.dead_letters(queue)?;
+    let mut letters = broker.dead_letters_page(queue, None, LETTERS_PER_PAGE)?;
     let is_unknown = |error: &thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
     let is_mirror = queue == "mirror"; // which puts records aside, and is no group
     if letters.is_empty() && !is_mirror && broker.share_group(queue).is_err_and(|error| is_unknown(&error)) {
         return failed(format!("there is no queue {queue}: `thalweg queue` lists them"));
     }
-    Ok(letters)
+    loop {
+        letters.iter().try_for_each(&mut visit)?;
+        if letters.len() < LETTERS_PER_PAGE {
+            return Ok(());
+        }
+        letters = broker.dead_letters_page(queue, letters.last(), LETTERS_PER_PAGE)?;
+    }
 }
 
 fn dead_letters(common: &Common, queue: &str, out: &mut dyn Write) -> Result<()> {
     let mut table = Table::new(&["OFFSET", "TRIES", "GIVEN UP", "REASON", "JOB"]);
-    for letter in known_letters(common, queue)? {
-        let value = letter.letter.value.unwrap_or_default();
+    for_each_letter(common, queue, |letter| {
+        let value = letter.letter.value.as_deref().unwrap_or_default();
         if common.json {
             let origin: &TopicPartition = &letter.origin;
             let mut line = json!({"queue": letter.group, "topic": origin.topic(), "partition": origin.partition(),
                 "offset": letter.offset, "tries": letter.delivery_count, "given_up": letter.letter.timestamp,
                 "reason": letter.message});
             if let Some(line) = line.as_object_mut() {
-                put_bytes(line, "value", Some(&value));
+                put_bytes(line, "value", Some(value));
             }
-            writeln!(out, "{line}")?;
-            continue;
+            return Ok(writeln!(out, "{line}")?);
         }
-        let mut shown: String = String::from_utf8_lossy(&value).chars().take(VALUE_SHOWN).collect();
+        let mut shown: String = String::from_utf8_lossy(value).chars().take(VALUE_SHOWN).collect();
         if VALUE_SHOWN < value.len() {
             shown.push('…');
         }
         let (offset, tries) = (letter.offset.to_string(), letter.delivery_count.to_string());
         let time = units::time_text(letter.letter.timestamp);
-        table.row([offset, tries, time, letter.message, shown]);
-    }
+        table.row([offset, tries, time, letter.message.clone(), shown]);
+        Ok(())
+    })?;
     if !common.json {
         table.print(out)?;
     }

@@ -21,6 +21,7 @@ mod controls;
 mod evicted;
 mod failing;
 mod kind;
+mod moves;
 mod random;
 mod removed;
 mod revived;

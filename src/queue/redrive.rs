@@ -1,0 +1,89 @@
+//! Sending the records of dead letters back to a topic.
+
+use super::dead_letters::{DeadLetter, Redriven};
+use super::delivery::copy_of;
+use crate::broker::Engine;
+use crate::client::partition_for_key;
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::BatchBuilder;
+use crate::share::{DEAD_LETTER_PREFIX, append_moved};
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition, check_topic_name};
+use crate::types::{ConsumedRecord, Offset};
+
+/// The state of one call of [`Broker::redrive`](crate::Broker::redrive).
+pub(super) struct Redrive<'a> {
+    engine: &'a Engine,
+    to: Option<&'a str>,
+    counts: Redriven,
+    /// The error of the first record that could not be sent.
+    error: Option<Error>,
+}
+
+impl<'a> Redrive<'a> {
+    pub(super) fn new(engine: &'a Engine, to: Option<&'a str>) -> Self {
+        Redrive { engine, to, counts: Redriven::default(), error: None }
+    }
+
+    /// Sends the records of `letters`, syncs them in every durability mode, and returns for each letter whether it is done.
+    pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
+        let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
+        let finish = |appended: Result<Option<(Arc<Partition>, Offset)>>| {
+            let outcome = appended.and_then(|appended| match appended {
+                Some((partition, end)) => partition.sync_to(end).map(|()| &mut self.counts.sent),
+                None => Ok(&mut self.counts.missing),
+            });
+            outcome.map(|count| *count += 1).map_err(|error| _ = self.error.get_or_insert(error)).is_ok()
+        };
+        appended.into_iter().map(finish).collect()
+    }
+
+    pub(super) fn finish(self) -> Result<Redriven> {
+        self.error.map_or(Ok(self.counts), Err)
+    }
+
+    /// Appends the record of a dead letter. Returns `None` if the letter has no copy and the record is gone.
+    fn append(&self, dead: DeadLetter) -> Result<Option<(Arc<Partition>, Offset)>> {
+        let origin = dead.origin.clone();
+        let Some(record) = (if dead.has_copy() { Some(dead.letter) } else { self.original(&dead)? }) else {
+            return Ok(None);
+        };
+        let name = self.to.unwrap_or(origin.topic());
+        check_topic_name(name)?;
+        let topic = self.engine.topics.get(name)?;
+        let (key, count) = (record.key.as_deref(), topic.partition_count());
+        let number = key.map_or(origin.partition().rem_euclid(count), |key| partition_for_key(key, count));
+        let partition = topic.partition(number)?;
+        let headers = record.headers.iter().filter(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+        let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
+        let mut batch = BatchBuilder::new();
+        batch.push(self.engine.clock.now(), key, record.value.as_deref(), headers);
+        let end = append_moved(&self.engine.topics, partition, &mut batch, key.is_some(), name == origin.topic())?;
+        Ok(Some((Arc::clone(partition), end)))
+    }
+
+    fn original(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
+        let read = || {
+            let partition = self.engine.topics.partition(&dead.origin)?;
+            partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1))?.decode(true)
+        };
+        let records = match read() {
+            Ok(records) => records,
+            Err(error) if is_gone(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let record = records.iter().find(|record| record.offset() == dead.offset);
+        // A recreated topic has another record at that offset.
+        let record = record.filter(|record| dead.may_have_timestamp(record.timestamp()));
+        Ok(record.map(|record| copy_of(records.partition(), &record)))
+    }
+}
+
+fn is_gone(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::OffsetOutOfRange { .. }
+            | ErrorKind::UnknownTopicOrPartition { .. }
+            | ErrorKind::CorruptRecord { .. }
+    )
+}

@@ -1,0 +1,250 @@
+//! Which dead letters were redriven or discarded.
+//!
+//! This is the state of the share group `redrive.<topic>`, so retention frees handled letters like finished jobs. Letters are
+//! read without being acquired: any number of them can be skipped, and skipping writes nothing.
+
+use std::thread;
+use std::time::Duration;
+
+use super::dead_letters::{DeadLetterGuard, PREFIX};
+use super::groups::ShareGroups;
+use super::in_flight::InFlight;
+use super::letter_topic::redrive_group;
+use super::member::ShareMember;
+use super::share_partition::SharePartition;
+use super::state_record::{RecordState, StateRange, Update};
+use crate::config::ShareConsumerConfig;
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::Record;
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition};
+use crate::types::Offset;
+
+/// Most letters that are handled with one sync.
+const LETTERS_PER_SYNC: usize = 500;
+
+/// A membership in a redrive group, which keeps the group from being reset or deleted.
+struct Membership(Arc<ShareMember>);
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.0.leave();
+    }
+}
+
+impl ShareGroups {
+    /// Returns a function that maps an offset of a dead-letter partition to the first unhandled offset from there on.
+    ///
+    /// # Errors
+    ///
+    /// The state of the redrive group is corrupt.
+    pub(crate) fn unhandled_letters(&self, partition: &Partition) -> Result<impl Fn(Offset) -> Offset + use<>> {
+        let group = redrive_group(partition.name().topic());
+        let share = self.find(&group).and_then(|group| group.find(partition));
+        if share.is_none() && self.shared.coordinator.is_share_group(&group) {
+            self.check_state(&group, partition)?;
+        }
+        Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled(from)))
+    }
+
+    /// Handles the letters that `topic` has when the call begins, a few at a time.
+    ///
+    /// `select` runs without a lock and picks letters. `handle` returns for each of them whether it is done, which it must have
+    /// made durable. The marks are durable when the call returns. Concurrent calls never handle the same letter.
+    ///
+    /// # Errors
+    ///
+    /// A disk error. Corrupt letters are skipped, and reported after the others are handled.
+    pub(crate) fn handle_letters<T>(
+        &self,
+        topic: &str,
+        mut select: impl FnMut(&Partition, &Record<'_>) -> Option<T>,
+        mut handle: impl FnMut(Vec<T>) -> Vec<bool>,
+    ) -> Result<()> {
+        let letters = self.shared.topics.get(topic)?;
+        let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
+        let config = ShareConsumerConfig::new()
+            .group_id(redrive_group(topic))
+            .errors_deadletterqueue_topic_name("")
+            .share_delivery_count_limit(i32::from(i16::MAX))
+            .share_retry_backoff(Duration::ZERO)
+            .share_partition_max_record_locks(100_000);
+        let membership = Membership(self.join(&config)?);
+        membership.0.subscribe(&[topic])?;
+        let group = self.known(config.get_group_id())?;
+        let mut outcome = Ok(());
+        for (partition, end) in letters.partitions().iter().zip(ends) {
+            let Some(share) = group.find(partition) else { continue }; // the topic was deleted
+            outcome = outcome.and(end.and_then(|end| share.handle_letters(end, &mut select, &mut handle)));
+        }
+        outcome
+    }
+
+    /// Discards the letters of a deleted queue before its name is used again. Until then they can still be redriven elsewhere.
+    pub(crate) fn discard_letters_of_deleted(&self, queue: &str) -> Result<()> {
+        let topics = &self.shared.topics;
+        let is_deleted =
+            || topics.get(queue).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+        let is_of_queue = |letter: &Record<'_>| {
+            let has = |name| {
+                let name = format!("{PREFIX}errors.{name}");
+                letter.headers().any(|header| header.key() == name && header.value() == Some(queue.as_bytes()))
+            };
+            has("group") && has("topic")
+        };
+        let default = format!("dlq.{queue}");
+        for name in self.dead_letter_topic(queue).filter(|name| *name != default).into_iter().chain([default]) {
+            let Some(letters) = topics.get(&name).ok().filter(|_| is_deleted()) else { continue };
+            let mut has_letters = false;
+            for partition in letters.partitions() {
+                let end = partition.log_end()?;
+                partition.sync_to(end)?;
+                has_letters |= partition.log_start()? < end;
+            }
+            if !has_letters {
+                continue;
+            }
+            // Checked for each letter, because another thread may create the queue meanwhile.
+            let select = |_: &Partition, letter: &Record<'_>| (is_of_queue(letter) && is_deleted()).then_some(());
+            match self.handle_letters(&name, select, |letters| vec![true; letters.len()]) {
+                Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
+                    tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SharePartition {
+    fn is_handled(&self, offset: Offset) -> bool {
+        self.state.lock().in_flight.is_done(offset)
+    }
+
+    fn next_unhandled(&self, from: Offset) -> Offset {
+        let in_flight = &self.state.lock().in_flight;
+        in_flight.unfinished_from(from).map_or(in_flight.end().max(from), |(first, _)| first)
+    }
+
+    fn handle_letters<T>(
+        &self,
+        end: Offset,
+        select: &mut impl FnMut(&Partition, &Record<'_>) -> Option<T>,
+        handle: &mut impl FnMut(Vec<T>) -> Vec<bool>,
+    ) -> Result<()> {
+        let (mut next, mut outcome) = (0, Ok(()));
+        loop {
+            next = self.next_unhandled(next.max(self.partition.log_start()?));
+            if end <= next {
+                return outcome;
+            }
+            let fetched = self.partition.fetch(next, &FetchOptions::new());
+            let records = match fetched.and_then(|fetched| fetched.decode(true)) {
+                Ok(records) => records,
+                Err(_) if next < self.partition.log_start()? => continue,
+                Err(error) => {
+                    let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
+                    next = next.max(*offset) + 1;
+                    outcome = outcome.and(Err(error));
+                    continue;
+                }
+            };
+            // Offsets without a record are marked too, or they would hold back retention.
+            let (mut selected, mut gaps) = (Vec::new(), Vec::new());
+            let page_end = records.next_offset().clamp(next + 1, end);
+            for record in records.iter().take_while(|record| record.offset() < end) {
+                let offset = record.offset();
+                gaps.extend((next < offset).then_some((next, offset - 1)));
+                next = offset + 1;
+                if !self.is_handled(offset) {
+                    selected.extend(select(&self.partition, &record).map(|letter| (offset, letter)));
+                }
+                if selected.len() == LETTERS_PER_SYNC {
+                    self.handle_selected(std::mem::take(&mut selected), std::mem::take(&mut gaps), handle)?;
+                }
+            }
+            gaps.extend((next < page_end).then_some((next, page_end - 1)));
+            next = page_end;
+            self.handle_selected(selected, gaps, handle)?;
+        }
+    }
+
+    fn handle_selected<T>(
+        &self,
+        selected: Vec<(Offset, T)>,
+        mut done: Vec<(Offset, Offset)>,
+        handle: &mut impl FnMut(Vec<T>) -> Vec<bool>,
+    ) -> Result<()> {
+        if selected.is_empty() && done.is_empty() {
+            return Ok(());
+        }
+        let _guard = self.wait_for_other_redrives()?;
+        let (offsets, letters): (Vec<_>, Vec<_>) =
+            selected.into_iter().filter(|(offset, _)| !self.is_handled(*offset)).unzip();
+        let handled = offsets.into_iter().zip(handle(letters)).filter(|(_, is_done)| *is_done);
+        done.extend(handled.map(|(offset, _)| (offset, offset)));
+        if done.is_empty() { Ok(()) } else { self.mark_handled(done) }
+    }
+
+    fn wait_for_other_redrives(&self) -> Result<DeadLetterGuard<'_>> {
+        let (mut state, this) = (self.usable()?, thread::current().id());
+        while state.buried_by.is_some_and(|other| other != this) {
+            self.are_buried.wait(&mut state);
+        }
+        if state.is_closing {
+            return Err(Error::new(ErrorKind::Closed));
+        }
+        if state.buried_by.replace(this).is_some() {
+            return Err(Error::illegal_state("cannot handle dead letters from a task that a redrive has woken"));
+        }
+        Ok(DeadLetterGuard(self))
+    }
+
+    /// Marks runs of offsets as done, durably.
+    fn mark_handled(&self, runs: Vec<(Offset, Offset)>) -> Result<()> {
+        let now = self.group.shared.clock.now();
+        let mut writer = self.writing.lock();
+        drop(self.usable()?);
+        let ranges = acknowledged(runs);
+        writer.update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
+        let (start, done_count) = {
+            let in_flight = &mut self.state.lock().in_flight;
+            mark_done(in_flight, &ranges);
+            (Some(in_flight.start()), Some(i32::try_from(in_flight.done_count()).unwrap_or(i32::MAX)))
+        };
+        let end = writer.update(Update { start, done_count, ..Update::default() }, now)?;
+        if writer.wants_snapshot() {
+            // A snapshot that fails is tried again with the next change.
+            let _ = self.write_snapshot(&mut writer, false);
+        }
+        let log = Arc::clone(&writer.log);
+        drop(writer);
+        log.sync_to(end)
+    }
+}
+
+/// Sorts and joins runs of offsets that are done.
+fn acknowledged(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
+    runs.sort_unstable();
+    let mut ranges: Vec<StateRange> = Vec::new();
+    for (first, last) in runs {
+        match ranges.last_mut() {
+            Some(range) if first <= range.last + 1 => range.last = range.last.max(last),
+            _ => ranges.push(StateRange { first, last, state: RecordState::Acknowledged, count: 0, not_before: None }),
+        }
+    }
+    ranges
+}
+
+/// Rebuilds the state of a redrive group with `ranges` done. Such a group has no delivery counts or delays to keep.
+fn mark_done(in_flight: &mut InFlight, ranges: &[StateRange]) {
+    let mut runs: Vec<_> = ranges.iter().map(|range| (range.first, range.last)).collect();
+    let mut next = in_flight.start();
+    while next < in_flight.end() {
+        let (first, last) = in_flight.unfinished_from(next).unwrap_or((in_flight.end(), in_flight.end()));
+        runs.extend((next < first).then_some((next, first - 1)));
+        next = last + 1;
+    }
+    *in_flight = InFlight::load(in_flight.start(), &acknowledged(runs), (0, 0), 0);
+}

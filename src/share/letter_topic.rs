@@ -1,0 +1,88 @@
+//! Dead-letter topics: their settings, and appends of records that another topic has accepted.
+
+use crate::config::TopicConfig;
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::{BatchBuilder, Compression};
+use crate::sync::Arc;
+use crate::topic::{Partition, Topic, Topics};
+use crate::types::Offset;
+
+/// The largest batch that the format allows.
+const BATCH_BYTES_MAX: usize = i32::MAX as usize;
+
+/// Returns the name of the share group whose state says which letters of `topic` were redriven or discarded.
+pub(crate) fn redrive_group(topic: &str) -> String {
+    format!("redrive.{topic}")
+}
+
+/// Returns the settings of a dead-letter topic that the engine creates. It keeps a letter until that is handled, and no longer.
+fn dead_letter_settings() -> TopicConfig {
+    let config = TopicConfig::new().retention(None).max_message_bytes(BATCH_BYTES_MAX);
+    config.retention_bytes(Some(0)).retention_share_hold(true).errors_deadletterqueue_group_enable(true)
+}
+
+/// Returns the dead-letter topic `name`, and creates it if it does not exist.
+pub(super) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
+    match topics.get(name) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
+            // `Topics::create` can wait for a backup, and this is the thread that producers need.
+            let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
+            topics.reserve().for_move(create, |error| *error.kind() == ErrorKind::StorageFull)
+        }
+        known => known,
+    }
+}
+
+/// Makes the `dlq.*` topics that earlier releases created free their handled letters. They are recognised by their settings, so
+/// topics with any other retention stay as they are.
+pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
+    for topic in topics.all().iter().filter(|topic| topic.name().starts_with("dlq.")) {
+        let (name, config) = (&**topic.name(), topic.config());
+        let created = match name {
+            "dlq.mirror" if config.get_max_message_bytes() == BATCH_BYTES_MAX => TopicConfig::new(),
+            _ => TopicConfig::new().errors_deadletterqueue_group_enable(true),
+        };
+        if *config != created.retention(None).max_message_bytes(config.get_max_message_bytes()) {
+            continue;
+        }
+        let limit = config.get_max_message_bytes();
+        let limit = if limit == TopicConfig::new().get_max_message_bytes() { BATCH_BYTES_MAX } else { limit };
+        if let Err(error) = topics.alter(name, dead_letter_settings().max_message_bytes(limit)) {
+            tracing::warn!("{name} keeps its handled dead letters until the next open: {error}");
+        }
+    }
+}
+
+/// Appends `batch`, which holds one record, and returns the end offset. The caller syncs the partition.
+///
+/// If the record `is_accepted`, no size limit refuses it: `max.message.bytes` does not apply, and `segment.bytes` is raised if the
+/// record needs that. `store.max.bytes` never applies, because moving a record is what lets its source be freed.
+pub(crate) fn append_moved(
+    topics: &Topics,
+    target: &Arc<Partition>,
+    batch: &mut BatchBuilder,
+    has_key: bool,
+    is_accepted: bool,
+) -> Result<Offset> {
+    let config = TopicConfig::clone(&target.log()?.config());
+    let invalid = |reason| Error::new(ErrorKind::InvalidRecord { reason }).in_partition(target.name());
+    if !has_key && config.get_cleanup_policy().compacts() {
+        return Err(invalid("a compacted topic needs a key"));
+    }
+    let compression = config.get_compression_type().target(Compression::None);
+    let batch = batch
+        .finish(compression, config.get_compression_level(compression))
+        .map_err(|malformed| invalid("it does not fit into a batch").caused_by(malformed))?;
+    let (size, limit) = (batch.len(), config.get_max_message_bytes());
+    if !is_accepted && limit < size {
+        return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(target.name()));
+    }
+    if is_accepted && config.get_segment_bytes() < size as u64 {
+        let name = target.name().topic();
+        tracing::warn!("raising segment.bytes of {name} for a record of {size} bytes");
+        topics.alter(name, config.segment_bytes((size as u64).max(1 << 20)))?;
+    }
+    let appended = target.append_copy(batch);
+    target.wake_waiters();
+    Ok(appended?.end)
+}

@@ -1,0 +1,208 @@
+//! Dead letters: complete copies, redrives, pages, and their disk space.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use thalweg::queue::{Queue, QueueConfig};
+use thalweg::simulation::Background;
+use thalweg::{
+    Broker, Compression, ConsumedRecord, Durability, ErrorKind, ProducerConfig, ProducerRecord, ReadOnlyBroker,
+    TopicConfig, TopicPartition,
+};
+
+use crate::shares::Simulated;
+
+/// Rejects every job that can be taken, and writes the letters.
+fn reject_all(broker: &Broker, queue: &Queue) {
+    while let Some(job) = queue.take(Duration::ZERO).unwrap() {
+        job.reject("long ".repeat(2000)).detach();
+    }
+    Background::of(broker).run_timers();
+    assert!(queue.is_empty().unwrap(), "{}", queue.describe().unwrap());
+}
+
+fn queue_with_letters(broker: &Broker, count: usize) -> Queue {
+    let queue = broker.queue("q").unwrap();
+    queue.push_all((0..count).map(|number| number.to_string())).unwrap().wait().unwrap();
+    reject_all(broker, &queue);
+    queue
+}
+
+fn free_space(world: &Simulated, broker: &Broker) {
+    world.clock().advance(Duration::from_secs(1));
+    broker.enforce_retention().unwrap();
+}
+
+fn letter_bytes(broker: &Broker) -> u64 {
+    broker.partition(&TopicPartition::new("dlq.q", 0)).unwrap().size().unwrap()
+}
+
+fn offsets(broker: &Broker) -> Vec<i64> {
+    broker.dead_letters("q").unwrap().iter().map(|letter| letter.offset).collect()
+}
+
+#[test]
+fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
+    let (large, name) = (vec![7; 2 << 20], TopicPartition::new("q", 0));
+    let mut jobs = [(); 3].map(|()| ConsumedRecord::new(name.clone(), 0));
+    jobs[0].value = Some(large.clone());
+    jobs[1].headers.push(("large".to_owned(), Some(large)));
+    for existing in [None, Some(TopicConfig::new().segment_bytes(1 << 20))] {
+        let world = Simulated::new();
+        let broker = world.open();
+        existing.into_iter().for_each(|config| drop(broker.create_topic("dlq.q", 1, config).unwrap()));
+        let queue = broker.queue("q").unwrap();
+        let config = ProducerConfig::new().compression_type(Compression::Lz4).max_request_size(8 << 20);
+        let producer = broker.producer(config).unwrap();
+        for job in &jobs {
+            producer.send(ProducerRecord::forward("q", job)).unwrap().wait().unwrap();
+        }
+        let lowered = broker.topic("q").unwrap().config().clone().max_message_bytes(100);
+        broker.alter_topic("q", lowered).unwrap();
+        reject_all(&broker, &queue);
+        free_space(&world, &broker);
+        assert_eq!(broker.partition(&jobs[0].partition).unwrap().log_start().unwrap(), 3);
+
+        assert_eq!(broker.redrive("q", |_| true, None).unwrap().sent, 3);
+        for job in &jobs {
+            let again = queue.take(Duration::ZERO).unwrap().unwrap();
+            let copy = again.to_consumed();
+            assert!(copy.value == job.value && copy.headers == job.headers && copy.key.is_none());
+            again.accept().wait().unwrap();
+        }
+    }
+}
+
+#[test]
+fn redrive_ends_at_the_letters_that_existed_when_it_began() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let (queue, seen) = (queue_with_letters(&broker, 600), Cell::new(0));
+    let fail_again = |_: &_| {
+        seen.set(seen.get() + 1);
+        if seen.get() % 100 == 0 {
+            reject_all(&broker, &queue);
+        }
+        seen.get() <= 2000
+    };
+    assert_eq!((broker.redrive("q", fail_again, None).unwrap().sent, seen.get()), (600, 600));
+    assert!(!offsets(&broker).is_empty(), "jobs failed again during the call");
+}
+
+#[test]
+fn overlapping_redrives_send_each_letter_once() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let (queue, inner) = (queue_with_letters(&broker, 6), Cell::new(0));
+    let overlap = |letter: &thalweg::queue::DeadLetter| {
+        if letter.offset == 4 {
+            inner.set(broker.redrive("q", |letter| letter.offset % 2 == 0, None).unwrap().sent);
+        }
+        true
+    };
+    let outer = broker.redrive("q", overlap, None).unwrap().sent;
+    assert_eq!((outer, inner.get(), queue.len().unwrap()), (3, 3, 6));
+}
+
+#[test]
+fn pages_list_each_unhandled_letter_once() {
+    let world = Simulated::new();
+    let broker = world.open();
+    drop(queue_with_letters(&broker, 20));
+    assert_eq!(broker.discard("q", |letter| letter.offset % 3 == 1).unwrap(), 7);
+    let reader = ReadOnlyBroker::open(world.dir.path()).unwrap();
+    let mut listed = Vec::new();
+    for len in [5, 5, 3, 0] {
+        let page = broker.dead_letters_page("q", listed.last(), 5).unwrap();
+        assert_eq!((page.len(), &page), (len, &reader.dead_letters_page("q", listed.last(), 5).unwrap()));
+        listed.extend(page);
+    }
+    assert!(listed.iter().map(|letter| letter.offset).eq((0..20).filter(|offset| offset % 3 != 1)));
+}
+
+#[test]
+fn only_handled_letters_are_freed() {
+    let released = TopicConfig::new().retention(None).errors_deadletterqueue_group_enable(true);
+    let own = TopicConfig::new().retention(None);
+    for (existing, is_freed) in [(None, true), (Some(released), true), (Some(own), false)] {
+        let world = Simulated::new();
+        let broker = world.open();
+        existing.into_iter().for_each(|config| drop(broker.create_topic("dlq.q", 1, config).unwrap()));
+        drop(queue_with_letters(&broker, 4));
+        broker.close().unwrap();
+        let broker = world.open();
+
+        // Another share group finishes the letters before any is handled.
+        let mut alerts = broker.share_consumer(crate::shares::config()).unwrap();
+        alerts.subscribe(&["dlq.q"]).unwrap();
+        let alerts = alerts.into_deliveries();
+        (0..4).for_each(|_| crate::shares::take(&alerts).accept().wait().unwrap());
+        free_space(&world, &broker);
+        assert_eq!(offsets(&broker), [0, 1, 2, 3]);
+
+        broker.discard("q", |letter| letter.offset != 2).unwrap();
+        free_space(&world, &broker);
+        assert_eq!(offsets(&broker), [2]);
+        broker.redrive("q", |_| true, None).unwrap();
+        free_space(&world, &broker);
+        assert_eq!(letter_bytes(&broker) == 0, is_freed);
+    }
+}
+
+#[test]
+fn recreated_queue_has_no_dead_letters() {
+    let world = Simulated::new();
+    let broker = world.open();
+    drop(queue_with_letters(&broker, 3));
+    assert!(broker.create_topic("q", 1, TopicConfig::new()).is_err());
+    broker.delete_topic("q").unwrap();
+    assert_eq!(offsets(&broker), [0, 1, 2], "they can still be redriven to another topic");
+    drop(queue_with_letters(&broker, 1));
+    world.disk.kill_broker(broker);
+    assert_eq!(offsets(&world.open()), [0]);
+}
+
+#[test]
+fn corrupt_redrive_state_is_reported_by_every_call() {
+    let world = Simulated::new();
+    let broker = world.open();
+    drop(queue_with_letters(&broker, 3));
+    for offset in 0..2 {
+        broker.discard("q", |letter| letter.offset == offset).unwrap();
+    }
+    broker.close().unwrap();
+    for dir in std::fs::read_dir(world.dir.path()).unwrap() {
+        let path = dir.unwrap().path().join("00000000000000000000.log");
+        if path.to_string_lossy().contains("__share_group_state")
+            && let Ok(mut bytes) = std::fs::read(&path)
+            && let Some(at) = bytes.windows(8).position(|name| name == b"redrive.")
+        {
+            bytes[at] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    let read_only = ReadOnlyBroker::open(world.dir.path()).unwrap().dead_letters("q").map(drop);
+    let broker = Broker::open(world.dir.path()).unwrap();
+    let (listed, discarded) = (broker.dead_letters("q").map(drop), broker.discard("q", |_| true).map(drop));
+    for outcome in [read_only, listed, discarded, broker.redrive("q", |_| true, None).map(drop)] {
+        let error = outcome.unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
+    }
+}
+
+/// Beyond the largest `share.partition.max.record.locks`, which once limited how many letters a call could skip.
+#[test]
+fn discard_reaches_past_100_000_kept_letters() {
+    if std::env::var_os("THALWEG_LONG").is_none() {
+        return;
+    }
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue_with("q", QueueConfig::new().durability(Durability::Os)).unwrap();
+    queue.push_all(vec!["job"; 100_010]).unwrap().wait().unwrap();
+    while let Some(job) = queue.take(Duration::ZERO).unwrap() {
+        job.reject("no").detach();
+    }
+    Background::of(&broker).run_timers();
+    assert_eq!(broker.discard("q", |letter| 100_005 <= letter.offset).unwrap(), 5);
+}
