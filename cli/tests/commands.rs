@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
+mod released;
+
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

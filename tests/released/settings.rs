@@ -9,9 +9,12 @@ use thalweg::{
     ReadMode, RepairOptions, Result, StoreFullPolicy, TimestampType, TopicCompression, TopicConfig,
 };
 
+const TABLE: &str = include_str!("settings.tsv");
+
 /// Whose setting, its key, its default, and values that are accepted.
-fn rows() -> impl Iterator<Item = [&'static str; 4]> {
-    let rows = include_str!("settings.tsv").lines().filter(|line| !line.starts_with('#'));
+fn rows(table: &'static str) -> impl Iterator<Item = [&'static str; 4]> {
+    let rows = table.lines().filter(|line| !line.starts_with('#'));
+    let rows = rows.filter(|row| cfg!(feature = "server") || !row.starts_with("server"));
     rows.map(|row| row.split('\t').collect::<Vec<_>>().try_into().unwrap())
 }
 
@@ -23,6 +26,9 @@ fn value(who: &str, key: &str, properties: &[(&str, &str)]) -> Result<String> {
         "topic" => TopicConfig::from_properties(properties)?.to_properties(),
         "producer" => ProducerConfig::from_properties(properties)?.to_properties(),
         "consumer" => ConsumerConfig::from_properties(properties)?.to_properties(),
+        "share" => thalweg::queue::ShareConsumerConfig::from_properties(properties)?.to_properties(),
+        #[cfg(feature = "server")]
+        "server" => thalweg::server::ServerConfig::from_properties(properties)?.to_properties(),
         _ => panic!("{who}"),
     };
     Ok(all.into_iter().find(|(name, _)| *name == key).map(|(_, value)| value).unwrap_or_default())
@@ -30,14 +36,24 @@ fn value(who: &str, key: &str, properties: &[(&str, &str)]) -> Result<String> {
 
 #[test]
 fn defaults_are_what_they_were() {
-    let changed = rows().filter(|[who, key, default, _]| value(who, key, &[]).unwrap() != *default);
+    check_defaults(TABLE);
+}
+
+pub(crate) fn check_defaults(table: &'static str) {
+    let changed = rows(table).filter(|[who, key, default, _]| value(who, key, &[]).unwrap() != *default);
     assert_eq!(changed.collect::<Vec<_>>(), Vec::<[&str; 4]>::new());
 }
 
 #[test]
 fn what_was_accepted_still_is() {
+    let accepted = check_accepted(TABLE);
+    assert!(accepted > 500, "{accepted}");
+}
+
+/// Returns the number of values that were checked.
+pub(crate) fn check_accepted(table: &'static str) -> usize {
     let mut accepted = 0;
-    for [who, key, default, values] in rows() {
+    for [who, key, default, values] in rows(table) {
         for value_then in values.split('|').chain([default]).filter(|value| !value.is_empty()) {
             let (given, kept) = value_then.split_once('>').unwrap_or((value_then, value_then));
             if who == "producer" && given == "zstd" && !Compression::Zstd.is_supported() {
@@ -50,7 +66,7 @@ fn what_was_accepted_still_is() {
             accepted += 1;
         }
     }
-    assert!(accepted > 500, "{accepted}");
+    accepted
 }
 
 #[test]

@@ -11,5 +11,6 @@ mod bad_input;
 mod groups;
 mod listeners;
 mod records;
+mod released;
 mod shares;
 mod transactions;

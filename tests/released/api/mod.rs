@@ -10,7 +10,7 @@
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 /// What is true of all types that hold nothing but data.
-trait Plain: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
+pub(crate) trait Plain: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
 
 impl<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + ?Sized> Plain for T {}
 

@@ -1,0 +1,61 @@
+//! The server on directories that commit 3c85d3d wrote. `tests/fixtures/thalweg-3c85d3d/HOW.md` describes them.
+
+use std::fs;
+use std::path::Path;
+
+use thalweg::Broker;
+use thalweg::server::{ClientAuth, Server, ServerConfig};
+
+use crate::wire::*;
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if entry.path().is_dir() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
+    }
+}
+
+fn setting(wire: &mut Wire, group: &str, key: &str) -> String {
+    let configuration_keys = Some(vec![s(key)]);
+    let group = m!(DescribeConfigsResource { resource_type: 32, resource_name: s(group), configuration_keys });
+    let found = wire.ask(4, &m!(DescribeConfigsRequestData { resources: vec![group] })).results.remove(0);
+    found.configs[0].value.as_ref().unwrap().to_string()
+}
+
+#[test]
+fn stored_settings_of_share_groups_still_apply() {
+    for name in ["closed", "killed"] {
+        let dir = tempfile::tempdir().unwrap();
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/thalweg-3c85d3d");
+        copy(&fixtures.join(name).join("data"), dir.path());
+        let broker = Broker::open(dir.path()).unwrap();
+        let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+        let mut wire = Wire::connect(server.local_addr());
+        for (group, key, value) in [
+            ("configured", "share.auto.offset.reset", "latest"),
+            ("configured", "share.delivery.count.limit", "7"),
+            ("configured", "share.session.timeout.ms", "50000"),
+            ("configured", "errors.deadletterqueue.topic.name", "failed-events"),
+            ("mixed", "share.delivery.count.limit", "9"),
+            ("mixed", "errors.deadletterqueue.topic.name", "dlq.mixed"),
+        ] {
+            assert_eq!(setting(&mut wire, group, key), value, "{name}: {group}, {key}");
+        }
+    }
+}
+
+/// `tests/released` checks keys one at a time, but these are valid only together.
+#[test]
+fn tls_and_topic_keys_are_still_accepted() {
+    for (name, auth) in [("requested", ClientAuth::Requested), ("required", ClientAuth::Required)] {
+        let files = [("ssl.certificate.location", "a"), ("ssl.key.location", "b"), ("ssl.ca.location", "c")];
+        let properties = files.into_iter().chain([("ssl.client.auth", name), ("topic.retention.ms", "-1")]);
+        let expected = ServerConfig::new().ssl_certificate_location("a").ssl_key_location("b").ssl_ca_location("c");
+        let expected = expected.ssl_client_auth(auth).topic_defaults(thalweg::TopicConfig::new().retention(None));
+        assert_eq!(ServerConfig::from_properties(properties).unwrap(), expected);
+    }
+}
