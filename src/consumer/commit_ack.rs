@@ -32,6 +32,8 @@ pub struct CommitAck {
 pub(super) struct Commit {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     sent: Result<Underway>,
+    /// The error for offsets of deleted topics, which are not in `offsets`. It is reported once the others are durable.
+    left_out: Option<Error>,
     told: Mutex<Told>,
     /// Whether the consumer that made it is being closed, or was.
     is_closing: Arc<AtomicBool>,
@@ -119,12 +121,23 @@ impl fmt::Debug for Commit {
 }
 
 impl Commit {
+    #[cfg(any(test, feature = "kafka"))]
     pub(super) fn new(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
         sent: Result<Underway>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        Arc::new(Commit { offsets, sent, told: Mutex::default(), is_closing: Arc::clone(is_closing) })
+        Commit::partial(offsets, sent, None, is_closing)
+    }
+
+    /// Creates a commit that fails with `left_out`, if there is such an error, after `offsets` are committed.
+    pub(super) fn partial(
+        offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
+        sent: Result<Underway>,
+        left_out: Option<Error>,
+        is_closing: &Arc<AtomicBool>,
+    ) -> Arc<Self> {
+        Arc::new(Commit { offsets, sent, left_out, told: Mutex::default(), is_closing: Arc::clone(is_closing) })
     }
 
     pub(super) fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -134,7 +147,7 @@ impl Commit {
     /// What has become of it, if that is known.
     pub(super) fn look(&self) -> Option<Result<()>> {
         match &self.sent {
-            Ok(underway) => underway.look(),
+            Ok(underway) => Some(underway.look()?.and_then(|()| self.check_complete())),
             Err(error) => Some(Err(self.refusal(error))),
         }
     }
@@ -146,7 +159,18 @@ impl Commit {
 
     /// Blocks until it is known what has become of it.
     pub(super) fn wait(&self) -> Result<()> {
-        self.sent.as_ref().map_err(|error| self.refusal(error))?.wait()
+        self.sent.as_ref().map_err(|error| self.refusal(error))?.wait()?;
+        self.check_complete()
+    }
+
+    fn check_complete(&self) -> Result<()> {
+        self.left_out.as_ref().map_or(Ok(()), |error| Err(self.refusal(error)))
+    }
+
+    /// Whether there are [offsets](Commit::offsets) that are durable although others were left out.
+    pub(super) fn is_partly_committed(&self) -> bool {
+        let is_durable = || self.sent.as_ref().is_ok_and(|underway| matches!(underway.look(), Some(Ok(()))));
+        self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
     /// Calls the function that is to know, on the thread that uses the consumer. A panic ends it and nothing else. False if
@@ -181,7 +205,7 @@ impl CommitAck {
         CommitAck { commit, waiter: None }
     }
 
-    /// The offsets that were committed.
+    /// The offsets that were committed. Those of deleted topics are left out.
     pub fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
         self.commit.offsets()
     }

@@ -24,9 +24,10 @@ impl Consumer {
     ///   that has members. Other consumers own the partitions, and the offsets are unchanged.
     /// - [`RebalanceInProgress`](ErrorKind::RebalanceInProgress) during a rebalance. Poll, then commit again.
     /// - [`FencedInstanceId`](ErrorKind::FencedInstanceId) if a newer consumer has the same `group.instance.id`.
-    /// - [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll. Poll,
-    ///   then commit again. That commit covers the other topics and the new one.
-    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a manually assigned partition was deleted.
+    /// - [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll. The
+    ///   other topics are committed. After the next poll, commits cover the new topic.
+    /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a manually assigned partition was deleted. The other
+    ///   topics are committed.
     /// - The error from writing to the offsets topic.
     /// - [`Wakeup`](ErrorKind::Wakeup) interrupts the wait, but not the commit. The commit continues as with
     ///   [`commit_async`](Consumer::commit_async), and [`close`](Consumer::close) waits for it.
@@ -45,7 +46,9 @@ impl Consumer {
     ///
     /// The errors of [`commit_sync`](Consumer::commit_sync), [`IllegalArgument`](ErrorKind::IllegalArgument) for a negative
     /// offset, [`OffsetMetadataTooLarge`](ErrorKind::OffsetMetadataTooLarge), and
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition). None of the offsets is committed in these cases.
+    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) for a partition that its topic does not have. None of the
+    /// offsets is committed in these cases. If a whole topic is missing or was recreated, the call commits the other topics and
+    /// then reports that one, as in Kafka.
     pub fn commit_sync_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         on_side!(&mut self.side, commit_sync_offsets(offsets))
     }

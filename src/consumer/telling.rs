@@ -38,7 +38,7 @@ pub(super) trait Tells: Sized {
         }
         for _ in 0..self.sent_commits().underway() {
             let Some((commit, outcome)) = self.sent_commits().take_known() else { break };
-            if outcome.is_ok() {
+            if outcome.is_ok() || commit.is_partly_committed() {
                 self.interceptors().on_commit(commit.offsets());
             }
             self.tell_commit(commit, &outcome);

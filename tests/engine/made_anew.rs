@@ -92,7 +92,7 @@ fn a_consumer_does_nothing_in_the_old_topic_and_goes_on_after_a_poll() {
             let error = outcome.unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::InconsistentTopicId { topic } if topic == "t"), "{error}");
         }
-        assert_eq!((committed(broker), consumer.paused()), ([None; 2], vec![]));
+        assert_eq!((committed(broker), consumer.paused()), ([None, Some(1)], vec![]));
 
         assert_eq!(poll_values(consumer, 2), [0, 1].map(|offset| (0, offset, b"new".to_vec())));
         consumer.commit_sync().unwrap();

@@ -22,6 +22,7 @@ mod both_protocols;
 mod check;
 mod checkpoint;
 mod comes_back;
+mod commit_deleted_topic;
 mod commit_ends;
 mod compaction;
 mod consume;

@@ -40,8 +40,8 @@ impl Commits {
     }
 
     /// What polls have returned, and where the application has moved to since. Deleted topics keep no member of a group from
-    /// committing the others, however long it takes the group to take them away; one that was made anew does, until the next
-    /// poll.
+    /// committing the others, however long it takes the group to take them away; one that was recreated is reported, until the
+    /// next poll.
     pub(super) fn consumed(&self, setup: &Setup, subscription: &Subscription, positions: &mut Positions) -> Offsets {
         let consumed = Offsets::consumed(positions.consumed(setup.config().get_auto_offset_reset()), self.is_closing());
         if !subscription.is_by_group() {
@@ -53,7 +53,8 @@ impl Commits {
     /// Keeps a commit that nobody waits for, until the application knows what has become of it.
     pub(super) fn keep(&mut self, offsets: Offsets, sent: Result<Option<Recorded>>) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
-        let commit = Commit::new(offsets.into_list(), sent, &self.is_closing);
+        let left_out = offsets.check_complete().err().map(retriable_commit_failed);
+        let commit = Commit::partial(offsets.into_list(), sent, left_out, &self.is_closing);
         self.sent.push(&commit);
         CommitAck::new(commit)
     }

@@ -1,8 +1,9 @@
 //! What a commit is about.
 
 use crate::client::OffsetAndMetadata;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
 /// Offsets to commit, with the partitions that they were found in, if they were.
@@ -12,19 +13,21 @@ pub(crate) struct Offsets {
     /// Whether the consumer commits by itself, which it may while the group shares out: what it keeps then is its own. The
     /// application is told to poll first, as in Kafka.
     is_kept: bool,
+    /// The error for the first offset that was left out because its topic is gone.
+    left_out: Option<Error>,
 }
 
 impl Offsets {
     /// Those that the application has written down.
     pub(crate) fn given(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Self {
-        Offsets { offsets: offsets.to_vec(), read: Vec::new(), is_kept: false }
+        Offsets { offsets: offsets.to_vec(), read: Vec::new(), is_kept: false, left_out: None }
     }
 
     /// Those that the consumer has come to.
     pub(crate) fn consumed(positions: Vec<(Arc<Partition>, OffsetAndMetadata)>, is_kept: bool) -> Self {
         let (offsets, read) =
             positions.into_iter().map(|(partition, offset)| ((partition.name().clone(), offset), partition)).unzip();
-        Offsets { offsets, read, is_kept }
+        Offsets { offsets, read, is_kept, left_out: None }
     }
 
     pub(crate) fn list(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -50,10 +53,39 @@ impl Offsets {
         Offsets { is_kept: true, ..self.only(|partition| partition.check_exists().is_ok()) }
     }
 
+    /// Marks the commit as that of a rebalance listener, which the group accepts during a rebalance.
+    pub(crate) fn for_listener(self) -> Self {
+        Offsets { is_kept: true, ..self }
+    }
+
+    /// Leaves out the offsets of topics that were deleted or recreated, so that they cannot fail the others. `named` is the
+    /// [list](Offsets::list) with the topic ids that the consumer knows. Returns whether anything was left out.
+    pub(crate) fn leave_out_deleted(&mut self, topics: &Topics, named: &[(TopicPartition, OffsetAndMetadata)]) -> bool {
+        let mut exists = Vec::with_capacity(named.len());
+        for (index, (name, offset)) in named.iter().enumerate() {
+            let checked = topics.get(name.topic()).and_then(|topic| {
+                // A partition number beyond an existing topic is a wrong argument, unless the consumer has read that partition.
+                offset.check_topic(name, topic.id())?;
+                self.read.get(index).map_or(Ok(()), |partition| partition.check_exists())
+            });
+            exists.push(checked.is_ok());
+            self.left_out = self.left_out.take().or(checked.err());
+        }
+        let (mut of_offsets, mut of_read) = (exists.iter(), exists.iter());
+        self.offsets.retain(|_| of_offsets.next() == Some(&true));
+        self.read.retain(|_| of_read.next() == Some(&true));
+        exists.contains(&false)
+    }
+
+    /// Returns the error that reports offsets that were [left out](Offsets::leave_out_deleted).
+    pub(crate) fn check_complete(&self) -> Result<()> {
+        self.left_out.clone().map_or(Ok(()), Err)
+    }
+
     /// Those of these partitions.
     pub(crate) fn only(self, is_wanted: impl Fn(&Partition) -> bool) -> Self {
         let wanted = self.offsets.into_iter().zip(self.read).filter(|(_, partition)| is_wanted(partition));
         let (offsets, read) = wanted.unzip();
-        Offsets { offsets, read, is_kept: self.is_kept }
+        Offsets { offsets, read, ..self }
     }
 }

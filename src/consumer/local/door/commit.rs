@@ -6,11 +6,10 @@ use super::LocalConsumer;
 use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
 use crate::consumer::local::commits::{Offsets, Retries};
-use crate::consumer::local::positions::is_made_anew;
 use crate::consumer::refusals::{Why, commit_failed};
 use crate::consumer::telling::Tells;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Recorded;
+use crate::group::{Recorded, Refusal};
 use crate::types::TopicPartition;
 
 /// What the application asks for.
@@ -38,15 +37,10 @@ impl LocalConsumer {
         self.commit_and_go_on(Offsets::given(offsets))
     }
 
-    /// Commits what polls have returned, for a listener. It may be the last chance: a topic that was made anew is told of after
-    /// the others are committed.
+    /// Commits what polls have returned, for a listener.
     pub(crate) fn commit_kept(&mut self) -> Result<()> {
-        let consumed = self.consumed();
-        let made_anew =
-            consumed.read().iter().find(|partition| is_made_anew(&self.setup.engine().topics, partition)).cloned();
-        self.commit_and_wait(consumed.kept(), self.setup.config().get_default_api_timeout())?;
-        made_anew
-            .map_or(Ok(()), |partition| self.positions.check_same_topic(&self.setup.engine().topics, partition.name()))
+        let consumed = self.consumed().for_listener();
+        self.commit_and_wait(consumed, self.setup.config().get_default_api_timeout())
     }
 
     /// For the application's commits only: what the consumer commits by itself must neither fail by a wake-up nor take it.
@@ -62,9 +56,9 @@ impl LocalConsumer {
         committed
     }
 
-    fn commit_and_go_on(&mut self, offsets: Offsets) -> CommitAck {
+    fn commit_and_go_on(&mut self, mut offsets: Offsets) -> CommitAck {
         self.tell_commits();
-        let sent = self.membership.check_not_fenced().and_then(|()| self.send(&offsets, false));
+        let sent = self.membership.check_not_fenced().and_then(|()| self.send(&mut offsets, false));
         self.commits.keep(offsets, sent)
     }
 
@@ -79,9 +73,9 @@ impl LocalConsumer {
     /// Commits what earlier polls have returned, if commits are automatic and one is due.
     pub(super) fn auto_commit_if_due(&mut self) {
         let Some(now) = self.commits.due_now(&self.setup) else { return };
-        let offsets = self.consumed().kept();
+        let mut offsets = self.consumed().kept();
         let has_failed = !offsets.list().is_empty()
-            && self.send(&offsets, false).map(|recorded| self.commits.keep(offsets, Ok(recorded))).is_err_and(
+            && self.send(&mut offsets, false).map(|recorded| self.commits.keep(offsets, Ok(recorded))).is_err_and(
                 |error| {
                     tracing::warn!("an automatic commit failed: {error}");
                     // A group can be at its next generation before its members know.
@@ -137,15 +131,15 @@ impl LocalConsumer {
     }
 
     /// Commits, and tries for as long as `timeout`. Nothing newer can come in between: the caller waits.
-    fn commit_and_wait(&mut self, offsets: Offsets, timeout: Duration) -> Result<()> {
+    fn commit_and_wait(&mut self, mut offsets: Offsets, timeout: Duration) -> Result<()> {
         self.membership.check_not_fenced()?;
         let mut retries = Retries::new(&self.setup, timeout);
         let committed = loop {
-            let committed = match self.send(&offsets, true) {
+            let committed = match self.send(&mut offsets, true) {
                 Ok(Some(recorded)) => recorded.wait(),
                 Ok(None) => {
                     self.await_commits();
-                    return Ok(());
+                    return offsets.check_complete();
                 }
                 Err(error) => Err(error),
             };
@@ -158,20 +152,22 @@ impl LocalConsumer {
         self.tell_commits(); // those before this one are as durable
         committed?;
         self.callbacks.interceptors().on_commit(offsets.list());
-        Ok(())
+        offsets.check_complete()
     }
 
     /// Sends a commit that [`close`](crate::Consumer::close) waits for.
-    fn begin_commit(&mut self, offsets: Offsets) -> Result<CommitAck> {
+    fn begin_commit(&mut self, mut offsets: Offsets) -> Result<CommitAck> {
         self.tell_commits();
         self.membership.check_not_fenced()?;
-        let recorded = self.send(&offsets, false)?;
+        let recorded = self.send(&mut offsets, false)?;
         Ok(self.commits.keep(offsets, Ok(recorded)))
     }
 
     /// Has the coordinator take a commit. It is not asked where there is nothing to commit, so that a consumer that has no
     /// partitions for the moment may commit after each poll. Rule: `ConsumerCoordinator.commitOffsetsSync`.
-    fn send(&mut self, offsets: &Offsets, is_awaited: bool) -> Result<Option<Recorded>> {
+    ///
+    /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
+    fn send(&mut self, offsets: &mut Offsets, is_awaited: bool) -> Result<Option<Recorded>> {
         let LocalConsumer { setup, subscription, positions, membership, commits, counters, .. } = self;
         setup.engine().check_open().map_err(|error| match error.kind() {
             ErrorKind::Closed => error.caused_by(Why::BrokerClosed),
@@ -181,9 +177,23 @@ impl LocalConsumer {
         if offsets.list().is_empty() {
             return Ok(None);
         }
-        let named = positions.in_their_topics(offsets.list());
-        let began = setup.now();
-        let sent = membership.commit(setup, subscription, (offsets, &named), is_awaited);
+        let (topics, began) = (&setup.engine().topics, setup.now());
+        // The coordinator refuses the whole commit if a topic is gone. Each repetition has fewer offsets.
+        let sent = loop {
+            let named = positions.in_their_topics(offsets.list());
+            let sent = membership.commit(setup, subscription, (offsets, &named), is_awaited);
+            if !matches!(sent, Err(Refusal::Unwritten(_))) {
+                break sent;
+            }
+            let named = named.into_owned();
+            if !offsets.leave_out_deleted(topics, &named) {
+                break sent;
+            }
+            if offsets.list().is_empty() {
+                commits.note_sent();
+                return Ok(None);
+            }
+        };
         commits.note_sent();
         counters.group.note_commit(setup.now().saturating_duration_since(began));
         let is_last = offsets.is_kept() || commits.is_closing();

@@ -4,8 +4,8 @@
 //! new one as with any that comes: from where the group or the policy says, and not paused.
 //!
 //! Until then it stands in the old one. Whatever it is asked to do there the poll would forget, so that it is refused with
-//! `InconsistentTopicId`, which says to poll: to seek, to pause and to resume, to tell the position, and to commit what was read.
-//! What it commits by itself, also when it closes, are the other partitions.
+//! `InconsistentTopicId`, which says to poll: to seek, to pause and to resume, and to tell the position. A commit covers
+//! the other partitions, and reports this one unless it is automatic.
 //!
 //! Where there is no new one, nobody can take an offset for its own: the commits of a group's members leave it out.
 
