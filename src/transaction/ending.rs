@@ -149,13 +149,14 @@ impl TransactionCoordinator {
         (failed.into_iter().map(|(name, _)| name).collect(), outcome)
     }
 
-    /// Forgets an id that has been idle for too long, unless the wall clock is not believed.
+    /// Forgets an id that has been idle for too long, not counting a recent jump of the wall clock.
     fn expire_if_idle(&self, entry: &Entry, now: Instant) -> Result<()> {
+        let expiry_time = self.topics.expiry_time();
         let is_idle = |known: &Known| {
-            let idle = u64::try_from(self.clock.now().saturating_sub(known.metadata.updated)).unwrap_or(0);
+            let idle = u64::try_from(expiry_time.saturating_sub(known.metadata.updated)).unwrap_or(0);
             known.due.is_none() && known.metadata.state != Dead && self.idle_max <= Duration::from_millis(idle)
         };
-        if !is_idle(&entry.lock()) || self.topics.clock_jumped_at().is_some() {
+        if !is_idle(&entry.lock()) {
             return Ok(());
         }
         let Ok(turn) = entry.take_turn(Some(now)) else { return Ok(()) };

@@ -55,6 +55,7 @@ mod made_anew;
 mod metrics;
 mod misuse;
 mod mock_consumer;
+mod nightly_sleep;
 mod offsets_topic;
 mod open;
 mod pause;
