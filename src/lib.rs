@@ -75,6 +75,9 @@
 
 // Each module uses only the layers below it, which `tests/layering.rs` checks. CONTRIBUTING.md has the map.
 
+#[cfg(not(target_pointer_width = "64"))]
+compile_error!("thalweg requires a 64-bit target: it maps log segments of up to 2 GiB each into the address space");
+
 pub mod admin;
 mod assignor;
 mod broker;

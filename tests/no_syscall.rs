@@ -9,6 +9,10 @@
 #![expect(clippy::print_stdout, reason = "a test that cannot run here says so")]
 #![expect(unsafe_code, reason = "system calls that no crate wraps, and an allocator that counts")]
 
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+#[path = "no_syscall/restricted_host.rs"]
+mod restricted_host;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::future::Future;

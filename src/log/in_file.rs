@@ -27,6 +27,14 @@ impl InFile {
 }
 
 impl Fetched {
+    /// Whether the batches have no run of `step` bytes or more that would have to be read from the device.
+    pub(crate) fn are_samples_cached(&self, step: usize) -> bool {
+        self.parts().iter().all(|slice| match &slice.segment {
+            SliceOf::Mapped(segment) => segment.are_samples_cached(slice.range.clone(), step),
+            SliceOf::Copied(_) | SliceOf::Made(_) => true,
+        })
+    }
+
     /// As [`slices`](Fetched::slices), each with where it lies.
     pub(crate) fn slices_in_files(&self) -> impl Iterator<Item = (Bytes, InFile)> {
         self.parts().iter().map(|slice| (slice.share(), InFile(slice.clone())))

@@ -518,9 +518,11 @@ impl Recovering<'_> {
     fn open_as_stored(&self, place: &SegmentPlace, path: &Path, len: FilePos) -> io::Result<Arc<dyn DiskFile>> {
         let disk = &*place.disk;
         let file = disk.open(path, OpenMode::Write)?;
+        let durable = self.anchor(place.base).map(|anchor| anchor.file_pos).filter(|durable| *durable <= len);
+        let unverified = u64::from(durable.filter(|_| self.left_by != LeftBy::Close).unwrap_or(0))..u64::from(len);
         // What could not be synced stays in the cache: with a little luck it is all there, for the copy.
-        let erased = erase_beyond_end(disk, &*file, path);
-        if erased.is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok() && file.drop_cache()? {
+        let is_synced = erase_beyond_end(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
+        if is_synced && (file.drop_cache()? || file.matches_device(unverified)) {
             return Ok(file);
         }
         // Open as long as it is read, so that the system does not forget what it could not write. Windows may not replace it then.

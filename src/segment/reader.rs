@@ -94,6 +94,12 @@ impl SegmentReader {
         self.bytes.is_map_of(file)
     }
 
+    /// Whether one byte in every `step` bytes of `range` is known to be in memory.
+    #[cfg(feature = "server")]
+    pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
+        self.bytes.are_samples_cached(range, step)
+    }
+
     /// The mapped bytes of `range`; `None` if any of them was never written, or if nothing is mapped.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {

@@ -139,6 +139,12 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// stays there, or if that cannot be known: what somebody has mapped does, and on some file systems everything.
     fn drop_cache(&self) -> io::Result<bool>;
 
+    /// Whether reads of `range` are known to return what the device holds. It reads the range both through the page cache and
+    /// past it, so it is for the case that [`drop_cache`](DiskFile::drop_cache) returned false.
+    fn matches_device(&self, _range: Range<u64>) -> bool {
+        false
+    }
+
     /// Whether the system's cache is known to hold less than half of the file: reading it takes room from others.
     fn is_cold(&self) -> bool {
         false

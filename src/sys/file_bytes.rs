@@ -143,6 +143,18 @@ impl FileBytes {
         }
     }
 
+    /// Whether one byte in every `step` bytes of `range` is known to be in memory. That is cheaper than
+    /// [`is_cached`](FileBytes::is_cached), which may copy the range.
+    #[cfg(feature = "server")]
+    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), allow(unused_variables, reason = "only Linux tells"))]
+    pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
+        #[cfg(all(target_os = "linux", not(thalweg_portable)))]
+        if let Source::Mapped(map) = &self.0 {
+            return map.are_samples_resident(range, step);
+        }
+        false
+    }
+
     /// Has the system read `range` ahead, unless its end is in memory already. Where nothing is mapped the system sees by
     /// itself that a file is read from front to back.
     pub(crate) fn read_ahead(&self, range: Range<FilePos>) {

@@ -155,10 +155,9 @@ async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Resu
     if found.clone().map(Fetched::len).sum::<usize>() < MAY_BE_COLD {
         return Ok(());
     }
-    let cold = found.filter_map(|fetched| {
-        let (offset, len) = (fetched.offset(), fetched.len());
+    let cold = found.filter(|fetched| !fetched.are_samples_cached(MAY_BE_COLD)).filter_map(|fetched| {
         let partition = client.engine().topics.partition(fetched.partition()).ok()?;
-        (!partition.is_cached(offset, len).ok()?).then_some((partition, offset, len))
+        Some((partition, fetched.offset(), fetched.len()))
     });
     let cold: Vec<_> = cold.collect();
     if cold.is_empty() {

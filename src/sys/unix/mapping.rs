@@ -11,6 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use memmap2::{Advice, Mmap, MmapOptions};
 
 use super::map_count::MapCount;
+#[cfg(target_os = "linux")]
+use super::page_cache::CacheProbe;
 use crate::sync::{Arc, AtomicU32, Ordering};
 use crate::types::FilePos;
 
@@ -29,66 +31,13 @@ pub(crate) struct Mapping {
     map: Mmap,
     #[cfg(feature = "server")]
     identity: Option<(u64, u64)>,
-    /// Whether the system tells this user which pages are in memory.
     #[cfg(target_os = "linux")]
-    tells_residency: bool,
+    probe: CacheProbe,
     /// Bytes that may be read. Stored by the writer with release after its write returned, loaded by readers with
     /// acquire; a stale value only hides the newest bytes. Shared by all maps of a file that is written to.
     published: Arc<AtomicU32>,
     /// Behind the map, so that it is counted for as long as it is there.
     _count: MapCount,
-}
-
-/// Pages that the system's cache holds of a file: all, for a user whom the system [does not tell](tells_residency).
-#[cfg(target_os = "linux")]
-pub(crate) fn cached_pages(file: &File) -> io::Result<u64> {
-    let len = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    if len == 0 {
-        return Ok(0);
-    }
-    // SAFETY: nothing is read through this map, which is gone when the function returns.
-    let map = unsafe { MmapOptions::new().len(len).map(file) }?;
-    let mut pages = vec![0_u8; len.div_ceil(rustix::param::page_size())];
-    // SAFETY: the map begins at a page and has `len` bytes, for whose pages there is one byte each in `pages`; the call
-    // writes these and nothing else.
-    let outcome = unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), len, pages.as_mut_ptr()) };
-    let cached = pages.iter().filter(|page| *page & 1 == 1).count();
-    if outcome == 0 { Ok(cached as u64) } else { Err(io::Error::last_os_error()) }
-}
-
-/// As [`cached_pages`], without a map. `None` where the system does not tell (before Linux 6.5, or where it is forbidden).
-#[cfg(target_os = "linux")]
-pub(crate) fn cached_pages_unmapped(file: &File) -> Option<u64> {
-    const CACHESTAT: libc::c_long = 451;
-    let has_that_number = cfg!(any(
-        target_arch = "x86_64",
-        target_arch = "aarch64",
-        target_arch = "riscv64",
-        target_arch = "loongarch64",
-        target_arch = "powerpc64"
-    ));
-    if !has_that_number {
-        return None;
-    }
-    let whole_file = [0_u64, 0]; // from byte 0 to the end
-    let mut pages = [0_u64; 5]; // in the cache; the others say what kind of pages they are
-    // SAFETY: the call reads the 16 bytes of the one array and writes the 40 bytes of the other, which are what it takes by
-    // its definition; a system that does not know it touches neither.
-    let outcome = unsafe {
-        libc::syscall(CACHESTAT, libc::c_long::from(file.as_raw_fd()), whole_file.as_ptr(), pages.as_mut_ptr(), 0)
-    };
-    (outcome == 0).then_some(pages[0])
-}
-
-/// Whether the system says which pages of a file are in memory. To a user who neither owns the file nor may write it, it calls
-/// all of them present (`mincore`, since Linux 5.2): nobody is to learn what others read.
-#[cfg(target_os = "linux")]
-fn tells_residency(file: &File) -> bool {
-    use rustix::fs::{Access, AtFlags, CWD, accessat};
-
-    let is_owner = file.metadata().is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw());
-    let handle = || format!("/proc/self/fd/{}", file.as_raw_fd());
-    is_owner || accessat(CWD, handle(), Access::WRITE_OK, AtFlags::EACCESS).is_ok()
 }
 
 /// Has the device begin with what was written to a range of a file.
@@ -100,19 +49,19 @@ pub(crate) fn begin_sync(file: &File, range: Range<u64>) {
 }
 
 /// Device and inode.
-#[cfg(feature = "server")]
-fn identity(file: &File) -> Option<(u64, u64)> {
+#[cfg(any(target_os = "linux", feature = "server"))]
+pub(super) fn identity(file: &File) -> Option<(u64, u64)> {
     file.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
 impl Mapping {
     /// Maps `capacity` bytes of `file`, of which `published` are there and final. A capacity beyond the end of the
-    /// file reserves address space for growth; it costs no memory. An error if this process has as many maps as logs may
-    /// have, or the system refuses one.
+    /// file reserves address space for growth; it costs no memory. An error if this process has as many maps, or as much
+    /// address space in them, as logs may have, or the system refuses one.
     pub(crate) fn new(file: &File, capacity: FilePos, published: &Arc<AtomicU32>) -> io::Result<Self> {
         debug_assert!(published.load(Ordering::Relaxed) <= capacity);
-        let count = MapCount::take().ok_or(io::ErrorKind::OutOfMemory)?;
         let len = capacity.max(1) as usize; // a map of no bytes is an error on every system
+        let count = MapCount::take(len).ok_or(io::ErrorKind::OutOfMemory)?;
         // SAFETY: the map is private to this struct and `slice` is the only way into it; see the contract above for
         // why the bytes it lends do not change. Bytes beyond the end of the file are never touched, because
         // `published` never exceeds what was written.
@@ -122,7 +71,7 @@ impl Mapping {
             #[cfg(feature = "server")]
             identity: identity(file),
             #[cfg(target_os = "linux")]
-            tells_residency: tells_residency(file),
+            probe: CacheProbe::new(file),
             published: Arc::clone(published),
             _count: count,
         })
@@ -160,32 +109,23 @@ impl Mapping {
         self.map.get(range.start as usize..range.end as usize)
     }
 
-    /// Whether all pages of `range` are known to be in memory: reading them waits for no device. Does not look at them.
+    /// Whether all pages of `range` are known to be in memory: reading them waits for no device. Does not touch the map.
     #[cfg(target_os = "linux")]
     pub(crate) fn is_resident(&self, range: Range<FilePos>) -> bool {
-        if !self.tells_residency || range.end > self.published() {
-            return false;
-        }
-        let page_len = rustix::param::page_size();
-        let (mut at, end) = (range.start as usize / page_len * page_len, range.end as usize);
-        while at < end {
-            let mut pages = [0_u8; 512];
-            let len = (end - at).min(pages.len() * page_len);
-            // SAFETY: `at` is below the published end, so the `len` bytes from there on lie in the map; it begins at a page,
-            // as does `at`, and for each of the pages there is one byte in `pages`. The call writes these and nothing else.
-            let outcome =
-                unsafe { libc::mincore(self.map.as_ptr().add(at).cast_mut().cast(), len, pages.as_mut_ptr()) };
-            if outcome != 0 || !pages.iter().take(len.div_ceil(page_len)).all(|page| page & 1 == 1) {
-                return false;
-            }
-            at += len;
-        }
-        true
+        let start = u64::from(range.start);
+        self.slice(range).is_some_and(|bytes| self.probe.is_resident(bytes, start))
     }
 
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn is_resident(&self, _range: Range<FilePos>) -> bool {
         false
+    }
+
+    /// Whether one byte in every `step` bytes of `range` is known to be in memory.
+    #[cfg(all(target_os = "linux", feature = "server"))]
+    pub(crate) fn are_samples_resident(&self, range: Range<FilePos>, step: usize) -> bool {
+        let start = u64::from(range.start);
+        self.slice(range).is_some_and(|bytes| self.probe.are_samples_resident(bytes, start, step))
     }
 
     /// Tells the system that `range` is going to be read. Waits for nothing.

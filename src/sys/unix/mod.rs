@@ -9,6 +9,8 @@ mod map_count;
 #[allow(unsafe_code, reason = "the one place, with the proof beside each block")]
 mod mapping;
 mod overlay;
+#[cfg(target_os = "linux")]
+mod page_cache;
 #[allow(unsafe_code, reason = "one call that notes forks, with the proof beside it")]
 mod process;
 mod real_disk;

@@ -22,10 +22,10 @@ use super::super::whole::{read_full, write_full};
 use super::barrier::barrier_sync;
 use super::device_read::{DIRECT, DeviceWindow};
 use super::held_directory::{HeldDirectory, Place, open_dir};
-#[cfg(target_os = "linux")]
-use super::mapping::{begin_sync, cached_pages, cached_pages_unmapped};
 use super::whereabouts::{mount, whereabouts};
 use super::window::{Window, keeps_blocks};
+#[cfg(target_os = "linux")]
+use super::{mapping::begin_sync, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::types::{FilePos, ReadMode, Timestamp};
 
@@ -39,7 +39,7 @@ pub(crate) struct RealDisk {
 }
 
 impl RealDisk {
-    /// With [`ReadMode::Pread`] nothing of a file is mapped, not even to ask what the system's cache holds of it.
+    /// With [`ReadMode::Pread`] nothing of a file is mapped.
     pub(crate) fn reading(read_mode: ReadMode) -> Self {
         RealDisk { read_mode, ..RealDisk::default() }
     }
@@ -243,7 +243,6 @@ fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
 #[derive(Debug)]
 struct RealFile {
     file: File,
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "nobody is asked what the cache holds there"))]
     read_mode: ReadMode,
     /// Makes it durable.
     sync_file: SyncFile,
@@ -333,12 +332,19 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn reserve(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
+        use std::os::unix::fs::MetadataExt;
 
         self.check()?;
         if len == 0 {
             return Ok(false); // an error for the system
         }
-        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, len)) {
+        // On a full disk XFS refuses even a range that is already allocated.
+        let metadata = self.file.metadata()?;
+        let from = if metadata.len() <= metadata.blocks() * 512 { metadata.len() } else { 0 };
+        if len <= from {
+            return Ok(true);
+        }
+        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), from, len - from)) {
             Ok(()) => Ok(true),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
             Err(error) => Err(error.into()),
@@ -352,15 +358,13 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn drop_cache(&self) -> io::Result<bool> {
-        const TMPFS: i64 = 0x0102_1994; // there is no device behind it
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
-        #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
-        let is_memory = rustix::fs::fstatfs(&self.file)?.f_type as i64 == TMPFS;
-        let is_gone = match self.read_mode {
-            ReadMode::Mmap => cached_pages(&self.file)? == 0,
-            ReadMode::Pread => cached_pages_unmapped(&self.file) == Some(0),
-        };
-        Ok(is_memory || is_gone)
+        Ok(page_cache::is_in_memory_only(&self.file))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn matches_device(&self, range: Range<u64>) -> bool {
+        page_cache::matches_device(&self.file, range).unwrap_or(false)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -379,8 +383,7 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn is_cold(&self) -> bool {
-        let pages = self.len().map_or(0, |len| len / rustix::param::page_size() as u64);
-        cached_pages_unmapped(&self.file).is_some_and(|cached| cached < pages / 2)
+        page_cache::is_cold(&self.file)
     }
 
     fn as_file(&self) -> &File {
@@ -406,30 +409,6 @@ mod tests {
             assert_eq!(file.read_at(&mut content, 0).unwrap(), 10_000);
             assert!(content.starts_with(b"abc") && content[3..].iter().all(|byte| *byte == 0));
         }
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn what_is_mapped_stays_in_the_cache_and_that_is_told() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
-        file.write_at(&[7; 100_000], 0).unwrap();
-        file.sync(SyncPoint::Commit).unwrap();
-        if cached_pages(file.as_file()).unwrap() == 0 {
-            return println!("skipped: this file system has no cache that could be asked");
-        }
-        let published = Arc::new(100_000.into());
-        let mapping = super::super::mapping::Mapping::new(file.as_file(), 100_000, &published).unwrap();
-        assert_eq!(mapping.slice(0..100_000).unwrap().iter().map(|byte| u64::from(*byte)).sum::<u64>(), 700_000);
-        assert_ne!(cached_pages_unmapped(file.as_file()), Some(0), "asked without a map");
-        let dropped = file.drop_cache().unwrap();
-        drop(mapping);
-        if dropped {
-            return println!("skipped: this file system has no device");
-        }
-        assert!(file.drop_cache().unwrap());
-        assert_eq!(cached_pages_unmapped(file.as_file()).unwrap_or(0), 0, "asked without a map");
-        assert_eq!(file.read_at(&mut [0; 100], 0).unwrap(), 100);
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(crate) struct Window {
 impl Window {
     /// Maps `range` of a file that [`keeps_blocks`], with all its pages there.
     pub(super) fn open(file: &File, range: Range<FilePos>, held: Option<&Arc<HeldDirectory>>) -> io::Result<Self> {
-        let count = MapCount::take().ok_or(io::ErrorKind::OutOfMemory)?;
+        let count = MapCount::take(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
         // SAFETY: `at` is the only way into the map, for the one who appends to the file. The bytes lie behind the end that

@@ -1,0 +1,189 @@
+//! Queries about Linux's page cache that use only system calls in systemd's `@system-service` set.
+//!
+//! `mincore` and `cachestat` are outside that set, and a seccomp filter kills the process that calls them. Their replacements
+//! are `preadv2` with `RWF_NOWAIT`, which fails instead of waiting for the device, `/proc/self/pagemap`, and `O_DIRECT`.
+
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+use rustix::fs::{Access, Advice, AtFlags, CWD, Mode, OFlags, accessat, fadvise, fstatfs, open, readlink};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::param::page_size;
+
+use super::device_read::DeviceWindow;
+use super::mapping::identity;
+
+/// Finds out whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
+#[derive(Debug)]
+pub(super) enum CacheProbe {
+    /// Nothing is reported, as with `mincore`: a user who may not write a file must not learn what others read of it.
+    Forbidden,
+    /// The file has no device.
+    InMemory,
+    /// The file is opened again by the path that it had when it was mapped, and recognised by device and inode.
+    OnDevice { path: CString, identity: Option<(u64, u64)> },
+}
+
+impl CacheProbe {
+    pub(super) fn new(file: &File) -> Self {
+        let link = descriptor_path(file);
+        let metadata = file.metadata().ok();
+        let is_owner = metadata.as_ref().is_some_and(|found| found.uid() == rustix::process::geteuid().as_raw());
+        if !is_owner && accessat(CWD, &link, Access::WRITE_OK, AtFlags::EACCESS).is_err() {
+            return CacheProbe::Forbidden;
+        }
+        if is_in_memory_only(file) {
+            return CacheProbe::InMemory;
+        }
+        let identity = metadata.map(|found| (found.dev(), found.ino()));
+        CacheProbe::OnDevice { path: readlink(&link, Vec::new()).unwrap_or_default(), identity }
+    }
+
+    /// Whether `mapped`, which shows the file from byte `pos` on, is known to be in memory. Does not wait for the device.
+    pub(super) fn is_resident(&self, mapped: &[u8], pos: u64) -> bool {
+        // The page table answers faster than a long copy.
+        let is_long = SCRATCH_LEN < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
+        (is_long && is_in_page_table(mapped))
+            || self.probe(mapped, |file| reads_without_waiting(file, pos, mapped.len()))
+    }
+
+    /// Like [`is_resident`](CacheProbe::is_resident), but tests one byte in every `step` bytes, and the last one.
+    #[cfg(feature = "server")]
+    pub(super) fn are_samples_resident(&self, mapped: &[u8], pos: u64, step: usize) -> bool {
+        let samples = (0..mapped.len()).step_by(step).chain(mapped.len().checked_sub(1));
+        self.probe(mapped, |file| {
+            let mut found = samples.map(|at| reads_without_waiting(file, pos + at as u64, 1));
+            found.find(|found| *found != Some(true)).unwrap_or(Some(true))
+        })
+    }
+
+    /// Asks `read`, or else the page table: the file may have been renamed, and overlayfs lacks `RWF_NOWAIT`.
+    fn probe(&self, mapped: &[u8], read: impl FnOnce(&File) -> Option<bool>) -> bool {
+        let (path, expected) = match self {
+            CacheProbe::Forbidden => return false,
+            CacheProbe::InMemory => return true,
+            CacheProbe::OnDevice { path, identity } => (path, identity),
+        };
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOFOLLOW;
+        let file = open(path.as_c_str(), flags, Mode::empty()).ok().map(File::from);
+        let file = file.filter(|file| identity(file) == *expected);
+        file.and_then(|file| read(&file)).unwrap_or_else(|| is_in_page_table(mapped))
+    }
+}
+
+/// Bytes that a probe copies at a time.
+const SCRATCH_LEN: usize = 32 << 10;
+
+fn descriptor_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Whether `len` bytes at `pos` are in the page cache; `None` if the file system cannot tell. A miss starts an asynchronous read.
+fn reads_without_waiting(file: &File, mut pos: u64, mut len: usize) -> Option<bool> {
+    let scratch: &mut [u8] = if len == 1 { &mut [0] } else { &mut [0; SCRATCH_LEN] };
+    while 0 < len {
+        let buffer = scratch.get_mut(..len.min(SCRATCH_LEN))?;
+        let wanted = buffer.len();
+        match preadv2(file, &mut [IoSliceMut::new(buffer)], pos, ReadWriteFlags::NOWAIT) {
+            Ok(read) if read == wanted => (pos, len) = (pos + read as u64, len - read),
+            Ok(_) | Err(Errno::AGAIN) => return Some(false),
+            Err(_) => return None,
+        }
+    }
+    Some(true)
+}
+
+/// Whether accessing `mapped` causes no page fault.
+fn is_in_page_table(mapped: &[u8]) -> bool {
+    const PRESENT: u64 = 1 << 63;
+    let Ok(pagemap) = File::open("/proc/self/pagemap") else { return false };
+    let start = mapped.as_ptr().addr();
+    let (first, end) = (start / page_size(), (start + mapped.len()).div_ceil(page_size()));
+    let mut entries = [0_u64; 512];
+    (first..end).step_by(entries.len()).all(|page| {
+        let count = entries.len().min(end - page);
+        let entries = entries.get_mut(..count).unwrap_or_default();
+        pagemap.read_exact_at(zerocopy::IntoBytes::as_mut_bytes(entries), (page * size_of::<u64>()) as u64).is_ok()
+            && entries.iter().all(|entry| entry & PRESENT != 0)
+    })
+}
+
+/// Whether the file is on tmpfs, where the page cache is the only copy.
+pub(super) fn is_in_memory_only(file: &File) -> bool {
+    const TMPFS: i64 = 0x0102_1994;
+    #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+    fstatfs(file).is_ok_and(|found| found.f_type as i64 == TMPFS)
+}
+
+/// Whether most of a few evenly spread pages are missing from the page cache. Leaves the cache as it was, and may block for that.
+pub(super) fn is_cold(file: &File) -> bool {
+    const SAMPLES: u64 = 7;
+    let page = page_size() as u64;
+    let pages = file.metadata().map_or(0, |found| found.len() / page);
+    let samples = pages.min(SAMPLES);
+    let _ = fadvise(file, 0, None, Advice::Random); // a miss then loads one page only
+    let positions = (0..samples).map(|sample| (2 * sample + 1) * pages / (2 * samples) * page);
+    let missing: Vec<_> = positions.filter(|pos| reads_without_waiting(file, *pos, 1) == Some(false)).collect();
+    for pos in &missing {
+        let _ = file.read_at(&mut [0], *pos); // a page cannot be dropped while it is being read
+        let _ = fadvise(file, *pos, page.try_into().ok(), Advice::DontNeed);
+    }
+    let _ = fadvise(file, 0, None, Advice::Normal);
+    samples < 2 * missing.len() as u64
+}
+
+/// Whether the page cache and the device hold the same bytes in `range`. They can differ after a failed write-back.
+pub(super) fn matches_device(file: &File, range: Range<u64>) -> io::Result<bool> {
+    const CHUNK: u64 = 256 << 10;
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::DIRECT;
+    let direct = File::from(open(descriptor_path(file), flags, Mode::empty())?);
+    let (mut window, mut cached, mut stored) = (DeviceWindow::default(), Vec::new(), Vec::new());
+    for pos in range.clone().step_by(CHUNK as usize) {
+        let len = (range.end - pos).min(CHUNK) as usize;
+        crate::types::resize_with_zeros(&mut cached, len);
+        crate::types::resize_with_zeros(&mut stored, len);
+        file.read_exact_at(&mut cached, pos)?;
+        if window.read(&direct, &mut stored, pos)? != len || cached != stored {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEN: usize = 4 << 20;
+
+    /// A synced file, or `None` if its file system has no device or lacks `RWF_NOWAIT`.
+    fn synced_file() -> Option<File> {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&vec![7; LEN], 0).unwrap();
+        file.sync_all().unwrap();
+        if is_in_memory_only(&file) || reads_without_waiting(&file, 0, LEN).is_none() {
+            println!("skipped: the page cache of this file system cannot be probed");
+            return None;
+        }
+        Some(file)
+    }
+
+    #[test]
+    fn probing_a_cold_file_leaves_it_cold() {
+        let Some(file) = synced_file() else { return };
+        assert!(!is_cold(&file));
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+        assert!(is_cold(&file) && is_cold(&file));
+    }
+
+    #[test]
+    fn synced_bytes_match_the_device_and_missing_ones_do_not() {
+        let Some(file) = synced_file() else { return };
+        assert!(matches_device(&file, 1001..LEN as u64).unwrap());
+        assert!(matches_device(&file, 1001..LEN as u64 + 1).is_err());
+    }
+}
