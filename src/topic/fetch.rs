@@ -215,8 +215,8 @@ impl Partition {
 
     /// Returns whether a fetch of `bytes` bytes from `offset` is known to need no disk read.
     ///
-    /// This covers both finding the records and accessing them. The check takes one or a few system calls, and does not read the
-    /// log.
+    /// This covers both finding the records and accessing them. The check does not wait for the device. For pages that this
+    /// process has not accessed yet, it costs about as much as copying them.
     ///
     /// The result is false if the answer is unknown. That is the case if a segment is not open, if
     /// [nothing is mapped](crate::ReadMode::Pread), or if the operating system does not tell. It does not tell for files that
