@@ -1,0 +1,61 @@
+//! The timed work of a share partition: retries that become due, locks that expire, and dead letters.
+
+use std::time::Instant;
+
+use super::{SharePartition, ShareState};
+use crate::share::in_flight::Micros;
+use crate::sync::Ordering;
+use crate::topic::Task;
+
+/// If the timer comes so much later than it should, the process did not run: nobody could work on the records.
+const PAUSE_MIN: Micros = 1_000_000;
+
+impl SharePartition {
+    /// Has the timer come when something is due.
+    pub(in crate::share) fn call_timer(&self, state: &ShareState) {
+        let Some(due) = self.next_due(state) else { return };
+        if due < self.timer_at.load(Ordering::Relaxed) {
+            let due = due.max(self.now());
+            self.timer_at.store(due, Ordering::Relaxed);
+            self.group.shared.timer.wake_at(self, self.group.shared.instant(due));
+        }
+    }
+
+    fn next_due(&self, state: &ShareState) -> Option<Micros> {
+        let is_free = state.buried_by.is_none() && !state.is_closing;
+        let has_dead = is_free && state.in_flight.to_bury(1).is_some() && self.group.rules().is_some();
+        let dead = has_dead.then(|| state.dead_letters.as_ref().map_or(0, |(_, at)| *at));
+        state
+            .in_flight
+            .next_due()
+            .into_iter()
+            .chain(dead)
+            .chain(state.frees.then_some(0))
+            .min()
+            .map(|due| due.max(state.paused_until))
+    }
+}
+
+impl Task for SharePartition {
+    fn run(&self, instant: Instant) -> Option<Instant> {
+        let now = self.group.shared.micros(instant);
+        let frees = {
+            let Ok(mut state) = self.usable() else { return None };
+            let late = now.saturating_sub(self.timer_at.swap(Micros::MAX, Ordering::Relaxed));
+            let unseen = now.saturating_sub(std::mem::replace(&mut state.seen, now));
+            if PAUSE_MIN <= late {
+                state.in_flight.extend_locks(unseen);
+            }
+            state.in_flight.free_due(now) | std::mem::take(&mut state.frees)
+        };
+        if frees {
+            self.group.tell_free();
+        }
+        // What cannot be written pauses the timer.
+        let _ = self.end_locks(now).and_then(|()| self.write_dead_letters());
+        let state = self.state.lock();
+        let next = self.next_due(&state)?.max(self.now());
+        self.timer_at.store(next, Ordering::Relaxed);
+        Some(self.group.shared.instant(next))
+    }
+}
