@@ -291,6 +291,7 @@ impl ShareGroup {
                 }),
             }
         }
+        self.shared.log.add_lost_topics(&self.name, &mut topics);
         self.shared.coordinator.record_shared_topics(&self.name, topics)
     }
 

@@ -197,7 +197,8 @@ impl InFlight {
         let waiting = self.waiting.next_from(from).map(|(first, waiting)| (first, waiting.last));
         let held = self.held.next_from(from).map(|(first, held)| (first, held.last));
         let dead = self.dead.next_from(from).map(|(first, dead)| (first, dead.last));
-        let next = [free(&self.free), free(&self.suspects), waiting, held, dead].into_iter().flatten().min();
+        let blocked = self.keys.next_from(from).map(|offset| (offset, offset));
+        let next = [free(&self.free), free(&self.suspects), waiting, held, dead, blocked].into_iter().flatten().min();
         next.map(|(first, last)| (first.max(from), last))
     }
 

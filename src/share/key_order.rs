@@ -95,6 +95,11 @@ impl KeyOrder {
         self.behind.contains_key(&offset)
     }
 
+    /// Returns the first blocked offset at or after `from`.
+    pub(super) fn next_from(&self, from: Offset) -> Option<Offset> {
+        self.behind.range(from..).next().map(|(offset, _)| *offset)
+    }
+
     /// Number of records behind others.
     pub(super) fn len(&self) -> i64 {
         i64::try_from(self.behind.len()).unwrap_or(i64::MAX)

@@ -212,6 +212,7 @@ impl SharePartition {
         if frees {
             self.group.tell_free();
         }
+        shared.after_write();
         outcome
     }
 
