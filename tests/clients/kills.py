@@ -54,7 +54,7 @@ def kills_amid_everything(server: Server, name: str) -> None:
             if step % 3 != 1:
                 again(lambda: transactor.commit_transaction(PATIENCE))
                 committed.append(step)
-        except KafkaException as exception:  # A restart aborts what is open, and the producer has to be told.
+        except KafkaException as exception:  # Reported below: no restart may abort an open transaction.
             if not exception.args[0].txn_requires_abort():
                 raise
             interrupted.append(step)
@@ -73,7 +73,7 @@ def kills_amid_everything(server: Server, name: str) -> None:
         again(lambda: is_committed(left, len(committed)))
     assert read(server, plain) == list(range(10 * produced))
     assert read(server, left) == read(server, right) == committed
-    assert len(interrupted) <= KILLS, f"{KILLS} kills failed the transactions {interrupted}"
+    assert not interrupted, f"{KILLS} kills failed the transactions {interrupted}"
 
 
 def repeat_amid_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]:
