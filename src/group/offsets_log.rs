@@ -80,6 +80,10 @@ impl OffsetsLog {
             if partition.log().is_ok() && !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) {
                 return Err(error);
             }
+            tracing::error!(
+                "the groups in {} are unavailable, because their state is unreadable: {error}",
+                partition.name()
+            );
             self.failed.insert(partition.name().partition(), error);
         }
         Ok(pending)

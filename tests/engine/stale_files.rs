@@ -1,0 +1,173 @@
+//! Stale, incomplete and misplaced files: opening neither loses records because of them nor believes them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use thalweg::fetch::OffsetSpec;
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
+use thalweg::{BrokerConfig, CleanupPolicy, ProducerRecord, TopicConfig};
+
+use crate::support::{Store, all_values, fast, producer, send_each, tp};
+
+const CHECKPOINTS: [&str; 2] = ["thalweg-checkpoint", "thalweg-checkpoint.copy"];
+
+fn first_file(store: &Store, suffix: &str) -> PathBuf {
+    store.file(&format!("{:020}.{suffix}", 0))
+}
+
+/// Appends to a compacted topic, compacts it and closes. Returns the values that are left.
+fn append_and_compact(store: &Store, unique_key: &str) -> Vec<Vec<u8>> {
+    let broker = store.open();
+    let _ = broker.create_topic("t", 1, fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000));
+    let producer = producer(&broker);
+    for key in [unique_key].into_iter().chain(["common"; 40]) {
+        producer.send(ProducerRecord::new("t", key).key(key)).unwrap().wait().unwrap();
+    }
+    broker.compact_now().unwrap();
+    let values = all_values(&broker);
+    broker.close().unwrap();
+    values
+}
+
+#[test]
+fn stale_leftover_does_not_replace_a_newer_segment() {
+    for suffix in ["log.swap", "log.cleaned", "log.deleted"] {
+        let store = Store::new();
+        append_and_compact(&store, "first");
+        let stale = fs::read(first_file(&store, "log")).unwrap();
+        let expected = append_and_compact(&store, "second");
+        fs::write(first_file(&store, suffix), stale).unwrap();
+        assert_eq!(all_values(&store.open()), expected, "{suffix}");
+        assert!(!first_file(&store, suffix).exists(), "{suffix}");
+    }
+}
+
+#[test]
+fn only_copy_of_a_segment_is_kept_and_reported() {
+    for suffix in ["log.cleaned", "log.deleted"] {
+        let store = Store::new();
+        let expected = append_and_compact(&store, "first");
+        fs::rename(first_file(&store, "log"), first_file(&store, suffix)).unwrap();
+        let report = store.open().recovery().to_string();
+        assert!(report.contains("no segment holds its records"), "{report}");
+        fs::rename(first_file(&store, suffix), first_file(&store, "log")).unwrap();
+        assert_eq!(all_values(&store.open()), expected, "{suffix}");
+    }
+}
+
+#[test]
+fn only_copy_of_a_partition_is_kept_and_reported() {
+    let store = Store::new();
+    append_and_compact(&store, "first");
+    let renamed = store.dir.path().join(format!("t-0.{}-delete", "a".repeat(32)));
+    fs::rename(store.dir.path().join("t-0"), &renamed).unwrap();
+    assert!(store.open().recovery().damaged_files.iter().any(|damaged| damaged.file == renamed));
+    assert!(renamed.exists());
+}
+
+#[test]
+fn temporary_name_linked_to_a_live_file_does_not_destroy_it() {
+    let store = Store::new();
+    store.open_with_topic(1, fast()).close().unwrap();
+    let topic_file = store.dir.path().join("t.topic");
+    let before = fs::read(&topic_file).unwrap();
+    fs::hard_link(&topic_file, store.dir.path().join("thalweg.tmp")).unwrap();
+    store.open().create_topic("other", 1, fast()).unwrap();
+    assert_eq!(fs::read(&topic_file).unwrap(), before);
+}
+
+#[test]
+fn time_index_with_lost_entries_hides_no_record() {
+    const ENTRY_LEN: usize = 12;
+    for kept in [0, 1] {
+        let store = Store::new();
+        let broker = store.open_with_topic(1, fast().retention(None));
+        let producer = producer(&broker);
+        for offset in 0..100 {
+            let time = if offset == 30 { 9000 } else { 1000 + offset };
+            producer.send(ProducerRecord::new("t", &[0; 200]).timestamp(time)).unwrap().wait().unwrap();
+        }
+        broker.close().unwrap();
+        // The entry that a writer makes after it has forgotten the maximum.
+        let mut index = fs::read(first_file(&store, "timeindex")).unwrap();
+        index.truncate(kept * ENTRY_LEN);
+        index.extend(1099_i64.to_be_bytes().into_iter().chain(99_i32.to_be_bytes()));
+        fs::write(first_file(&store, "timeindex"), index).unwrap();
+        let found = store.open().partition(&tp(0)).unwrap().list_offset(OffsetSpec::Timestamp(9000)).unwrap();
+        assert_eq!(found.map(|found| found.offset), Some(30), "{kept} entries kept");
+    }
+}
+
+/// Rewrites a checkpoint as releases without the owner entries wrote it.
+fn without_owner(text: &str) -> String {
+    let entries: Vec<_> = text.lines().skip(2).take(7).collect();
+    let body = format!("0\n7\n{}\n", entries.join("\n"));
+    format!("{body}crc32 {:08x}\n", crc32fast::hash(body.as_bytes()))
+}
+
+/// Creates a closed log of 20 records with `value_len` bytes each, which starts at `log_start`.
+fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> Store {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, fast());
+    send_each(&broker, (0..20).map(|value| vec![value; value_len]));
+    broker.partition(&tp(0)).unwrap().delete_records(log_start).unwrap();
+    broker.close().unwrap();
+    for path in CHECKPOINTS.map(|name| store.file(name)).iter().filter(|_| !has_owner) {
+        fs::write(path, without_owner(&fs::read_to_string(path).unwrap())).unwrap();
+    }
+    store
+}
+
+#[test]
+fn checkpoint_of_another_log_hides_no_record() {
+    // Without an owner, the second copy or the positions of the batches expose it.
+    for (has_owner, value_len, files, left) in
+        [(true, 5, 1, 17), (true, 5, 2, 20), (false, 5, 1, 17), (false, 2, 2, 20)]
+    {
+        let (source, store) = (log_from(12, value_len, has_owner), log_from(3, 5, has_owner));
+        let broker = store.open();
+        assert!(broker.recovery().partitions[0].damaged_files.is_empty(), "{}", broker.recovery());
+        assert_eq!(all_values(&broker).len(), 17);
+        broker.close().unwrap();
+        for name in &CHECKPOINTS[..files] {
+            fs::copy(source.file(name), store.file(name)).unwrap();
+        }
+        let broker = store.open();
+        assert!(broker.recovery().to_string().contains("thalweg-checkpoint: "), "{}", broker.recovery());
+        assert_eq!(all_values(&broker).len(), left, "owner {has_owner}, {files} files");
+    }
+}
+
+#[test]
+fn checkpoint_stays_valid_when_its_directory_moves_to_another_topic() {
+    let (source, store) = (log_from(12, 5, true), log_from(0, 5, true));
+    fs::remove_file(source.file("thalweg-topic.copy")).unwrap();
+    fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
+    fs::rename(source.dir.path().join("t-0"), store.dir.path().join("t-0")).unwrap();
+    for _ in 0..2 {
+        assert_eq!(all_values(&store.open()).len(), 8);
+    }
+}
+
+#[test]
+fn interrupted_creation_of_a_dead_letter_topic_is_never_adopted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+    let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+    let queue = broker.queue("jobs").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    let job = queue.take(Duration::ZERO).unwrap().unwrap();
+    let began = disk.operations();
+    job.reject("invalid").wait().unwrap();
+    Background::of(&broker).run_timers();
+    let expected: TopicConfig = broker.topic("dlq.jobs").unwrap().config().clone();
+    for (at, survival) in (began..=disk.operations()).flat_map(|at| [(at, Survival::Nothing), (at, Survival::Entries)])
+    {
+        let after = tempfile::tempdir().unwrap();
+        disk.cut(&Cut { at, survival, seed: 0 }).write(&data, after.path()).unwrap();
+        let reopened = SimulatedDisk::new().open_broker(after.path(), BrokerConfig::new()).unwrap();
+        assert!(reopened.recovery().adopted.is_empty(), "{at}, {survival:?}");
+        assert!(reopened.topic("dlq.jobs").ok().is_none_or(|topic| *topic.config() == expected), "{at}, {survival:?}");
+    }
+}
