@@ -265,6 +265,19 @@ impl Stored {
         damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
     }
 
+    /// Returns whether the whole directory seems to have been copied from another partition of the same topic: both files name
+    /// `owner`, the segments fit, and the log start hides no record.
+    fn is_renumbered(&self, owner: &Owner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        for name in [CHECKPOINT_FILE, CHECKPOINT_COPY] {
+            if parse_file(disk, &dir.join(name))?.flatten().is_some_and(|other| other.owner != self.owner) {
+                return Ok(false);
+            }
+        }
+        Ok(Owner::of(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
+            && first_base(disk, dir)? == Some(self.checkpoint.log_start)
+            && !contradicts_segments(&self.checkpoint, disk, dir)?)
+    }
+
     /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
     ///
     /// The copy is durable before a deletion returns and before any segment is removed. So a higher start in the first file is
@@ -334,7 +347,7 @@ fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<FileState> {
     let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(FileState::Missing) };
     let Some(stored) = parsed else { return Ok(FileState::Damaged) };
     let is_own = match &stored.owner {
-        Some(owner) => owner.owns(disk, dir)?,
+        Some(owner) => owner.owns(disk, dir)? || stored.is_renumbered(owner, disk, dir)?,
         None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
     };
     Ok(if is_own { FileState::Valid(stored) } else { FileState::Foreign })

@@ -82,6 +82,7 @@ mod seek;
 mod share_troubles;
 mod shares;
 #[cfg(target_os = "linux")]
+mod stale_files;
 mod stats;
 mod store_full;
 mod takeover;

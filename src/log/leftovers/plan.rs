@@ -89,6 +89,7 @@ impl Planner<'_> {
             if let Some(damage) = swap.damage {
                 if base < self.plan.uncommitted_from {
                     self.plan.corrupt.get_or_insert((name.clone(), swap.end, damage));
+                    self.plan.replacements.push(swap.range()); // a read-only broker reports it when it is read
                 }
                 continue;
             }
