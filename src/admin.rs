@@ -5,8 +5,8 @@
 
 pub use crate::broker::{BrokerStats, Compacted, OffsetReset};
 pub use crate::check::{
-    DumpOptions, Finding, RepairOptions, RepairReport, RepairStep, Severity, Verification, dump, repair, verify,
-    verify_live,
+    DumpOptions, Finding, LostRecords, RepairOptions, RepairReport, RepairStep, Severity, Verification, dump, repair,
+    verify, verify_live,
 };
 pub use crate::group::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 pub use crate::log::{Cut, DamagedFile, PartitionRecovery};

@@ -14,7 +14,7 @@ impl Common {
 
     /// Opens the directory for writing, which nobody else may have done.
     pub(crate) fn write(&self) -> Result<Broker> {
-        self.check_is_there()?;
+        self.read()?; // an empty directory, such as an unmounted volume, must not become a data directory
         Ok(Broker::open(&self.dir)?)
     }
 

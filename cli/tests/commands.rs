@@ -173,6 +173,35 @@ fn damage_has_its_place_and_an_exit_code() {
     assert!(String::from_utf8(output.stderr).unwrap().contains("00000000000000000000.log"));
 }
 
+#[test]
+fn damaged_batch_fails_the_backup_until_the_default_repair_drops_it() {
+    let dir = Directory::new();
+    let backup = dir.path().join("backup");
+    let back_up = ["log", "checkpoint", backup.to_str().unwrap()];
+    std::fs::create_dir(dir.path().join("data")).unwrap();
+    assert_eq!(dir.complaint(&back_up).0, 1);
+    assert_eq!(std::fs::read_dir(dir.path().join("data")).unwrap().count(), 0);
+    for line in ["one\n", "two\n", "six\n"] {
+        dir.text(&["produce", "t"], line.as_bytes());
+    }
+    let log = dir.path().join("data/t-0/00000000000000000000.log");
+    let mut bytes = std::fs::read(&log).unwrap();
+    let second_value = bytes.len() / 3 * 2 - 2;
+    bytes[second_value] ^= 1;
+    std::fs::write(&log, bytes).unwrap();
+    assert_eq!((dir.complaint(&back_up).0, backup.exists()), (3, false));
+    assert!(dir.text(&["topics", "describe", "t", "--json"], b"").contains(r#""end":3"#));
+    let preview = dir.run_with(&["log", "repair"], b"");
+    assert_eq!(preview.status.code(), Some(3));
+    assert!(String::from_utf8(preview.stdout).unwrap().contains("1 record is lost, at offset 1"));
+    assert_eq!(dir.complaint(&["log", "repair", "--keep-damaged", "--execute"]).0, 3);
+    dir.text(&["log", "repair", "--execute"], b"");
+    assert_eq!(dir.text(&["consume", "t"], b""), "one\nsix\n");
+    dir.text(&back_up, b"");
+    std::fs::write(&log, b"").unwrap();
+    assert_eq!(dir.complaint(&["topics"]).0, 3, "the end is unknown");
+}
+
 /// As an application has it.
 fn open(dir: &Directory) -> thalweg::Broker {
     let config =

@@ -8,9 +8,12 @@ use uuid::Uuid;
 
 use super::directory::{DataDirectory, sync_parents};
 use crate::error::{Error, Result};
-use crate::log::copy_file;
+use crate::log::{Log, copy_file};
 use crate::sys::{Disk, OpenMode, SyncPoint};
-use crate::topic::{BACKUP_MARK, CLOCKS, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics};
+use crate::topic::{
+    BACKUP_MARK, CLOCKS, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics, parse_partition_dir,
+};
+use crate::types::TopicPartition;
 
 /// Copies what readers of `topics` see into `target`, which is a data directory then that was closed in order. It is built
 /// beside and renamed at the end, so that a crash leaves no copy that only looks whole.
@@ -24,6 +27,7 @@ pub(super) fn copy_directory(directory: &DataDirectory, topics: &Topics, target:
     let beside = beside(&target);
     check_replaceable(disk, &beside, &target)?;
     let copied = build(directory, topics, &beside).and_then(|report| {
+        verify_logs(directory, &beside)?;
         rename(disk, &beside, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
         sync_parents(disk, &target)?;
         Ok(report)
@@ -141,6 +145,17 @@ fn build(directory: &DataDirectory, topics: &Topics, beside: &Path) -> Result<Ch
     Ok(report)
 }
 
+/// Verifies the checksums of all copied logs. Neither opening nor copying a log reads its finished segments.
+fn verify_logs(directory: &DataDirectory, copy: &Path) -> Result<()> {
+    let disk = &*directory.disk;
+    for name in disk.names(copy).map_err(|error| Error::io("list", copy, error))? {
+        let Some((topic, number)) = parse_partition_dir(&name) else { continue };
+        let verified = Log::verify_copy(disk, &copy.join(&name), &directory.path.join(&name));
+        verified.map_err(|error| error.in_partition(&TopicPartition::new(topic, number)))?;
+    }
+    Ok(())
+}
+
 fn sync(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.open(path, OpenMode::Write)?.sync(SyncPoint::Backup)
 }
@@ -157,7 +172,7 @@ mod tests {
     use crate::sync::{Arc, Ordering};
     use crate::sys::{Faults, FaultyDisk};
     use crate::topic::OFFSETS_TOPIC;
-    use crate::types::{Offset, TopicPartition};
+    use crate::types::Offset;
 
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
         let disk = FaultyDisk::default();

@@ -299,6 +299,7 @@ impl Broker {
     ///
     /// # Errors
     ///
+    /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if a batch is corrupt or missing. The call reads every copied batch.
     /// - [`Io`](crate::ErrorKind::Io) if `target` exists and is not empty, and for other errors of the operating system.
     /// - The error of a topic or partition that is not open or rejects appends, because the copy would be incomplete without it.
     /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` is inside the data directory, or is a mount point.

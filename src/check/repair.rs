@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::closed_directory::ClosedDirectory;
@@ -17,11 +18,12 @@ use crate::types::{Offset, TopicPartition};
 /// files are removed.
 ///
 /// ```
-/// let options = thalweg::RepairOptions::new().dry_run(true).cut_damage(true);
+/// let options = thalweg::RepairOptions::new().dry_run(true).drop_damaged(true);
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct RepairOptions {
     pub(super) dry_run: bool,
+    pub(super) drop_damaged: bool,
     pub(super) cut_damage: bool,
     pub(super) accept_loss: bool,
     pub(super) rebuild_topics: bool,
@@ -40,10 +42,28 @@ impl RepairOptions {
         self
     }
 
+    /// Whether to drop the batches that cannot be read, and keep all others at their offsets. This is the recommended repair
+    /// for corrupt batches.
+    ///
+    /// The dropped bytes move to `.corrupt` files next to the log, and [`RepairReport::lost`] lists their offsets. Readers skip
+    /// these offsets as they skip compacted ones, and no later record gets them. A damaged segment is rewritten, which needs free
+    /// space for one copy of it.
+    ///
+    /// A lost transaction marker is restored if its outcome can be established. Otherwise the transaction is aborted, and the
+    /// report says so.
+    ///
+    /// Together with [`accept_loss`](RepairOptions::accept_loss), the offsets of missing segments are skipped in the same way.
+    /// [`cut_damage`](RepairOptions::cut_damage) then applies only to damage that cannot be dropped. The option has no effect on a
+    /// partition that is named in [`truncate_to`](RepairOptions::truncate_to).
+    pub fn drop_damaged(mut self, drop_damaged: bool) -> Self {
+        self.drop_damaged = drop_damaged;
+        self
+    }
+
     /// Whether to end a log at the first batch that does not hold, where opening refuses to. Everything from there on
-    /// goes to `.corrupt` files beside the log, whole batches behind the damage included, since the offsets of a log
-    /// have no hole; a copy of what can still be read has to be made before. The leader epoch is raised, so that a
-    /// client can see that records were replaced.
+    /// goes to `.corrupt` files beside the log, including intact batches after the damage, which
+    /// [`drop_damaged`](RepairOptions::drop_damaged) would keep. The leader epoch is raised, so that a client can see that
+    /// records were replaced.
     pub fn cut_damage(mut self, cut_damage: bool) -> Self {
         self.cut_damage = cut_damage;
         self
@@ -84,6 +104,30 @@ pub struct RepairStep {
     pub what: String,
 }
 
+/// A range of records that a repair removed from a log, or would remove.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LostRecords {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The offsets. The range is never empty.
+    pub offsets: Range<Offset>,
+    /// The number of records, including transaction markers that could not be restored.
+    pub count: u64,
+    /// Whether `count` is exact. It is an upper bound in a compacted log, and at the end of a log that was not closed cleanly.
+    pub is_exact: bool,
+}
+
+impl fmt::Display for LostRecords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bound = if self.is_exact { "" } else { "at most " };
+        match self.offsets.end.saturating_sub(1) {
+            last if last == self.offsets.start => write!(f, "{bound}1 record is lost, at offset {last}"),
+            last => write!(f, "{bound}{} records are lost, at offsets {} to {last}", self.count, self.offsets.start),
+        }
+    }
+}
+
 /// What [`repair`] did. `Display` gives a few lines for a person.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -94,12 +138,19 @@ pub struct RepairReport {
     pub steps: Vec<RepairStep>,
     /// What is wrong and stays so, because the options do not allow to repair it or because it cannot be repaired.
     pub left: Vec<RepairStep>,
+    /// The records that [`drop_damaged`](RepairOptions::drop_damaged) or a cut removed, or would remove, by partition and offset.
+    pub lost: Vec<LostRecords>,
 }
 
 impl fmt::Display for RepairReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let done = if self.dry_run { "would be done" } else { "done" };
         write!(f, "{} steps {done}, {} problems left", self.steps.len(), self.left.len())?;
+        if !self.lost.is_empty() {
+            let bound = if self.lost.iter().all(|lost| lost.is_exact) { "" } else { "at most " };
+            let count = self.lost.iter().fold(0, |count: u64, lost| count.saturating_add(lost.count));
+            write!(f, "; records {}: {bound}{count}", if self.dry_run { "that would be lost" } else { "lost" })?;
+        }
         for (label, steps) in [("", &self.steps), ("left: ", &self.left)] {
             for step in steps {
                 write!(f, "\n  {label}{}: {}", step.file.display(), step.what)?;
@@ -199,6 +250,11 @@ impl Repairing<'_> {
         let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
         self.report.steps.push(step);
         Ok(!self.options.dry_run)
+    }
+
+    /// Records the loss that the latest step causes.
+    pub(super) fn lose(&mut self, lost: Option<LostRecords>) {
+        self.report.lost.extend(lost);
     }
 
     /// Notes something that stays as it is.

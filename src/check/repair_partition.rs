@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 
 use super::classify::{is_of_replacement, segments};
 use super::finding::Severity;
-use super::repair::Repairing;
+use super::repair::{LostRecords, Repairing};
+use super::repair_batches::BatchRepair;
 use super::repair_log::LogDir;
 use super::segment_walk::{SegmentWalk, WalkPlace, walk_segment};
 use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs};
-use crate::segment::{End, ScanOffsets, SegmentFile, scan, segment_path};
+use crate::segment::{End, ScanOffsets, SegmentFile, holds_batch_behind, scan, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
@@ -71,7 +72,17 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if self.segments.is_empty() {
             return self.repair_empty();
         }
-        let Some(survey) = self.survey()? else { return Ok(()) };
+        let (dir, name, segments) = (self.dir.clone(), self.name.clone(), self.segments.clone());
+        let mut batches = BatchRepair::new(LogDir { disk, dir: &dir }, &name, &segments, self.checkpoint);
+        let drops = self.repairing.options.drop_damaged && self.asked_end().is_none();
+        let Some(mut survey) = self.survey(drops.then_some(&mut batches))? else { return Ok(()) };
+        if !batches.carry_out(self.repairing)? {
+            if !self.repairing.options.cut_damage {
+                return Ok(());
+            }
+            let Some(undropped) = self.survey(None)? else { return Ok(()) };
+            survey = undropped;
+        }
         if let Some(plan) = self.plan(&survey)? {
             self.carry_out(&survey, plan)?;
         }
@@ -108,8 +119,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     /// Walks the segments up to the first that is damaged or does not lead to the next, and removes index files that are
-    /// wrong. `None` if one cannot be read, which is left as it is.
-    fn survey(&mut self) -> Result<Option<Survey>> {
+    /// wrong. `None` if one cannot be read, which is left as it is. A segment that `batches` can repair counts as intact.
+    fn survey(&mut self, mut batches: Option<&mut BatchRepair<'_>>) -> Result<Option<Survey>> {
         let mut survey: Option<Survey> = None;
         for (at, (base, len)) in self.segments.clone().into_iter().enumerate() {
             let path = segment_path(&self.dir, base, SegmentFile::Log);
@@ -130,6 +141,15 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             let Ok(found) = self
                 .judge()
                 .look_at(walk.found.damage, (end.offset, next), self.is_walked(at), || Ok::<_, Infallible>(false));
+            if let Some(batches) = batches.as_deref_mut() {
+                let planned = self.plan_drop(batches, at, &walk, found);
+                if let Some(end) =
+                    planned.map_err(|error| self.refused("search for intact batches in", &path, error))?
+                {
+                    survey = Some(Survey { last: at, end, damage: None });
+                    continue;
+                }
+            }
             let damage = found.filter(|found| *found != Found::Short).map(|found| match (walk.found.damage, next) {
                 (None, Some(next)) => {
                     (found, format!("the segment ends at offset {}, the next one begins at {next}", end.offset))
@@ -144,6 +164,43 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             }
         }
         Ok(survey)
+    }
+
+    /// Plans to drop the unreadable batches of segment number `at`, if it has any, and returns its end.
+    fn plan_drop(
+        &self,
+        batches: &mut BatchRepair<'_>,
+        at: usize,
+        walk: &SegmentWalk,
+        found: Option<Found>,
+    ) -> io::Result<Option<End>> {
+        let (base, len) = self.segments.get(at).copied().unwrap_or_default();
+        let place = self.judge().place(walk.found.next_offset, at + 1 == self.segments.len());
+        let is_damaged = match found {
+            None => walk.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
+            Some(Found::Damaged) => true,
+            Some(found) if !self.is_walked(at) || !Judge::is_cut(found, place) => true,
+            // Recovery removes an incomplete write. With intact batches after it, it is a damaged length instead.
+            Some(_) => {
+                let file = self.disk().open(&self.segment_path(at), OpenMode::Read)?;
+                let range = (walk.found.valid_end, FilePos::try_from(len).unwrap_or(FilePos::MAX));
+                holds_batch_behind(&*file, range, (base, walk.found.next_offset))?
+            }
+        };
+        if is_damaged { batches.plan(at, self.repairing.options.accept_loss) } else { Ok(None) }
+    }
+
+    /// The records that a cut at `end` removes, as far as the checkpoint and the survey know the end of the log.
+    fn lost_from(&self, end: Offset, survey: &Survey) -> Option<LostRecords> {
+        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(survey.end.offset);
+        let (base, len) = self.segments.last().copied().unwrap_or_default();
+        let is_known = survey.damage.is_none()
+            || self.checkpoint.is_some_and(|known| (known.active_base, u64::from(known.active_size)) == (base, len));
+        // Past the checkpoint, allow one record per byte.
+        let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
+        let count = u64::try_from(log_end - end).ok().filter(|count| *count > 0)?;
+        let is_exact = is_known && self.judge().gaps_below() <= end;
+        Some(LostRecords { partition: self.name.clone(), offsets: end..log_end, count, is_exact })
     }
 
     /// Walks one segment as the device has it: a page that a failed sync left in the cache is no evidence.
@@ -208,7 +265,13 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Some(Plan::Cut { segment: survey.last, end: survey.end, why });
         }
         let path = self.segment_path(survey.last);
-        self.leave(&path, &format!("{why}; the option to cut at damage ends the log there"));
+        let keeping = match found {
+            Found::Gap => {
+                "the option to drop damaged batches, with the option to accept the loss, keeps all other records"
+            }
+            _ => "the option to drop damaged batches keeps all other records",
+        };
+        self.leave(&path, &format!("{why}; {keeping}; the option to cut at damage ends the log there"));
         None
     }
 
@@ -301,11 +364,14 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             Plan::Restart { offset, why } => self.restart(offset, &why),
             Plan::Cut { segment, end, why } => {
                 let path = self.segment_path(segment);
+                let lost = self.lost_from(end.offset, survey);
                 let what = format!(
                     "{why}: the log ends at offset {} from now on, what was behind is kept in .corrupt files, and a new \
-                     leader epoch begins",
-                    end.offset
+                     leader epoch begins{}",
+                    end.offset,
+                    lost.as_ref().map(|lost| format!("; {lost}")).unwrap_or_default()
                 );
+                self.repairing.lose(lost);
                 if !self.step(&path, what)? {
                     return Ok(());
                 }

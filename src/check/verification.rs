@@ -26,6 +26,9 @@ pub struct Verification {
     pub records: u64,
     /// Bytes of all segments, damaged ones included.
     pub bytes: u64,
+    /// Whether a segment has corrupt batches. [`RepairOptions::drop_damaged`](crate::RepairOptions::drop_damaged) is the
+    /// recommended repair for them.
+    pub has_unreadable_batches: bool,
 }
 
 impl Verification {
@@ -75,10 +78,16 @@ impl fmt::Display for Verification {
         let (notes, others): (Vec<_>, Vec<_>) =
             self.findings.iter().partition(|finding| finding.severity == Severity::Note);
         others.iter().chain(notes.iter().take(NOTES_SHOWN)).try_for_each(|finding| write!(f, "\n  {finding}"))?;
-        match notes.len().checked_sub(NOTES_SHOWN) {
-            Some(more) if more > 0 => write!(f, "\n  and {more} notes more"),
-            _ => Ok(()),
+        if let Some(more @ 1..) = notes.len().checked_sub(NOTES_SHOWN) {
+            write!(f, "\n  and {more} notes more")?;
         }
+        if self.has_unreadable_batches {
+            f.write_str(
+                "\nrecommended repair: drop only the unreadable batches, which keeps all other records at their offsets; \
+                 `thalweg log repair` previews it, and `RepairOptions::drop_damaged` selects it",
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -87,6 +87,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
             verification.batches += found.batches;
             verification.records += found.records;
             verification.bytes += found.bytes;
+            verification.has_unreadable_batches |= found.has_unreadable_batches && !suspects.is_empty();
             verification.findings.extend(suspects.into_iter().map(|(finding, ..)| finding));
             return;
         }
@@ -122,6 +123,7 @@ fn check(
     let leads_on = end == next || end < next && next <= gaps_below;
     let what = match walk.found.damage {
         Some(damage) if damage != Damage::Zeros || !leads_on => {
+            found.has_unreadable_batches = true;
             format!("{damage}; the rest of the segment was not looked at")
         }
         _ if !leads_on => format!("the segment ends at offset {end}, the next one begins at {next}"),

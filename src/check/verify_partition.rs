@@ -261,6 +261,8 @@ impl PartitionCheck<'_> {
         let mut walk = walked.map_err(|error: io::Error| format!("could not read: {error}"))?;
         self.verification.batches += walk.found.batches;
         self.verification.records += walk.records;
+        self.verification.has_unreadable_batches |=
+            walk.batch_findings.iter().any(|found| found.severity == Severity::Error);
         walk.batch_findings.drain(..).for_each(|finding| self.find(finding));
         for mut finding in walk.index_findings.drain(..) {
             if !self.place.clean {
@@ -304,6 +306,7 @@ impl PartitionCheck<'_> {
                 Severity::Warning => format!("{damage}; the next open cuts {bytes} bytes off"),
                 _ => format!("{damage}; {bytes} bytes of the segment cannot be read from here on"),
             };
+            self.verification.has_unreadable_batches |= severity == Severity::Error || found == Some(Found::Damaged);
             if let Some(behind) = behind {
                 what.push_str(&format!("; a whole batch follows at byte {behind}"));
             }

@@ -159,7 +159,9 @@ pub(super) fn describe<F: FnOnce() -> TopicNames>(
 pub(super) fn compare(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
     let Ok(partition) = partition else { return };
     offset.committed.take_if(|committed| committed.check_topic(&offset.partition, partition.topic_id()).is_err());
-    (offset.start, offset.end) = (partition.log_start().ok(), partition.high_watermark().ok());
+    // Where corrupt data hides the end, no end is better than one that is too small.
+    let end = partition.check_end().and_then(|()| partition.high_watermark());
+    (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
 }
 
 /// Generation, assignor and members of a group.

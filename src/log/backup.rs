@@ -19,13 +19,14 @@ use std::io;
 use std::path::Path;
 
 use super::checkpoint::Checkpoint;
+use super::decision::Judge;
 use super::log::Log;
 use super::producer_snapshot::{encode_snapshot, snapshot_name};
 use super::producer_state::ProducerStates;
 use super::side_file::copy_file;
 use super::view::View;
-use crate::error::{Error, Result};
-use crate::segment::{End, Segment, SegmentFile, segment_path};
+use crate::error::{Error, ErrorKind, Result};
+use crate::segment::{End, ScanOffsets, Segment, SegmentFile, scan_whole, segment_path};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset};
@@ -60,6 +61,40 @@ impl Log {
         self.seal_rolled()?;
         let recovery_point = self.housekeeping.recovery_point();
         self.copy_latest(self.view.load_full(), recovery_point, target)
+    }
+
+    /// Verifies every batch of the copy of a log in `dir`. `source` is the directory of the original, which the error names.
+    ///
+    /// # Errors
+    ///
+    /// `CorruptRecord` at the first batch that is corrupt or missing, or an error of the operating system.
+    pub(crate) fn verify_copy(disk: &dyn Disk, dir: &Path, source: &Path) -> Result<()> {
+        let refused = |error| Error::io("verify the backup in", dir, error);
+        let checkpoint = Checkpoint::load(disk, dir).map_err(refused)?.0;
+        let judge = Judge(checkpoint);
+        let mut bases: Vec<_> =
+            disk.names(dir).map_err(refused)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
+        bases.sort_unstable();
+        for (at, base) in bases.iter().copied().enumerate().skip(judge.count_below_start(bases.iter().copied())) {
+            let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(refused)?;
+            let len = FilePos::try_from(file.len().map_err(refused)?).unwrap_or(FilePos::MAX);
+            let offsets = ScanOffsets { base, from: base, gaps_below: judge.gaps_below() };
+            let found = scan_whole(&*file, (0, len), offsets, |_, _| {}).map_err(refused)?;
+            let (offset, next) = (found.next_offset, bases.get(at + 1).copied().unwrap_or(judge.vouched_for()));
+            let damage = match found.damage {
+                Some(damage) => damage.to_string(),
+                None if judge.leads_to(offset, next) => continue,
+                None => format!("the segment ends at offset {offset} instead of {next}"),
+            };
+            let reason = format!(
+                "{damage}; no backup was made: repair the directory first, or copy its files while it is closed"
+            );
+            let error = Error::new(ErrorKind::CorruptRecord { offset, reason });
+            return Err(error
+                .at_file(&segment_path(source, base, SegmentFile::Log))
+                .at_file_pos(u64::from(found.valid_end)));
+        }
+        Ok(())
     }
 
     /// Copies what `view` shows, or, if segments of it are gone, what a later one does. Each time the log begins later, so

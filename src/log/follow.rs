@@ -73,6 +73,11 @@ impl Log {
         log.following = Some(Following { follower, known, identity }.into());
         log.fail(Error::illegal_state("the directory was opened for reading only"));
         log.refresh()?;
+        if let Err(error) = log.check_end() {
+            tracing::warn!(
+                "the end of the partition is unknown, and only the records before the damage are shown: {error}"
+            );
+        }
         Ok(log)
     }
 
@@ -120,7 +125,7 @@ impl Log {
         let found = list(&self.place)?;
         let view = self.view.load_full();
         if ids(&found) == following.known && !following.is_outgrown(&found) {
-            catch_up(&self.place, &mut following.follower)?;
+            catch_up(&self.place, &mut following.follower, checkpoint)?;
         } else {
             let ((view, follower), known, gaps_below) =
                 Looking::look_until_it_holds(&self.place, Some((&view, following)))?;
@@ -129,7 +134,7 @@ impl Log {
             following.known = known;
             match follower {
                 Some(follower) => following.follower = follower,
-                None => catch_up(&self.place, &mut following.follower)?,
+                None => catch_up(&self.place, &mut following.follower, checkpoint)?,
             }
             self.view.allow_gaps_below(gaps_below); // before the segments that have them
             self.view.replace(&self.writer.lock(), view);
@@ -221,7 +226,7 @@ impl Looking<'_> {
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
         let mut follower = SegmentFollower::new(self.place.segment(last.id.base), capacity, durable_below)
             .map_err(|error| refused(self.place, last.id.base, error))?;
-        catch_up(self.place, &mut follower)?;
+        catch_up(self.place, &mut follower, self.checkpoint)?;
         Ok((View::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
 
@@ -256,8 +261,9 @@ impl Looking<'_> {
 }
 
 /// Shows what was appended by now. Of a topic with durability `fsync` it is made durable first.
-fn catch_up(place: &LogPlace, follower: &mut SegmentFollower) -> Result<()> {
+fn catch_up(place: &LogPlace, follower: &mut SegmentFollower, checkpoint: Option<Checkpoint>) -> Result<()> {
     let base = follower.segment().base();
+    follower.set_durable_end(checkpoint.filter(|known| known.active_base == base).and_then(|known| known.anchor()));
     follower.catch_up(shows_durable_only(place)).map_err(|error| refused(place, base, error))
 }
 

@@ -83,11 +83,9 @@ mod validate_tests;
 mod varint;
 
 pub(crate) use batch::{Batch, Batches};
-#[cfg(any(test, feature = "simulation"))]
-pub(crate) use builder::BatchFields;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use builder::seal;
-pub(crate) use builder::{BatchBuilder, assign, stamp_log_append_time, store};
+pub(crate) use builder::{BatchBuilder, BatchFields, assign, stamp_log_append_time, store};
 pub(crate) use compress::{InflateBuffer, Inflater};
 pub(crate) use control::{ControlType, EndTransaction, ProducerEpoch};
 pub(crate) use crc::crc32c;
@@ -98,6 +96,7 @@ pub use record::{Header, Headers, Record};
 pub(crate) use stream::{AT_ONCE, RecordStream};
 pub(crate) use thin::{Thinned, Thinner, Thinning};
 pub(crate) use validate::{Rejection, Rules, validate};
+pub(crate) use varint::read_varlong;
 
 #[cfg(test)]
 mod golden;

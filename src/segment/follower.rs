@@ -6,11 +6,12 @@ use super::end::End;
 use super::headers::before_damage;
 use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
-use super::reader::SegmentReader;
+use super::offset_index::OffsetIndex;
+use super::reader::{SegmentReader, follows};
 use super::scan::{ScanOffsets, announces_batch, holds_batch_behind, scan_whole};
 use super::segment::{Segment, SegmentPlace};
 use crate::sync::Arc;
-use crate::sys::{FollowedFile, SyncPoint, is_sync_refused};
+use crate::sys::{FollowedFile, OpenMode, SyncPoint, is_sync_refused};
 use crate::types::{FilePos, Offset};
 
 /// A segment that another process appends to, and what shows its appends. There is one at a time.
@@ -21,11 +22,13 @@ pub(crate) struct SegmentFollower {
     file: FollowedFile,
     indexer: Indexer,
     /// Bytes whose batches are in the indexes: they can be ahead of what is shown, if something failed in between.
-    indexed: FilePos,
+    indexed: End,
     /// Whether the name of the file is known to be durable.
     entry_synced: bool,
     /// The owner has made the records below it durable.
     durable_below: Offset,
+    /// A position in the file up to which the owner has made everything durable. What does not hold before it is damage.
+    durable_end: Option<End>,
 }
 
 impl SegmentFollower {
@@ -43,7 +46,21 @@ impl SegmentFollower {
         files.followed = true;
         segment.reader.store(Some(Arc::clone(&reader)));
         let segment = Arc::new(segment);
-        Ok(SegmentFollower { segment, reader, file, indexer, indexed: 0, entry_synced: false, durable_below })
+        Ok(SegmentFollower {
+            segment,
+            reader,
+            file,
+            indexer,
+            indexed: end,
+            entry_synced: false,
+            durable_below,
+            durable_end: None,
+        })
+    }
+
+    /// Records where the owner's checkpoint places the durable end. Damage before it does not hide the batches after it.
+    pub(crate) fn set_durable_end(&mut self, end: Option<End>) {
+        self.durable_end = end;
     }
 
     /// The segment.
@@ -76,11 +93,16 @@ impl SegmentFollower {
         let (from, place) = (self.segment.written(), &self.segment.place);
         let file = self.file.file();
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
-        if len <= from.file_pos || !announces_batch(file, from.file_pos)? {
+        let durable_end = self.durable_end.filter(|end| from.file_pos < end.file_pos && end.file_pos <= len);
+        if len <= from.file_pos || (durable_end.is_none() && !announces_batch(file, from.file_pos)?) {
             return Ok(());
         }
         let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };
-        let found = scan_whole(file, (from.file_pos, len), offsets, |_, _| {})?;
+        let mut found = scan_whole(file, (from.file_pos, len), offsets, |_, _| {})?;
+        if let Some(end) = durable_end.filter(|end| found.valid_end < end.file_pos && found.next_offset < end.offset) {
+            // The damaged batches are shown as the owner shows them: reading them fails.
+            found = scan_whole(file, (end.file_pos, len), ScanOffsets { from: end.offset, ..offsets }, |_, _| {})?;
+        }
         if found.valid_end == from.file_pos {
             return Ok(());
         }
@@ -97,13 +119,50 @@ impl SegmentFollower {
         self.file.publish(found.valid_end)?;
         let end = End { offset: found.next_offset, file_pos: found.valid_end };
         // Last, so that an error above leaves nothing half done; one in here is made up for the next time.
-        let (indexes, mut headers) = (self.reader.indexes()?, self.reader.headers(end));
-        while let Some(batch) = before_damage(headers.at(self.indexed))? {
-            self.indexer.note(place.base, self.indexed, batch, indexes);
-            self.indexed += batch.size() as FilePos;
-        }
-        self.segment.written.raise(place.base, end);
+        self.index_up_to(end)?;
+        self.segment.written.raise(self.segment.base(), end);
         self.segment.show(end);
         Ok(())
     }
+
+    /// Indexes the batches before `end`. After a damaged header, it continues at the next known batch boundary.
+    fn index_up_to(&mut self, end: End) -> io::Result<()> {
+        let place = &self.segment.place;
+        let (indexes, mut headers) = (self.reader.indexes()?, self.reader.headers(end));
+        while self.indexed.file_pos < end.file_pos {
+            let End { offset, file_pos } = self.indexed;
+            let batch = before_damage(headers.at(file_pos))?;
+            if let Some(batch) =
+                batch.filter(|batch| follows(batch, offset, place.gaps_below) && batch.next_offset() <= end.offset)
+            {
+                self.indexer.note(place.base, file_pos, batch, indexes);
+                self.indexed = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                continue;
+            }
+            let stored = stored_index(place, end.file_pos).and_then(|index| index.entry_from(file_pos + 1));
+            let indexed = match stored {
+                Some(entry) => before_damage(headers.at(entry.file_pos))?
+                    .filter(|batch| {
+                        batch.last_offset() == place.base.saturating_add(Offset::from(entry.relative_offset))
+                    })
+                    .map(|batch| End { offset: batch.base_offset(), file_pos: entry.file_pos }),
+                None => None,
+            };
+            let known = indexed.into_iter().chain(self.durable_end);
+            self.indexed =
+                known.filter(|known| file_pos < known.file_pos).min_by_key(|known| known.file_pos).unwrap_or(end);
+            // Look-ups cannot walk across the damage, so the next batch needs an entry.
+            self.indexer.note_end(indexes);
+            self.indexer = Indexer::resume(place.index_interval, indexes, FilePos::MAX);
+        }
+        Ok(())
+    }
+}
+
+/// Reads the owner's offset index, if it is usable for a segment of `len` bytes.
+fn stored_index(place: &SegmentPlace, len: FilePos) -> Option<OffsetIndex> {
+    let file = place.disk.open(&place.path(SegmentFile::OffsetIndex), OpenMode::Read).ok()?;
+    let mut bytes = vec![0; usize::try_from(file.len().ok()?.min(u64::from(len))).ok()?];
+    let read = file.read_at(&mut bytes, 0).ok()?;
+    OffsetIndex::from_bytes(bytes.get(..read)?, len)
 }

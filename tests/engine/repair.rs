@@ -7,6 +7,8 @@ use thalweg::{Broker, ErrorKind, FetchOptions, Offset, RepairOptions, RepairRepo
 
 use crate::support::{Store, consumer, fast, send_each, tp};
 
+mod dropping;
+
 const COUNT: i64 = 60;
 
 /// The value of the record at an offset.

@@ -222,6 +222,10 @@ impl Consume {
                 if self.partition.is_none_or(|wanted| wanted == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
                     let offset = self.start().offset(&partition)?;
+                    // Corrupt data that hides the end would make this start wrong, or unreachable.
+                    if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
+                        partition.check_end()?;
+                    }
                     places.push((partition, offset));
                 }
             }

@@ -171,6 +171,9 @@ fn plan(
         None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
     };
     check_some(group, &partitions)?;
+    for partition in &partitions {
+        broker.partition(partition)?.check_end()?;
+    }
     Ok(broker.plan_group_offsets(group, &partitions, to)?)
 }
 
@@ -201,7 +204,8 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
 }
 
 fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
-    let group: GroupDescription = common.read()?.group(name)?;
+    let broker = common.read()?;
+    let group: GroupDescription = broker.group(name)?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]);
     for offset in &group.offsets {
         let committed = offset.committed.as_ref().map(|committed| committed.offset());
@@ -216,6 +220,11 @@ fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
     }
     if !common.json {
         table.print(out)?;
+    }
+    // An end is missing if its topic was deleted, or if corrupt data hides it.
+    let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
+    for partition in without_end.filter_map(|offset| broker.partition(&offset.partition).ok()) {
+        partition.check_end()?;
     }
     Ok(())
 }

@@ -42,6 +42,12 @@ enum LogCommand {
         /// Do it
         #[arg(long)]
         execute: bool,
+        /// Drop unreadable batches and keep all others at their offsets (the default without --cut-damage and --accept-loss)
+        #[arg(long)]
+        drop_damaged: bool,
+        /// Leave unreadable batches in place
+        #[arg(long, conflicts_with_all = ["drop_damaged", "cut_damage"])]
+        keep_damaged: bool,
         /// Cut logs at the first damage, with all that follows
         #[arg(long)]
         cut_damage: bool,
@@ -96,11 +102,13 @@ impl Log {
                     return Err(Failure::Damage(None));
                 }
             }
-            LogCommand::Repair { execute, cut_damage, accept_loss, rebuild_topics } => {
-                let options = RepairOptions::new().dry_run(!execute).cut_damage(*cut_damage);
+            LogCommand::Repair { execute, drop_damaged, keep_damaged, cut_damage, accept_loss, rebuild_topics } => {
+                let drops = *drop_damaged || !(*keep_damaged || *cut_damage || *accept_loss);
+                let options = RepairOptions::new().dry_run(!execute).drop_damaged(drops).cut_damage(*cut_damage);
                 let options = options.accept_loss(*accept_loss).rebuild_topics(*rebuild_topics);
                 let report = repair(&common.dir, &options)?;
                 let options = [
+                    ("the option to drop damaged batches", "--drop-damaged"),
                     ("the option to cut at damage", "--cut-damage"),
                     ("the option to accept the loss", "--accept-loss"),
                     ("the option to rebuild topics", "--rebuild-topics"),
@@ -110,7 +118,8 @@ impl Log {
                 if !execute {
                     writeln!(out, "nothing was changed: --execute does it")?;
                 }
-                if !report.left.is_empty() {
+                // A preview still reports the damage that it would drop.
+                if !report.left.is_empty() || (drops && !execute && !report.lost.is_empty()) {
                     out.flush()?;
                     return Err(Failure::Damage(None));
                 }
@@ -125,10 +134,19 @@ impl Log {
             LogCommand::Checkpoint { target } => {
                 let broker = common.write()?;
                 let copied = broker.checkpoint(target);
+                let recovery = broker.recovery();
+                let has_lost = recovery.partitions.iter().any(|partition| {
+                    partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
+                });
+                let loss = has_lost.then(|| format!("the backup lacks corrupt data that recovery removed: {recovery}"));
                 broker.close()?;
                 let copied = copied?;
                 let bytes = bytes_text(copied.copied_bytes + copied.linked_bytes);
                 writeln!(out, "{} topics, {bytes}, in {}", copied.topics, target.display())?;
+                if loss.is_some() {
+                    out.flush()?;
+                    return Err(Failure::Damage(loss));
+                }
             }
         }
         out.flush()?;

@@ -189,6 +189,8 @@ impl Topics {
 struct Held {
     records: i64,
     bytes: u64,
+    /// The error of the first partition whose end is hidden by corrupt data.
+    damage: Option<thalweg::Error>,
 }
 
 fn partitions<'a>(
@@ -199,11 +201,12 @@ fn partitions<'a>(
 }
 
 fn held(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Result<Held> {
-    let mut held = Held { records: 0, bytes: 0 };
+    let mut held = Held { records: 0, bytes: 0, damage: None };
     for partition in partitions(broker, topic) {
         let partition = partition?;
         held.records += partition.high_watermark()? - partition.log_start()?;
         held.bytes += partition.size()?;
+        held.damage = held.damage.or(partition.check_end().err());
     }
     Ok(held)
 }
@@ -221,6 +224,7 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
                 continue;
             }
         };
+        failure = failure.or(held.damage.map(Failure::from));
         if common.json {
             let (name, is_internal) = (topic.name(), topic.is_internal());
             let line = json!({"topic": name, "partitions": topic.partitions(), "internal": is_internal,
@@ -242,11 +246,12 @@ fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
     let defaults = TopicConfig::new().to_properties();
     let settings: Vec<_> = topic.config().to_properties().into_iter().filter(|pair| !defaults.contains(pair)).collect();
     let mut table = Table::new(&["PARTITION", "FIRST", "END", "SIZE"]);
-    let mut described = Vec::new();
+    let (mut described, mut checked) = (Vec::new(), Ok(()));
     for partition in partitions(&broker, &topic) {
         let partition = partition?;
         let (number, first) = (partition.name().partition(), partition.log_start()?);
         let (end, bytes) = (partition.high_watermark()?, partition.size()?);
+        checked = checked.and(partition.check_end());
         described.push(json!({"partition": number, "first": first, "end": end, "bytes": bytes}));
         table.row([number.to_string(), first.to_string(), end.to_string(), bytes_text(bytes)]);
     }
@@ -254,11 +259,11 @@ fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
         let settings: serde_json::Map<_, _> =
             topic.config().to_properties().into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
         writeln!(out, "{}", json!({"topic": name, "partitions": described, "settings": settings}))?;
-        return Ok(());
+        return Ok(checked?);
     }
     table.print(out)?;
     for (key, value) in settings {
         writeln!(out, "{key}={value}")?;
     }
-    Ok(())
+    Ok(checked?)
 }

@@ -153,6 +153,14 @@ impl Log {
             let active = &writer.active;
             let opened = active.writer(self.room()).map_err(|error| self.not_opened(active, error))?;
             writer.writing = Some(opened);
+            // Readers cannot walk across a damaged header, so they would not find a batch that is appended after it.
+            let (active, end) = (&writer.active, writer.active.written());
+            let reader = active.reader().map_err(|error| self.not_opened(active, error))?;
+            if end.file_pos > 0
+                && matches!(reader.find(end.offset - 1, end), Err(crate::segment::ReadFailure::Damage(_)))
+            {
+                return self.roll(writer).map(|()| true);
+            }
         }
         Ok(false)
     }

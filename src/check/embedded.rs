@@ -1,0 +1,88 @@
+//! Detection of batches that are only the content of a record, such as a value with raw bytes of a log.
+
+use std::io;
+
+use crate::record::read_varlong;
+use crate::sys::DiskFile;
+use crate::types::FilePos;
+
+/// Bytes that are searched with one read.
+const PIECE: FilePos = 64 * 1024;
+
+/// Most bytes of a record's length and attributes.
+const PREFIX_MAX: usize = 6;
+
+/// Most bytes of a varint.
+const VARINT_MAX: usize = 10;
+
+/// Returns the end of a well-formed record that starts in `from..position` and contains `position`.
+///
+/// The file has `len` bytes. A record is well-formed if the lengths of its fields add up to exactly its own length.
+pub(super) fn enclosing_record_end(
+    file: &dyn DiskFile,
+    from: FilePos,
+    position: FilePos,
+    len: FilePos,
+) -> io::Result<Option<FilePos>> {
+    let mut piece = Vec::new();
+    for piece_start in (from..position).step_by(PIECE as usize) {
+        let count = (position - piece_start).min(PIECE);
+        piece.resize(count as usize + PREFIX_MAX, 0);
+        let read = file.read_at(&mut piece, u64::from(piece_start))?;
+        for at in 0..count {
+            let mut rest = piece.get(at as usize..read).unwrap_or_default();
+            let Some(length) = read_varlong(&mut rest).ok().and_then(|length| u64::try_from(length).ok()) else {
+                continue;
+            };
+            let attributes = u64::from(piece_start) + (read - rest.len()) as u64;
+            let end = attributes + length;
+            if rest.first() == Some(&0) && u64::from(position) < end && end <= u64::from(len) {
+                let mut fields = Fields { file, at: attributes + 1, end };
+                if fields.fill_record()? {
+                    return Ok(Some(end as FilePos));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The fields of a possible record. Keys and values are skipped, because a wrong length can be very large.
+struct Fields<'a> {
+    file: &'a dyn DiskFile,
+    at: u64,
+    end: u64,
+}
+
+impl Fields<'_> {
+    /// Whether the fields after the attributes end exactly where the record does.
+    fn fill_record(&mut self) -> io::Result<bool> {
+        let has_deltas = self.varint()?.is_some() && self.varint()?.is_some_and(|offset_delta| 0 <= offset_delta);
+        if !has_deltas || !self.skip_bytes(-1)? || !self.skip_bytes(-1)? {
+            return Ok(false);
+        }
+        let Some(headers @ 0..) = self.varint()? else { return Ok(false) };
+        for _ in 0..headers {
+            if !self.skip_bytes(0)? || !self.skip_bytes(-1)? {
+                return Ok(false);
+            }
+        }
+        Ok(self.at == self.end)
+    }
+
+    /// Skips a length of at least `min` and its bytes. Returns whether they are within the record.
+    fn skip_bytes(&mut self, min: i64) -> io::Result<bool> {
+        let Some(length) = self.varint()?.filter(|length| min <= *length) else { return Ok(false) };
+        self.at = self.at.saturating_add(u64::try_from(length).unwrap_or(0));
+        Ok(self.at <= self.end)
+    }
+
+    fn varint(&mut self) -> io::Result<Option<i64>> {
+        let mut bytes = [0; VARINT_MAX];
+        let read = self.file.read_at(&mut bytes, self.at)?;
+        let mut rest = bytes.get(..read).unwrap_or_default();
+        let value = read_varlong(&mut rest).ok();
+        self.at += (read - rest.len()) as u64;
+        Ok(value.filter(|_| self.at <= self.end))
+    }
+}

@@ -1,0 +1,236 @@
+//! The search for the intact batches of a damaged segment.
+//!
+//! A valid checksum is not enough to keep a batch, for two reasons:
+//!
+//! - A record can contain a batch. [`Salvage::chains`] separates the segment's own batches from embedded ones.
+//! - No checksum covers the base offset. [`Salvage::order`] drops batches whose offsets contradict their neighbours'.
+//!
+//! A batch that remains in doubt is dropped. Its bytes are kept in a side file, whereas a wrong record could not be taken back.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{ControlFlow, Range};
+
+use super::embedded::enclosing_record_end;
+use crate::record::{BatchHeader, HEADER_LEN, Inflater, Malformed};
+use crate::segment::{End, ScanOffsets, data_end, find_batch_behind, scan_until};
+use crate::sys::DiskFile;
+use crate::types::{FilePos, Offset};
+
+/// A damaged segment and what is known about it from other files.
+pub(super) struct Salvage<'a> {
+    pub(super) file: &'a dyn DiskFile,
+    pub(super) base: Offset,
+    pub(super) len: FilePos,
+    /// Below this offset, compaction may have left gaps.
+    pub(super) gaps_below: Offset,
+    /// The end (exclusive) of the segment's offsets, if the next segment or the checkpoint states it.
+    pub(super) limit: Option<Offset>,
+    /// The offset index: the last offset of the batch at each position.
+    pub(super) index: BTreeMap<FilePos, Offset>,
+}
+
+/// Intact batches that are adjacent in the file and have consecutive offsets.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run {
+    pub(super) start: End,
+    pub(super) end: End,
+    /// Whether something other than a single base offset field supports the run's offsets.
+    is_confirmed: bool,
+}
+
+impl Run {
+    fn len(&self) -> FilePos {
+        self.end.file_pos - self.start.file_pos
+    }
+}
+
+/// Batches with valid checksums that are adjacent in the file, whatever their offsets.
+struct Chain {
+    bytes: Range<FilePos>,
+    runs: Vec<Run>,
+    /// Whether the chain is known not to be embedded in a record.
+    is_anchored: bool,
+}
+
+impl Salvage<'_> {
+    /// Returns the batches to keep, ordered by position and by offset.
+    pub(super) fn runs(&self) -> io::Result<Vec<Run>> {
+        let mut kept: Vec<Chain> = Vec::new();
+        let chains = self.chains()?;
+        // Backwards, so that each chain is judged against the nearest one after it that is kept.
+        for chain in chains.into_iter().rev() {
+            if chain.is_anchored || self.precedes_damaged_batch(&chain, kept.last())? {
+                kept.push(chain);
+            }
+        }
+        let runs = kept.into_iter().rev().flat_map(|chain| chain.runs);
+        Ok(self.order(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
+    }
+
+    /// Finds all chains, except those that lie in a record whose framing is intact.
+    fn chains(&self) -> io::Result<Vec<Chain>> {
+        let mut chains = vec![Chain { is_anchored: true, ..self.chain_at(0)? }];
+        let mut damage = chains.last().map_or(0, |chain| chain.bytes.end);
+        while damage < self.len {
+            let framed = self.batch_after_damaged_one(damage)?;
+            let found = match framed {
+                Some(start) => Some(start),
+                None => find_batch_behind(self.file, (damage, self.len), (self.base, self.base))?,
+            };
+            let Some(start) = found else { break };
+            let mut chain = self.chain_at(start)?;
+            if let Some(first) = chain.runs.first_mut() {
+                first.is_confirmed |= framed.is_some();
+            }
+            let enclosing = enclosing_record_end(self.file, damage, chain.bytes.start, self.len)?;
+            // The search starts one byte after `damage`, and a batch can start exactly where the record ends.
+            damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);
+            if enclosing.is_none() {
+                chains.push(chain);
+            }
+        }
+        Ok(chains)
+    }
+
+    /// Returns the position after the damaged batch at `file_pos`, if both its length and its offsets lead to a batch there.
+    fn batch_after_damaged_one(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
+        let header = self.header_at(file_pos)?;
+        let Some(end) = announced_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
+        let offsets = ScanOffsets { base: self.base, from: end.offset, gaps_below: 0 };
+        let found = scan_until(self.file, (end.file_pos, self.len), offsets, |_, _| ControlFlow::Break(()))?;
+        Ok((found.batches > 0).then_some(end.file_pos))
+    }
+
+    /// Reads the chain that starts at `start`. A batch with malformed records continues the chain, but is in no run.
+    fn chain_at(&self, start: FilePos) -> io::Result<Chain> {
+        let mut chain = Chain { bytes: start..start, runs: Vec::new(), is_anchored: false };
+        let mut inflater = Inflater::default();
+        loop {
+            // A scan stops where offsets go backwards, so it is restarted with the base offset that the header claims.
+            let from = self.header_at(chain.bytes.end)?.base_offset();
+            let offsets = ScanOffsets { base: from, from, gaps_below: Offset::MAX };
+            let found = scan_until(self.file, (chain.bytes.end, self.len), offsets, |file_pos, batch| {
+                let is_indexed = self.index.get(&file_pos) == Some(&batch.last_offset());
+                chain.is_anchored |= is_indexed;
+                let records = batch.for_each_record(&mut inflater, |_| ControlFlow::<()>::Continue(()));
+                if matches!(records, Ok(_) | Err(Malformed::UnsupportedCompression(_))) {
+                    let start = End { offset: batch.base_offset(), file_pos };
+                    let end = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                    match chain.runs.last_mut().filter(|run| run.end == start) {
+                        Some(run) => (run.end, run.is_confirmed) = (end, true),
+                        None => {
+                            chain.runs.push(Run { start, end, is_confirmed: is_indexed || self.is_at_edge(start, end) })
+                        }
+                    }
+                }
+                ControlFlow::Continue(())
+            })?;
+            if found.batches == 0 {
+                chain.is_anchored |= chain.bytes.end == self.len;
+                return Ok(chain);
+            }
+            chain.bytes.end = found.valid_end;
+        }
+    }
+
+    /// Whether a batch starts or ends the segment, in the file and in its offsets.
+    fn is_at_edge(&self, start: End, end: End) -> bool {
+        start == End { offset: self.base, file_pos: 0 } || (end.file_pos == self.len && Some(end.offset) == self.limit)
+    }
+
+    /// Whether the bytes after `chain` are the remains of the segment's next batch, and not the rest of a record.
+    fn precedes_damaged_batch(&self, chain: &Chain, next: Option<&Chain>) -> io::Result<bool> {
+        let Some(end) = chain.runs.last().map(|run| run.end.offset) else { return Ok(false) };
+        let next_start =
+            next.and_then(|next| next.runs.first()).filter(|run| run.is_confirmed).map(|run| run.start.offset);
+        if next_start.is_some_and(|next| next <= end) && chain.runs.len() == 1 {
+            return Ok(false); // no offset is left for the damaged batch in between
+        }
+        let (file_pos, next_pos) = (chain.bytes.end, next.map_or(self.len, |next| next.bytes.start));
+        let header = self.header_at(file_pos)?;
+        let header_end = file_pos.saturating_add(HEADER_LEN as FilePos);
+        // Zeroing can start within the base offset and spare its leading bytes.
+        let is_zeroed = header_end <= self.len && data_end(self.file, file_pos, header_end)? < file_pos + 8;
+        let is_framed =
+            header.size() >= HEADER_LEN && u64::from(file_pos) + header.size() as u64 == u64::from(next_pos);
+        let is_too_long_to_embed = chain.bytes.len() > EMBEDDED_MAX;
+        Ok(header.base_offset() == end || is_zeroed || is_framed || is_too_long_to_embed)
+    }
+
+    fn is_within_segment(&self, run: &Run) -> bool {
+        let limit = self.limit.unwrap_or(Offset::MAX).min(self.base.saturating_add(Offset::from(i32::MAX)));
+        let starts_late = run.start.file_pos == 0 && self.base < run.start.offset && self.gaps_below <= self.base;
+        self.base <= run.start.offset && run.end.offset <= limit && (run.is_confirmed || !starts_late)
+    }
+
+    /// Removes runs until the offsets of the remaining ones increase.
+    fn order(&self, runs: &[Run]) -> Vec<Run> {
+        let mut kept: Vec<Run> = Vec::new();
+        'runs: for (at, run) in runs.iter().enumerate() {
+            while let Some(last) = kept.last().filter(|last| self.contradict(last, run)) {
+                let before = kept.iter().rev().nth(1).map_or(self.base, |before| before.end.offset);
+                let after = runs.get(at + 1).map_or(Offset::MAX, |after| after.start.offset);
+                let (keeps_last, keeps_run) = match (last.is_confirmed, run.is_confirmed) {
+                    (true, true) => (last.len() >= run.len(), last.len() < run.len()),
+                    (false, false) => {
+                        let is_run_wrong = run.start.offset < before || after < run.end.offset;
+                        let is_last_wrong = after < last.end.offset;
+                        (is_run_wrong && !is_last_wrong, is_last_wrong && !is_run_wrong)
+                    }
+                    confirmed => confirmed,
+                };
+                if !keeps_last {
+                    kept.pop();
+                }
+                if !keeps_run {
+                    continue 'runs;
+                }
+            }
+            kept.push(*run);
+        }
+        kept
+    }
+
+    /// Whether two runs cannot both have the right offsets.
+    fn contradict(&self, first: &Run, second: &Run) -> bool {
+        let skips_offsets = first.end.file_pos == second.start.file_pos
+            && first.end.offset < second.start.offset
+            && self.gaps_below <= first.end.offset;
+        second.start.offset < first.end.offset || (skips_offsets && !(first.is_confirmed && second.is_confirmed))
+    }
+
+    /// Returns an upper estimate for the end of the offsets in the unreadable bytes from `start` to the end of the file.
+    pub(super) fn estimate_end(&self, mut start: End) -> io::Result<Offset> {
+        let data_end = data_end(self.file, start.file_pos, self.len)?;
+        while start.file_pos < data_end {
+            let header = self.header_at(start.file_pos)?;
+            let end = u64::from(start.file_pos) + header.size() as u64;
+            let count = Offset::from(header.record_count());
+            if header.size() < HEADER_LEN || count <= 0 || count != Offset::from(header.last_offset_delta()) + 1 {
+                // Without a header, allow one record per byte.
+                return Ok(start.offset.saturating_add(Offset::from(data_end - start.file_pos)));
+            }
+            start =
+                End { offset: start.offset.saturating_add(count), file_pos: end.min(u64::from(self.len)) as FilePos };
+        }
+        Ok(start.offset)
+    }
+
+    /// Reads the bytes at `file_pos` as a header, without any validation. Bytes past the end of the file are zeros.
+    pub(super) fn header_at(&self, file_pos: FilePos) -> io::Result<BatchHeader> {
+        let mut bytes = [0; HEADER_LEN];
+        self.file.read_at(&mut bytes, u64::from(file_pos))?;
+        BatchHeader::of_whole(&bytes).copied().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+/// A chain of more bytes is not taken for the content of a record: the default of `max.message.bytes`, rounded up.
+const EMBEDDED_MAX: usize = 2 << 20;
+
+/// Where an unvalidated header at `file_pos` claims that its batch ends.
+fn announced_end(file_pos: FilePos, header: &BatchHeader) -> Option<End> {
+    let offset = header.base_offset().checked_add(Offset::from(header.last_offset_delta()) + 1)?;
+    let size = FilePos::try_from(header.size()).ok().filter(|size| *size >= HEADER_LEN as FilePos)?;
+    Some(End { offset, file_pos: file_pos.checked_add(size)? })
+}

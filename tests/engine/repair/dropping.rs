@@ -1,0 +1,275 @@
+//! One bad batch costs one batch: the repair that drops unreadable batches, and readers and backups of a damaged log.
+
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use thalweg::simulation::SimulatedDisk;
+use thalweg::{
+    BrokerConfig, ErrorKind, FetchOptions, IsolationLevel, Offset, Partition, ProducerConfig, ProducerRecord,
+    RepairOptions, RepairReport, Severity, repair, verify,
+};
+
+use super::{COUNT, files, flip, logs, run, store, value};
+use crate::support::{Store, consumer, fast, open_read_only, overwrite, poll_values, send_each, tp};
+
+fn dropping() -> RepairOptions {
+    RepairOptions::new().drop_damaged(true)
+}
+
+/// The file and the bytes of each batch of `t-0`, in order.
+fn batches(store: &Store) -> Vec<(PathBuf, Range<usize>)> {
+    let mut found = Vec::new();
+    for log in logs(store) {
+        let (bytes, mut at) = (fs::read(&log).unwrap(), 0);
+        while at < bytes.len() {
+            let end = at + 12 + u32::from_be_bytes(bytes[at + 8..at + 12].try_into().unwrap()) as usize;
+            found.push((log.clone(), at..end));
+            at = end;
+        }
+    }
+    found
+}
+
+fn read(partition: &Partition, mut offset: Offset, level: IsolationLevel) -> Vec<(Offset, Vec<u8>)> {
+    let mut found = Vec::new();
+    while offset < partition.high_watermark().unwrap() {
+        let records =
+            partition.fetch(offset, &FetchOptions::new().isolation_level(level)).unwrap().decode(true).unwrap();
+        found.extend(records.iter().map(|record| (record.offset(), record.value().unwrap().to_vec())));
+        assert!(offset < records.next_offset(), "stuck at {offset}");
+        offset = records.next_offset();
+    }
+    found
+}
+
+fn lost(report: &RepairReport) -> Vec<Offset> {
+    report.lost.iter().flat_map(|lost| lost.offsets.clone()).collect()
+}
+
+/// Repairs, and checks that exactly the `damaged` ones of `values` are gone and that no offset is reused.
+fn check_repair(store: &Store, values: &[Vec<u8>], damaged: &[Offset]) {
+    assert!(verify(store.dir.path()).unwrap().to_string().contains("recommended repair: drop"), "{damaged:?}");
+    let report = run(store, &dropping());
+    assert_eq!((lost(&report), report.left.len()), (damaged.to_vec(), 0), "{report}");
+    assert_eq!(report.lost.iter().map(|lost| lost.count).sum::<u64>(), damaged.len() as u64);
+    let found = verify(store.dir.path()).unwrap();
+    assert!(found.worst() < Some(Severity::Warning), "{found}");
+    let kept: Vec<_> = (0..).zip(values.iter().cloned()).filter(|(offset, _)| !damaged.contains(offset)).collect();
+    let broker = store.open();
+    assert_eq!(read(&broker.partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadUncommitted), kept);
+    assert_eq!(send_each(&broker, ["again"]), [values.len() as Offset]);
+    let mut consumer = consumer(&broker, "g");
+    consumer.assign(&[tp(0)]).unwrap();
+    assert_eq!(poll_values(&mut consumer, kept.len() + 1).len(), kept.len() + 1);
+}
+
+fn store_of(values: &[Vec<u8>]) -> Store {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, fast());
+    send_each(&broker, values);
+    broker.close().unwrap();
+    store
+}
+
+#[test]
+fn damage_in_any_field_costs_one_batch() {
+    let values: Vec<_> = (0..COUNT).map(value).collect();
+    // Base offset (far and near), length (far and near), magic, last offset delta, payload.
+    for byte in [2, 7, 9, 11, 16, 26, 80] {
+        let store = store();
+        // The first of the log, the middle and the edges of sealed segments, and the last of the log.
+        let damaged = [0, 10, 20, 28, 57, COUNT - 1];
+        let batches = batches(&store);
+        for offset in damaged {
+            let (log, bytes) = &batches[offset as usize];
+            flip(log, bytes.start + byte);
+        }
+        let (log, bytes) = &batches[10];
+        let removed = fs::read(log).unwrap()[bytes.clone()].to_vec();
+        check_repair(&store, &values, &damaged);
+        assert!(files(&store, ".corrupt").iter().any(|file| fs::read(file).unwrap() == removed));
+    }
+}
+
+#[test]
+fn zeroed_pages_cost_the_batches_that_they_touch() {
+    let values: Vec<_> = (0..300).map(|offset| vec![offset as u8 | 1; 100]).collect();
+    for has_index in [true, false] {
+        let store = store_of(&values);
+        let (batches, pages) = (batches(&store), [0..4096, 12_288..16_384, 20_480..24_576]);
+        pages.iter().for_each(|page| overwrite(&batches[0].0, page.start, &[0; 4096]));
+        if !has_index {
+            files(&store, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+        }
+        let is_hit = |bytes: &Range<usize>| pages.iter().any(|page| page.start < bytes.end && bytes.start < page.end);
+        let damaged: Vec<_> =
+            (0..).zip(&batches).filter(|(_, batch)| is_hit(&batch.1)).map(|(offset, _)| offset).collect();
+        check_repair(&store, &values, &damaged);
+    }
+}
+
+#[test]
+fn batch_embedded_in_a_value_is_not_resurrected() {
+    let forged = store_of(&vec![b"forged".to_vec(); 6]);
+    let bytes = fs::read(&logs(&forged)[0]).unwrap();
+    for (embedded, wiped) in [(2..3, 0..61), (3..4, 0..61), (3..5, 8..12), (4..6, 16..17), (2..3, 0..75), (3..4, 0..75)]
+    {
+        let mut values: Vec<_> = (0..6).map(value).collect();
+        values[3] = [&[9; 20], &bytes[embedded.start * bytes.len() / 6..embedded.end * bytes.len() / 6]].concat();
+        let store = store_of(&values);
+        let batches = batches(&store);
+        flip(&batches[2].0, batches[2].1.start + 80);
+        overwrite(&batches[3].0, batches[3].1.start + wiped.start, &vec![0; wiped.len()]);
+        check_repair(&store, &values, &[2, 3]);
+    }
+}
+
+#[test]
+fn damage_past_the_recovery_point_keeps_later_records_and_offsets() {
+    let values: Vec<_> = (0..10).map(value).collect();
+    let store = store_of(&values[..2]);
+    let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
+    let broker = store.open();
+    send_each(&broker, &values[2..]);
+    broker.close().unwrap();
+    fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap();
+    fs::remove_file(store.dir.path().join(".kafka_cleanshutdown")).unwrap();
+    let batches = batches(&store);
+    [5, 9].into_iter().for_each(|offset| flip(&batches[offset].0, batches[offset].1.start + 80));
+    let reader = open_read_only(store.dir.path()).unwrap();
+    assert!(reader.partition(&tp(0)).unwrap().check_end().is_err());
+    drop(reader);
+    check_repair(&store, &values, &[5, 9]);
+}
+
+#[test]
+fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
+    let store = store();
+    fs::remove_file(&logs(&store)[1]).unwrap();
+    assert_eq!(run(&store, &dropping()).left.len(), 1);
+    assert_eq!(lost(&run(&store, &dropping().accept_loss(true))), (7..14).collect::<Vec<_>>());
+    assert_eq!(read(&store.open().partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadUncommitted).len(), 53);
+}
+
+#[test]
+fn lost_marker_never_commits_an_aborted_transaction() {
+    // The outcome of the first transaction, what is overwritten in its marker, whether indexes stay, and whether it shows.
+    for (commits, wiped, has_index, shows) in [
+        (true, 69..70, true, true),
+        (true, 17..21, true, true),
+        (true, 0..78, true, false),
+        (false, 69..70, false, false),
+        (false, 0..78, true, false),
+        (false, 0..78, false, false),
+    ] {
+        let store = Store::new();
+        let broker = store.open_with_topic(1, fast());
+        let producer = broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+        producer.init_transactions().unwrap();
+        for (value, commits) in [("first", commits), ("second", true)] {
+            producer.begin_transaction().unwrap();
+            producer.send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
+            if commits { producer.commit_transaction() } else { producer.abort_transaction() }.unwrap();
+        }
+        drop(producer);
+        broker.close().unwrap();
+        let (log, bytes) = batches(&store).swap_remove(1);
+        overwrite(&log, bytes.start + wiped.start, &vec![0x55; wiped.len()]);
+        if !has_index {
+            files(&store, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+        }
+        let report = run(&store, &dropping());
+        let is_in_doubt = wiped.len() == 78 && (commits || !has_index);
+        assert_eq!(report.to_string().contains("is unknown, so it is aborted"), is_in_doubt, "{report}");
+        let broker = store.open();
+        let found = read(&broker.partition(&tp(0)).unwrap(), 0, IsolationLevel::ReadCommitted);
+        let offsets: Vec<_> = found.iter().map(|(offset, _)| *offset).collect();
+        assert_eq!(offsets, if shows { vec![0, 2] } else { vec![2] }, "{report}");
+    }
+}
+
+#[test]
+fn queue_is_worked_off_across_lost_jobs_and_lost_state() {
+    let store = Store::new();
+    let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    let broker = open();
+    let queue = broker.queue("t").unwrap();
+    (0..10).for_each(|job| _ = queue.push(value(job)).unwrap().wait().unwrap());
+    drop(queue);
+    broker.close().unwrap();
+    let batches = batches(&store);
+    [0, 4, 9].into_iter().for_each(|offset| flip(&batches[offset].0, batches[offset].1.start + 80));
+    let entries = fs::read_dir(store.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let states = entries.filter(|path| path.is_dir() && path.to_str().unwrap().contains("__share_group_state"));
+    for log in states.map(|dir| dir.join("00000000000000000000.log")).filter(|log| log.metadata().unwrap().len() > 0) {
+        flip(&log, 70);
+    }
+    let report = repair(store.dir.path(), &dropping()).unwrap();
+    assert!(report.left.is_empty() && report.lost.len() > 3, "{report}");
+    let broker = store.open();
+    let queue = broker.queue("t").unwrap();
+    for job in [1, 2, 3, 5, 6, 7, 8] {
+        let delivery = queue.take(Duration::from_secs(60)).unwrap().unwrap();
+        assert_eq!(delivery.value(), value(job));
+        delivery.accept().wait().unwrap();
+    }
+    assert!(queue.take(Duration::from_millis(50)).unwrap().is_none());
+    assert_eq!(queue.len().unwrap(), 0);
+}
+
+#[test]
+fn reader_sees_the_end_and_new_records_after_a_damaged_batch() {
+    let values: Vec<_> = (0..200).map(value).collect();
+    for byte in [7, 10, 16, 26, 80] {
+        let store = store_of(&values);
+        let (log, bytes) = batches(&store).swap_remove(4);
+        flip(&log, bytes.start + byte);
+        let broker = store.open();
+        assert_eq!(send_each(&broker, ["new"]), [200]);
+        let partition = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
+        assert_eq!(partition.high_watermark().unwrap(), 201, "{byte}");
+        assert_eq!(read(&partition, 100, IsolationLevel::ReadUncommitted).len(), 101, "{byte}");
+        let error = partition.fetch(4, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
+    }
+}
+
+#[test]
+fn backup_of_a_damaged_log_fails_and_leaves_nothing() {
+    for offset in [Some(10), Some(57), None] {
+        let store = store();
+        match offset.map(|offset| batches(&store).swap_remove(offset)) {
+            Some((log, bytes)) => flip(&log, bytes.start + 80),
+            None => fs::remove_file(&logs(&store)[1]).unwrap(),
+        }
+        let target = tempfile::tempdir().unwrap();
+        let error = store.open().checkpoint(target.path().join("copy")).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
+        assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0);
+        repair(store.dir.path(), &dropping().accept_loss(true)).unwrap();
+        store.open().checkpoint(target.path().join("copy")).unwrap();
+    }
+}
+
+#[test]
+#[cfg(unix)]
+fn kafka_dump_tool_reads_across_the_gap() {
+    let store = store();
+    let batches = batches(&store);
+    [0, 10, 59].into_iter().for_each(|offset| flip(&batches[offset].0, batches[offset].1.start + 80));
+    repair(store.dir.path(), &dropping()).unwrap();
+    let names: Vec<_> = logs(&store).iter().map(|log| log.to_str().unwrap().to_owned()).collect();
+    let output = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/run.sh"))
+        .args(["kafka.tools.DumpLogSegments", "--deep-iteration", "--files", &names.join(",")])
+        .output()
+        .unwrap();
+    if output.status.code() == Some(77) {
+        return println!("skipped: Apache Kafka is not installed");
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text.lines().filter(|line| line.starts_with("| offset:")).count(), 57, "{output:?}");
+    assert_eq!((text.matches("isvalid: true").count(), text.matches("isvalid: false").count()), (60, 0));
+}
