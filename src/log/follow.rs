@@ -19,7 +19,6 @@ use std::io;
 use super::checkpoint::Checkpoint;
 use super::leftovers::LeftoverPlan;
 use super::log::{Log, LogPlace, Start};
-use super::recover::corrupt;
 use super::view::View;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{End, SWAP, ScanOffsets, Segment, SegmentFile, SegmentFollower, scan_whole, with_suffix};
@@ -352,10 +351,6 @@ fn without_replaced(place: &LogPlace, found: &[Found], checkpoint: Option<Checkp
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         plan => plan.map_err(|error| not_there(place, error))?,
     };
-    if let Some((name, end, damage)) = &plan.corrupt {
-        let reason = format!("a replacement of segments is damaged: {damage}");
-        return Err(corrupt(place, &place.dir.join(name), *end, reason));
-    }
     let counts = |file: &&Found| match file.id {
         FileId { base, is_swap: true, .. } => plan.installs(base),
         FileId { base, .. } => !plan.replaces(base) && !plan.superseded.contains(&base),
