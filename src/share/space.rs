@@ -260,8 +260,6 @@ impl Readers {
                     from = if count < ranges_max { last + 1 } else { Offset::MAX };
                     ranges.push(first..from);
                 }
-                let behind_keys = state.in_flight.waiting().filter(|(_, _, until, _)| until.is_none());
-                ranges.extend(behind_keys.map(|(first, last, ..)| first..last + 1));
                 ranges.push(state.in_flight.end()..Offset::MAX);
                 Arc::clone(&writer.log)
             };

@@ -6,6 +6,7 @@
 mod queue;
 mod queue_space;
 mod small;
+mod soak;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
