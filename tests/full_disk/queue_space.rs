@@ -158,14 +158,14 @@ fn a_rejected_job_does_not_block_a_full_store_or_disk() {
 
 /// A file creation that keeps failing is what the broker sees while another program takes every byte that is released.
 #[test]
-fn sealing_leaves_half_of_the_reserve() {
+fn a_checkpoint_leaves_half_of_the_reserve() {
     const ENOSPC: i32 = 28;
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
     broker.create_topic("jobs", 1, TopicConfig::new().internal_segment_bytes(30_000)).unwrap();
     push(&broker, &JOB, 2).unwrap();
     disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).for_ever());
-    Background::of(&broker).flush();
+    broker.partition(&name("jobs")).unwrap().delete_records(1).unwrap();
     assert_eq!(std::fs::metadata(dir.path().join("thalweg.reserve")).unwrap().len(), 512 << 10);
 }
 

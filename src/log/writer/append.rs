@@ -108,7 +108,8 @@ impl Log {
         let begins_segment = self.begin_writing(&mut writer)?;
         let rolled = self.must_roll(&mut writer, &batch, now);
         if rolled {
-            if !self.place.uses_reserve {
+            // An append that draws on the reserve would take back what was released for it, and retry for ever.
+            if !self.place.uses_reserve && !self.is_queue() && !batch.is_control() {
                 let _ = self.place.reserve.take_back(); // the new file comes after those that others may need
             }
             self.roll(&mut writer)?;
