@@ -277,6 +277,10 @@ impl Repairing<'_> {
     }
 }
 
+#[cfg(all(test, feature = "simulation"))]
+#[path = "repair_crash_tests.rs"]
+mod crash_tests;
+
 #[cfg(test)]
 mod tests {
     use std::fs;

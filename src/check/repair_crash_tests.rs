@@ -1,0 +1,137 @@
+//! Power cuts and a full disk while unreadable batches are dropped.
+
+use std::fs;
+
+use super::*;
+use crate::broker::Broker;
+use crate::client::ProducerRecord;
+use crate::config::{ProducerConfig, TopicConfig};
+use crate::sys::{Cut, Fault, SimulatedDisk, Survival};
+use crate::topic::FetchOptions;
+use crate::types::Durability;
+
+const COUNT: Offset = 12;
+const BATCH: usize = 170;
+
+/// The damaged offsets: one in a sealed segment, and two in the active one, including the last.
+const DAMAGED: [Offset; 3] = [1, 9, 11];
+
+fn write_damaged(data: &Path) {
+    let broker = Broker::open(data).unwrap();
+    let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(4 * BATCH as u64);
+    broker.create_topic("t", 1, config.index_interval_bytes(1)).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    for offset in 0..COUNT {
+        producer.send(ProducerRecord::new("t", &[offset as u8; 100])).unwrap().wait().unwrap();
+    }
+    drop(producer);
+    broker.close().unwrap();
+    for offset in DAMAGED {
+        let path = data.join(format!("t-0/{:020}.log", offset / 4 * 4));
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[offset as usize % 4 * BATCH + 100] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+}
+
+/// Opens the directory as it is, finishes the repair, and describes what is wrong afterwards.
+fn finish_and_check(data: &Path) -> Option<String> {
+    let disk = SimulatedDisk::new();
+    drop(disk.open_broker(data, crate::BrokerConfig::new()));
+    let report = repair_on(data, Arc::new(SimulatedDisk::new()), &RepairOptions::new().drop_damaged(true)).unwrap();
+    let broker = SimulatedDisk::new().open_broker(data, crate::BrokerConfig::new()).unwrap();
+    let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+    let records = partition.fetch(0, &FetchOptions::new()).and_then(|fetched| fetched.decode(true));
+    let Ok(records) = records else { return Some(format!("unreadable after {report}")) };
+    let found: Vec<_> =
+        records.iter().map(|record| (record.offset(), Offset::from(record.value().unwrap()[0]))).collect();
+    let expected: Vec<_> =
+        (0..COUNT).filter(|offset| !DAMAGED.contains(offset)).map(|offset| (offset, offset)).collect();
+    let entries = fs::read_dir(data.join("t-0")).unwrap().map(|entry| entry.unwrap());
+    let side_files: Vec<_> = entries.filter(|entry| entry.file_name().to_str().unwrap().contains(".corrupt")).collect();
+    let side_files: Vec<_> = side_files.iter().map(|entry| fs::read(entry.path()).unwrap()).collect();
+    let is_kept =
+        |offset: &Offset| side_files.iter().any(|bytes| bytes.len() == BATCH && bytes[BATCH - 2] == *offset as u8);
+    let is_right = found == expected && partition.log_end().unwrap() == COUNT && DAMAGED.iter().all(is_kept);
+    (!is_right || !report.left.is_empty()).then(|| format!("{found:?} after {report}"))
+}
+
+/// Cuts the power at every step of a repair, and returns the first wrong outcome.
+fn first_wrong_cut(disk: &SimulatedDisk, survivals: &[Survival]) -> Option<String> {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    write_damaged(&data);
+    let report = repair_on(&data, Arc::new(disk.clone()), &RepairOptions::new().drop_damaged(true)).unwrap();
+    assert_eq!(report.lost.len(), DAMAGED.len(), "{report}");
+    for at in 0..=disk.operations() {
+        for (number, survival) in survivals.iter().copied().enumerate() {
+            let (cut, after) = (Cut { at, survival, seed: at as u64 }, dir.path().join(format!("{at}-{number}")));
+            disk.cut(&cut).write(&data, &after).unwrap();
+            if let Some(wrong) = finish_and_check(&after) {
+                return Some(format!("{cut}: {wrong}"));
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn power_cut_at_any_step_loses_only_the_damaged_batches() {
+    let is_long = std::env::var_os("THALWEG_LONG").is_some();
+    let survivals = if is_long { Survival::ALL } else { &[Survival::Entries, Survival::Some] };
+    assert_eq!(first_wrong_cut(&SimulatedDisk::new(), survivals), None);
+}
+
+#[test]
+fn power_cut_search_notices_a_missing_sync() {
+    for point in [SyncPoint::Repair, SyncPoint::SideFile] {
+        let disk = SimulatedDisk::new();
+        disk.switch_off(point);
+        assert!(first_wrong_cut(&disk, &[Survival::Entries]).is_some(), "{point}");
+    }
+}
+
+#[test]
+fn full_disk_at_any_step_leaves_a_repairable_log() {
+    const ENOSPC: i32 = 28;
+    for operations in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        write_damaged(dir.path());
+        let disk = SimulatedDisk::new();
+        disk.fail(Fault::of(crate::sys::OperationKind::Write).after(operations).errno(ENOSPC).for_ever());
+        let repaired = repair_on(dir.path(), Arc::new(disk), &RepairOptions::new().drop_damaged(true));
+        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_BESIDE).exists());
+        assert_eq!(finish_and_check(dir.path()), None, "{operations}");
+        if repaired.is_ok() {
+            assert!(operations > 5);
+            break;
+        }
+    }
+}
+
+/// A crash can leave a damaged header below the recovery point without the index that leads past it.
+#[test]
+fn append_after_a_crash_with_a_damaged_header_is_readable() {
+    let dir = tempfile::tempdir().unwrap();
+    let send = |count| {
+        let broker = Broker::open(dir.path()).unwrap();
+        let _ = broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os));
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for _ in 0..count {
+            producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().wait().unwrap();
+        }
+        broker
+    };
+    let (checkpoint, log) = (dir.path().join("t-0/thalweg-checkpoint"), dir.path().join(format!("t-0/{:020}.log", 0)));
+    send(4).close().unwrap();
+    let earlier = fs::read(&checkpoint).unwrap();
+    send(2).close().unwrap();
+    fs::write(&checkpoint, earlier).unwrap();
+    fs::remove_file(dir.path().join(CLEAN_SHUTDOWN)).unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[BATCH + 16] ^= 1;
+    fs::write(&log, bytes).unwrap();
+    let broker = send(1);
+    let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(6, &FetchOptions::new());
+    assert_eq!(fetched.unwrap().decode(true).unwrap().len(), 1);
+}
