@@ -37,6 +37,7 @@ const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",
     "record/crc.rs",
+    "sys/erased_error.rs",
     "sys/unix/barrier.rs",
     "sys/unix/mapping.rs",
     "sys/prefetch.rs",

@@ -126,7 +126,8 @@ settings! {
         fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
 
         /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting for a
-        /// retry, no new records are taken from it. Each takes up to 200 bytes of memory. Default 100000, range 100 to
+        /// retry, no new records are taken from it. Records that wait for their key do not count.
+        /// Each takes up to 200 bytes of memory. Default 100000, range 100 to
         /// 10000000.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
         share_partition_max_waiting_records: usize = 100_000;
@@ -226,6 +227,12 @@ impl ShareConsumerConfig {
     pub(crate) fn get_dead_letter_topic(&self) -> Option<String> {
         let name = self.errors_deadletterqueue_topic_name.clone();
         Some(name.unwrap_or_else(|| format!("dlq.{}", self.get_group_id()))).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the settings that are stored with a queue: those of the group, and the time limit of a job.
+    pub(crate) fn of_queue(&self) -> Vec<(&'static str, String)> {
+        let properties = keys::write(SHARE_CONSUMER_KEYS, self);
+        properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
     }
 
     /// What all members of the group have to agree on, with its values.

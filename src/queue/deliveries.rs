@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::delivery::Delivery;
 use super::end::{IntoEnd, of_panic};
 use super::idle::Idle;
+use super::yielding::yield_periodically;
 use crate::broker::Engine;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -62,7 +63,8 @@ pub struct Deliveries {
 pub(super) struct Pool {
     engine: Arc<Engine>,
     member: Arc<ShareMember>,
-    lock: Duration,
+    /// `None` if the time limit follows the settings of the queue.
+    lock: Option<Duration>,
     idle: Idle,
     /// Whether nothing more is handed out. Set once, before everybody is woken.
     is_closing: AtomicBool,
@@ -78,7 +80,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 impl Pool {
     /// How long a worker may have a record.
     pub(super) fn lock(&self) -> Duration {
-        self.lock
+        self.lock.unwrap_or_else(|| self.member.group.job_time_limit())
     }
 
     pub(super) fn note_end(&self) {
@@ -94,7 +96,7 @@ impl Pool {
 }
 
 impl Deliveries {
-    pub(super) fn new(engine: Arc<Engine>, member: Arc<ShareMember>, lock: Duration) -> Self {
+    pub(super) fn new(engine: Arc<Engine>, member: Arc<ShareMember>, lock: Option<Duration>) -> Self {
         let pool = Pool {
             engine,
             member,
@@ -113,6 +115,11 @@ impl Deliveries {
     ///
     /// As [`take`](Deliveries::take).
     pub fn try_take(&self) -> Result<Option<Delivery>> {
+        self.acquire(false)
+    }
+
+    /// Acquires one record. With `has_handler`, it skips records that conflict with a handler that is still running.
+    fn acquire(&self, has_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
         // Counted before it is known: whoever closes waits for those who are just taking one.
         self.pool.in_hand.fetch_add(1, Ordering::AcqRel);
@@ -123,7 +130,8 @@ impl Deliveries {
             bytes: usize::MAX,
             is_whole: false,
             is_first: true,
-            lock: self.pool.lock,
+            lock: self.pool.lock(),
+            has_handler,
         };
         let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.member.acquire(want) };
         match taken {
@@ -142,16 +150,20 @@ impl Deliveries {
     /// [`Closed`](ErrorKind::Closed) after the broker's close, and what the disk answers: each delivery is written down before it
     /// begins.
     pub fn take(&self, timeout: Duration) -> Result<Option<Delivery>> {
+        self.acquire_within(timeout, false)
+    }
+
+    fn acquire_within(&self, timeout: Duration, has_handler: bool) -> Result<Option<Delivery>> {
         let clock = &self.pool.engine.clock;
         let deadline = clock.instant().checked_add(timeout);
-        if let Some(delivery) = self.try_take()? {
+        if let Some(delivery) = self.acquire(has_handler)? {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
         let place = self.pool.idle.enter(&waiter);
         loop {
             let _watch = if place.is_first() { Some(self.pool.member.watch(&waiter)?) } else { None };
-            let taken = self.try_take()?;
+            let taken = self.acquire(has_handler)?;
             let is_over = || deadline.is_some_and(|deadline| deadline <= clock.instant());
             if taken.is_some() || self.pool.is_closing() || is_over() {
                 return Ok(taken);
@@ -163,17 +175,21 @@ impl Deliveries {
     /// As [`take`](Deliveries::take) without a limit, for asynchronous code: the task is not blocked while it waits. Dropping the
     /// future ends the wait, and no record is lost by it.
     ///
+    /// A future that is not being polled does not delay other workers. Every few calls, the future yields to the runtime once even
+    /// if a record is available, so that a loop does not starve other tasks.
+    ///
     /// # Errors
     ///
     /// As [`take`](Deliveries::take).
     pub async fn take_async(&self) -> Result<Option<Delivery>> {
+        yield_periodically().await;
         if let Some(delivery) = self.try_take()? {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
-        let place = self.pool.idle.enter(&waiter);
         loop {
-            let _watch = if place.is_first() { Some(self.pool.member.watch(&waiter)?) } else { None };
+            // A task may stop polling at any time, so it watches for itself and never on behalf of other workers.
+            let _watch = self.pool.member.watch(&waiter)?;
             let taken = self.try_take()?;
             if taken.is_some() || self.pool.is_closing() {
                 return Ok(taken);
@@ -186,6 +202,10 @@ impl Deliveries {
     /// nothing accepts the record. An error or a panic has it tried again later; [`End`](super::End) says everything else.
     ///
     /// What the handler says is in the log before it gets the next record, and is synced within a second.
+    ///
+    /// A handler that exceeds its time limit is logged. Until it returns, no other handler of this broker starts its record, or
+    /// with `share.order=key` another record with its key. If it succeeds before the record is delivered elsewhere, the record is
+    /// done.
     ///
     /// # Errors
     ///
@@ -205,7 +225,7 @@ impl Deliveries {
         loop {
             let job = match next.take() {
                 Some(job) => job,
-                None => match self.take(pause) {
+                None => match self.acquire_within(pause, true) {
                     Ok(Some(job)) => job,
                     Ok(None) if self.pool.is_closing() || is_over()? => return Ok(()),
                     Ok(None) => continue,
@@ -222,7 +242,7 @@ impl Deliveries {
                 Err(panic) => of_panic(&*panic),
             };
             let write = job.end_later(end);
-            next = self.try_take().unwrap_or(None); // an error comes again
+            next = self.acquire(true).unwrap_or(None); // an error comes again
             write(); // with the next one, if that is of the same partition
         }
     }
@@ -263,6 +283,7 @@ impl Deliveries {
         self.pool.is_closing.store(true, Ordering::Release);
         fence(Ordering::SeqCst); // either this thread sees who is just taking a record, or they see that it closes
         self.pool.idle.wake_all();
+        self.pool.member.wake_watchers();
         waiter
     }
 

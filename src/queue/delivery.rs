@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use super::deliveries::Pool;
-use super::end::End;
+use super::end::{End, describe};
 use crate::consumer::ConsumerRecord;
 use crate::error::Result;
 use crate::log::Records;
@@ -45,15 +45,16 @@ impl Delivery {
         self.count
     }
 
-    /// The job is done.
+    /// Marks the job as done.
     pub fn accept(self) -> ShareAck {
         self.end(End::Accept)
     }
 
     /// The job failed. It is tried again after a while, which grows with each try, or put aside after the last one. `reason` is
-    /// shown in descriptions and in the dead letter, of which it is at most 4 KiB.
+    /// shown in descriptions and in the dead letter, of which it is at most 4 KiB. It includes the causes of an error, as
+    /// described at [`End::from_error`], and survives a restart.
     pub fn fail(self, reason: impl fmt::Display) -> ShareAck {
-        self.end(End::Fail(reason.to_string()))
+        self.end(End::Fail(describe(&reason)))
     }
 
     /// The job is to come again after `delay`, and this was no try: for a service that is busy, say.
@@ -63,7 +64,7 @@ impl Delivery {
 
     /// The job can never be done. It is put aside at once.
     pub fn reject(self, reason: impl fmt::Display) -> ShareAck {
-        self.end(End::Reject(reason.to_string()))
+        self.end(End::Reject(describe(&reason)))
     }
 
     /// Has the time for the job begin anew.
@@ -94,7 +95,7 @@ impl Delivery {
             End::Postpone(delay) => Verdict::Postpone(delay),
             End::Reject(reason) => Verdict::Reject(reason),
         };
-        self.share.end(vec![(self.part, verdict)])
+        self.share.end_one(self.part, self.count, verdict)
     }
 }
 

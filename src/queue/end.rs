@@ -1,6 +1,7 @@
 //! What becomes of a job.
 
 use std::any::Any;
+use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
@@ -16,6 +17,43 @@ pub enum End {
     Postpone(Duration),
     /// It can never be done, and why: it is put aside at once.
     Reject(String),
+}
+
+impl End {
+    /// Returns a failure whose reason is `error` followed by its chain of causes, separated by colons.
+    ///
+    /// A handler that returns a `Box<dyn Error>`, an `io::Error` or an `anyhow::Error` gets the same reason without this call. For
+    /// other error types, only their `Display` output is available, so convert them here or box them.
+    ///
+    /// ```
+    /// use thalweg::queue::End;
+    ///
+    /// let end = "x".parse::<u8>().map_or_else(|error| End::from_error(&error), |_| End::Accept);
+    /// assert_eq!(end, End::Fail("invalid digit found in string".to_owned()));
+    /// ```
+    pub fn from_error(error: &dyn Error) -> End {
+        End::Fail(with_causes(error))
+    }
+}
+
+/// Most causes in a reason. A faulty `source` can form a cycle.
+const CAUSES_MAX: usize = 32;
+
+/// Formats a failure with its causes. The alternate format makes `anyhow` and `eyre` print theirs.
+pub(super) fn describe<E: fmt::Display>(error: &E) -> String {
+    crate::sys::as_error(error).map_or_else(|| format!("{error:#}"), with_causes)
+}
+
+fn with_causes(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(CAUSES_MAX) {
+        let cause = cause.to_string();
+        // Some errors print their cause themselves.
+        if !text.contains(&format!(": {cause}")) && text != cause {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 /// What a handler may return.
@@ -45,7 +83,7 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
     fn into_end(self) -> End {
         match self {
             Ok(end) => end.into_end(),
-            Err(error) => End::Fail(error.to_string()),
+            Err(error) => End::Fail(describe(&error)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Workers without a job. One of them watches the log; when it leaves, the next one does. So a new record wakes one worker, and not
+//! Worker threads without a job. One of them watches the log; when it leaves, the next one does. So a new record wakes one worker, and not
 //! all.
 
 use std::collections::VecDeque;

@@ -17,6 +17,7 @@ mod peek;
 mod queue;
 mod redrive;
 mod share_consumer;
+mod yielding;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};
 pub use crate::share::{

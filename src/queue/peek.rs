@@ -74,7 +74,11 @@ impl ReadOnlyBroker {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
             Err(error) => Err(error),
         };
-        let mut found = partitions(&format!("dlq.{group}"))?;
+        let stored = crate::share::recorded_dead_letter_topic(self.place(), group)?;
+        let mut found = stored.map(|name| partitions(&name)).transpose()?.flatten();
+        if found.is_none() {
+            found = partitions(&format!("dlq.{group}"))?;
+        }
         // A queue's own topic has the name of its group.
         if found.is_none() && !self.groups()?.iter().any(|known| known.group == group) {
             found = partitions(group)?;

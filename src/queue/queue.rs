@@ -31,7 +31,7 @@ pub struct Queue {
     engine: Arc<Engine>,
 }
 
-/// The settings of a [`Queue`]. All users that have a queue open at the same time must use the same settings.
+/// The settings of a [`Queue`]. [`Broker::queue_with`] stores them with the queue.
 ///
 /// ```
 /// use std::time::Duration;
@@ -51,6 +51,9 @@ pub struct QueueConfig {
     group: ShareConsumerConfig,
     topic: TopicConfig,
 }
+
+/// The longest duration in a setting, about 25 days. Longer ones saturate.
+const SETTING_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// How long there is nothing to do before a worker asks if all is done.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -72,15 +75,16 @@ impl QueueConfig {
     ///
     /// The delay after the nth try is n⁴ times as long, up to one day.
     pub fn first_retry_after(mut self, wait: Duration) -> Self {
-        self.group = self.group.share_retry_backoff(wait);
+        self.group = self.group.share_retry_backoff(wait.min(SETTING_MAX));
         self
     }
 
-    /// Sets how long a worker may take for a job. The default is five minutes.
+    /// Sets how long a worker may take for a job. The default is five minutes, and the value saturates at about 25 days.
     ///
-    /// The job then goes to another worker, unless its worker [renews](Delivery::renew) the time limit.
+    /// The attempt then fails, unless its worker [renews](Delivery::renew) the time limit. [`Queue::work`] does not start the job
+    /// again while its handler is still running.
     pub fn time_for_a_job(mut self, time: Duration) -> Self {
-        self.group = self.group.max_poll_interval(time);
+        self.group = self.group.max_poll_interval(time.min(SETTING_MAX));
         self
     }
 
@@ -119,7 +123,10 @@ impl Default for QueueConfig {
 }
 
 impl Broker {
-    /// Opens a queue, and creates it if it does not exist.
+    /// Opens a queue with its stored settings, or creates it with the defaults.
+    ///
+    /// A queue from a release that stored no settings gets the defaults when this handle first takes a job. Pushing to it changes
+    /// no other job.
     ///
     /// From then on the queue keeps every job until it is done, even while no worker runs. If a topic with this name already
     /// exists, the call turns on its [`retention_share_hold`](TopicConfig::retention_share_hold).
@@ -145,18 +152,27 @@ impl Broker {
     ///
     /// The errors of [`create_topic`](Broker::create_topic) and [`share_consumer`](Broker::share_consumer).
     pub fn queue(&self, name: &str) -> Result<Queue> {
-        self.queue_with(name, QueueConfig::new())
+        self.open_queue(name, None, QueueConfig::new().topic)
     }
 
-    /// Opens a queue like [`queue`](Broker::queue), with the given settings.
+    /// Opens a queue like [`queue`](Broker::queue), and replaces its settings.
+    ///
+    /// The settings are durable when the call returns, and also apply to handles that are already open. On a full disk the queue
+    /// still opens: a warning is logged, and the settings apply only while it is open. The topic's settings apply only when the
+    /// queue is created.
     ///
     /// # Errors
     ///
     /// The same as [`queue`](Broker::queue).
     pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
-        let QueueConfig { group, topic } = config;
+        self.open_queue(name, Some(config.group), config.topic)
+    }
+
+    fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
         check_topic_name(name)?;
-        let mut consumer = self.share_consumer(group.group_id(name))?; // first: what is refused leaves no topic behind
+        self.engine().check_open()?;
+        let time_limit = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
+        let member = self.engine().shares.join_queue(name, settings)?; // first, so that invalid settings create no topic
         let topic = match self.create_topic(name, 1, topic.retention_share_hold(true)) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                 let config = self.topic(name)?.config().clone();
@@ -168,14 +184,14 @@ impl Broker {
             }
             created => created?.config().clone(),
         };
-        consumer.subscribe(&[name])?;
+        member.subscribe(&[name])?;
         let sending = ProducerConfig::new();
         let sending =
             sending.clone().max_request_size(topic.get_max_message_bytes().max(sending.get_max_request_size()));
         Ok(Queue {
             name: name.into(),
             producer: Arc::new(self.producer(sending)?),
-            deliveries: consumer.into_deliveries(),
+            deliveries: Deliveries::new(Arc::clone(self.engine()), member, time_limit),
             engine: Arc::clone(self.engine()),
         })
     }
@@ -354,14 +370,18 @@ impl Queue {
         self.deliveries.close_async(grace).await
     }
 
-    /// Returns the number of unfinished jobs, including running jobs and jobs that wait for a retry.
+    /// Returns the number of unfinished jobs, in constant time.
+    ///
+    /// That includes jobs that are running, that wait for a retry, and that are scheduled and already due.
     ///
     /// # Errors
     ///
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
-        let backlog = self.describe()?.partitions.iter().filter_map(|partition| partition.backlog).sum::<i64>();
-        Ok(backlog.unsigned_abs())
+        self.engine.check_open()?;
+        // The schedule is read first, so that a job which is just being moved is not missed.
+        let overdue = self.engine.schedule.overdue(&self.name)?.count;
+        Ok(overdue + self.engine.shares.queue_backlog(&self.name)?)
     }
 
     /// Returns whether all jobs are done.
@@ -392,6 +412,6 @@ impl Queue {
     /// The same as [`len`](Queue::len).
     pub fn describe(&self) -> Result<ShareGroupDescription> {
         self.engine.check_open()?;
-        self.engine.shares.describe(&self.name)
+        self.engine.describe_share_group(&self.name)
     }
 }

@@ -5,6 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::deliveries::Deliveries;
+use super::yielding::yield_periodically;
 use crate::broker::{Broker, Engine};
 use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig};
 use crate::consumer::{ConsumerRecord, ConsumerRecords};
@@ -130,6 +131,7 @@ impl ShareConsumer {
     ///
     /// As [`poll`](ShareConsumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
+        yield_periodically().await;
         let clock = Arc::clone(&self.engine.clock);
         let deadline = clock.instant().checked_add(timeout);
         if let Some(records) = self.begin_poll()? {
@@ -206,6 +208,7 @@ impl ShareConsumer {
                 is_whole,
                 is_first: self.polled.is_empty(),
                 lock: self.config.get_share_record_lock_duration(),
+                has_handler: false,
             };
             let acquired = match self.member.acquire(want) {
                 Ok(acquired) => acquired,
@@ -355,7 +358,7 @@ impl ShareConsumer {
     /// and was not acknowledged is released.
     pub fn into_deliveries(mut self) -> Deliveries {
         self.release_or_log();
-        Deliveries::new(Arc::clone(&self.engine), Arc::clone(&self.member), self.config.get_max_poll_interval())
+        Deliveries::new(Arc::clone(&self.engine), Arc::clone(&self.member), Some(self.config.get_max_poll_interval()))
     }
 
     /// Sends what was acknowledged, releases the other records, and leaves the group.

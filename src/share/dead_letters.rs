@@ -68,7 +68,7 @@ impl SharePartition {
                 let Some((first, last, count, is_sent)) = state.in_flight.to_bury(LETTERS_AT_A_TIME) else {
                     return Ok(());
                 };
-                let reason = |offset| SharePartition::reason(&state, offset).map(str::to_owned);
+                let reason = |offset| SharePartition::reason(&state, offset);
                 let letters: Vec<_> = (first..=last).map(|offset| (offset, count, reason(offset))).collect();
                 (first, last, is_sent, letters)
             };

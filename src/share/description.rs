@@ -49,7 +49,7 @@ pub struct SharePartitionDescription {
     pub backlog: Option<i64>,
     /// Records in the hands of members.
     pub in_hand: i64,
-    /// Records that wait for their next delivery.
+    /// Records below [`end`](Self::end) that wait for a delivery: for a retry, for their key, or for a free worker.
     pub waiting: i64,
     /// Whether so many are in hand or wait that no new ones are taken.
     pub is_held_up: bool,
@@ -57,7 +57,7 @@ pub struct SharePartitionDescription {
     pub dead_letters_under_way: i64,
     /// Why the last dead letter could not be written, while that is so.
     pub dead_letter_error: Option<String>,
-    /// Time until the next of those that wait is free.
+    /// Time until the next retry is due. It is zero if one is due already.
     pub next_due: Option<Duration>,
     /// The time of the oldest record that is not done.
     pub oldest: Option<Timestamp>,
@@ -107,6 +107,8 @@ pub enum ShareRecordState {
     InHand,
     /// On its way back to the members.
     Waiting,
+    /// Rejected or out of attempts. Its dead letter is not stored yet.
+    DeadLettering,
 }
 
 /// As Kafka's tool for share groups prints it: a line for each partition.
@@ -173,12 +175,12 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
 pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: Micros) -> SharePartitionDescription {
     let (start, end) = (in_flight.start(), in_flight.end());
     let log_end = partition.high_watermark().ok();
-    let next_due = in_flight.waiting().filter_map(|(_, _, until, _)| until).min();
+    let next_due = if in_flight.has_due_retry() { Some(0) } else { in_flight.next_retry() };
     SharePartitionDescription {
         partition: partition.name().clone(),
         start,
         end,
-        backlog: log_end.map(|log_end| (log_end - start - in_flight.done_count()).max(0)),
+        backlog: log_end.map(|log_end| in_flight.backlog(log_end)),
         in_hand: in_flight.held_count(),
         waiting: in_flight.waiting_count(),
         is_held_up: false,
@@ -208,7 +210,7 @@ pub(super) fn oldest(partition: &Partition, start: Offset) -> Option<Timestamp> 
 
 pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecordDescription>> {
     let (now, state) = (share.now(), share.usable()?);
-    let reason = |offset| SharePartition::reason(&state, offset).map(str::to_owned);
+    let reason = |offset| SharePartition::reason(&state, offset);
     let held = state.in_flight.held().map(|(first, held)| ShareRecordDescription {
         first,
         last: held.last,
@@ -227,7 +229,16 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         until: until.map(|until| left(until, now)),
         reason: reason(first),
     });
-    let mut records: Vec<_> = held.chain(waiting).collect();
+    let dead = state.in_flight.dead().map(|(first, last, delivery_count)| ShareRecordDescription {
+        first,
+        last,
+        state: ShareRecordState::DeadLettering,
+        delivery_count,
+        since: None,
+        until: None,
+        reason: reason(first),
+    });
+    let mut records: Vec<_> = held.chain(waiting).chain(dead).collect();
     records.sort_by_key(|record| record.first);
     Ok(records)
 }

@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::in_flight::{InFlight, Micros};
+use super::isolation::Isolation;
 use super::rules::Rules;
 use super::share_partition::{Round, SharePartition, micros};
 use super::state_log::{StateLog, StateWriter};
 use super::state_record::StateKey;
+use super::stored_settings::StoredSettings;
 use crate::clock::Clock;
-use crate::config::AutoOffsetReset;
+use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Coordinator, SharedTopic};
 use crate::log::OffsetSpec;
-use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, Mutex, Ordering, RwLock};
+use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Timer, Topic, Topics, Waiters};
 use crate::types::{Offset, Timestamp};
 
@@ -32,8 +34,8 @@ pub(super) struct Shared {
     /// What [`Micros`] count from.
     pub(super) opened: Instant,
     pub(super) last_number: Mutex<u32>,
-    #[cfg(feature = "server")]
-    pub(super) settings: super::remote::StoredSettings,
+    pub(super) settings: StoredSettings,
+    pub(super) isolation: Isolation,
 }
 
 impl Shared {
@@ -49,7 +51,7 @@ impl Shared {
     }
 
     pub(super) fn instant(&self, at: Micros) -> Instant {
-        self.opened + std::time::Duration::from_micros(at)
+        self.opened + Duration::from_micros(at)
     }
 }
 
@@ -63,8 +65,10 @@ pub(crate) struct ShareGroup {
     /// Those of the members; `None` until the first one has come.
     rules: ArcSwapOption<Rules>,
     pub(super) members: Mutex<Members>,
-    /// Written by who changes the rules, behind `members`; read by remote members while they take records.
+    /// Written by who changes the rules, behind `members`; read by members while they take records.
     adopting: RwLock<()>,
+    /// The time limit of a job in the queue's settings. Written under `members`; a stale value affects one delivery.
+    job_time_limit: AtomicU64,
     /// By topic and number. Whoever adds some holds `adding`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
     adding: Mutex<()>,
@@ -81,6 +85,8 @@ pub(super) struct Members {
     pub(super) by_number: BTreeMap<u32, MemberInfo>,
     /// Those that local members had last.
     local_rules: Option<Arc<Rules>>,
+    /// The settings that the queue's handles have had last.
+    queue_config: Option<ShareConsumerConfig>,
     /// Whether nobody is let in, since somebody changes what members must not see change.
     is_kept_empty: bool,
 }
@@ -104,12 +110,31 @@ impl Drop for Empty {
 pub(super) struct MemberInfo {
     pub(super) client_id: String,
     pub(super) topics: Vec<Arc<str>>,
-    is_remote: bool,
+    kind: MemberKind,
+}
+
+/// Where the settings of a member come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MemberKind {
+    /// A local share consumer. Its settings must equal those of all other local members.
+    #[default]
+    Consumer,
+    /// The handle of a queue. It follows the queue's settings when another handle changes them.
+    Queue,
+    /// The handle of a queue whose settings are unknown. It applies none until it takes a job, so that pushing changes no other job.
+    UnconfiguredQueue,
+    /// A member that joined through the server. The settings of local members apply to it.
+    #[cfg(feature = "server")]
+    Remote,
 }
 
 impl Members {
+    fn has(&self, kind: MemberKind) -> bool {
+        self.by_number.values().any(|member| member.kind == kind)
+    }
+
     fn has_local(&self) -> bool {
-        self.by_number.values().any(|member| !member.is_remote)
+        self.has(MemberKind::Consumer) || self.has(MemberKind::Queue)
     }
 
     fn check_not_kept_empty(&self, group: &str) -> Result<()> {
@@ -129,6 +154,7 @@ impl ShareGroup {
             rules: ArcSwapOption::empty(),
             members: Mutex::default(),
             adopting: RwLock::default(),
+            job_time_limit: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
             adding: Mutex::default(),
             has_suspect: AtomicBool::new(false),
@@ -143,30 +169,73 @@ impl ShareGroup {
     ///
     /// `IllegalState` if a local member has other rules than those that are there, or the group is being reset or deleted, and with
     /// `share.order=key` why keys could not be read.
-    pub(super) fn join(&self, rules: Rules, client_id: &str, is_remote: bool) -> Result<u32> {
+    pub(super) fn join(&self, config: &ShareConsumerConfig, kind: MemberKind) -> Result<u32> {
         let (number, begun) = {
             let mut members = self.members.lock();
             members.check_not_kept_empty(&self.name)?;
-            let begun = match self.rules().filter(|_| members.has_local()) {
-                Some(_) if is_remote => Vec::new(),
-                Some(former) => former.check_same(&self.name, &rules).map(|()| Vec::new())?,
-                None => self.adopt(&members, rules)?,
+            let rules = Rules::new(config);
+            let begun = match (kind, self.rules().filter(|_| members.has_local())) {
+                (MemberKind::UnconfiguredQueue, _) => Vec::new(),
+                #[cfg(feature = "server")]
+                (MemberKind::Remote, Some(_)) => Vec::new(),
+                (_, Some(former)) if kind == MemberKind::Consumer || members.has(MemberKind::Consumer) => {
+                    former.check_same(&self.name, &rules).map(|()| Vec::new())?
+                }
+                _ => self.adopt(&members, rules)?,
             };
-            if !is_remote {
+            if matches!(kind, MemberKind::Consumer | MemberKind::Queue) {
                 members.local_rules = self.rules();
             }
+            if kind == MemberKind::Queue {
+                members.queue_config = Some(config.clone());
+                self.job_time_limit.store(micros(config.get_max_poll_interval()), Ordering::Relaxed);
+            }
             let number = self.shared.next_number();
-            members
-                .by_number
-                .insert(number, MemberInfo { client_id: client_id.to_owned(), topics: Vec::new(), is_remote });
+            let client_id = config.get_client_id().to_owned();
+            members.by_number.insert(number, MemberInfo { client_id, topics: Vec::new(), kind });
             (number, begun)
         };
         write_begun(&begun);
+        self.tell_free(); // the limits may have been raised
         Ok(number)
     }
 
-    /// Works by these rules from now on. Under the lock of the members, none of whom is local, so that nobody takes what turns out to be
-    /// behind another record, or a suspect.
+    /// Makes an unconfigured queue handle a regular one. The defaults apply unless a local member has set other rules.
+    pub(super) fn configure_queue(&self, number: u32) -> Result<()> {
+        let mut members = self.members.lock();
+        let mut begun = Vec::new();
+        if !members.has_local() {
+            let config = members.queue_config.get_or_insert_with(|| ShareConsumerConfig::new().group_id(&*self.name));
+            let rules = Rules::new(config);
+            begun = self.adopt(&members, rules)?;
+            members.local_rules = self.rules();
+        }
+        if let Some(member) = members.by_number.get_mut(&number) {
+            member.kind = MemberKind::Queue;
+        }
+        drop(members);
+        write_begun(&begun);
+        Ok(())
+    }
+
+    /// Returns the queue's settings while one of its handles is open.
+    pub(super) fn queue_config(&self) -> Option<ShareConsumerConfig> {
+        let members = self.members.lock();
+        members.queue_config.clone().filter(|_| members.has(MemberKind::Queue))
+    }
+
+    /// Returns the time limit of a job in the queue's settings.
+    pub(crate) fn job_time_limit(&self) -> Duration {
+        Duration::from_micros(self.job_time_limit.load(Ordering::Relaxed))
+    }
+
+    /// Keeps the rules from changing until the guard is dropped. A thread may hold several guards.
+    pub(super) fn keep_rules(&self) -> impl Sized + '_ {
+        self.adopting.read_recursive()
+    }
+
+    /// Works by these rules from now on. No member acquires records meanwhile, because a record may turn out to be blocked by
+    /// its key, or to be a suspect.
     fn adopt(&self, members: &Members, rules: Rules) -> Result<Vec<Begun>> {
         if !members.by_number.is_empty() && self.rules().is_some_and(|former| former.settings == rules.settings) {
             return Ok(Vec::new());
@@ -262,7 +331,7 @@ impl ShareGroup {
             let key = self.key_of(partition);
             let (log, place) = (self.shared.log.partition(&key)?, self.shared.log.first_place(&key));
             let mut writer = StateWriter::new(key, log, place);
-            writer.snapshot((Some(start), Vec::new(), 0), false, self.shared.clock.now())?;
+            writer.snapshot((Some(start), Vec::new(), 0), &[], false, self.shared.clock.now())?;
             let share = SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
             let log = partition.log()?;
             self.insert(Arc::clone(&share));
@@ -305,6 +374,7 @@ impl ShareGroup {
     }
 
     pub(super) fn release_suspect(&self) {
+        self.shared.isolation.leave(self);
         self.has_suspect.store(false, Ordering::Release);
     }
 
@@ -320,6 +390,15 @@ impl ShareGroup {
 
     /// Records have become free. The caller holds no lock.
     pub(super) fn tell_free(&self) {
+        self.wake_members();
+        if self.shared.isolation.take_wake_request()
+            && let Some(groups) = self.shared.log.owner()
+        {
+            groups.all().iter().for_each(|group| group.wake_members());
+        }
+    }
+
+    fn wake_members(&self) {
         let freed = self.freed.fetch_add(1, Ordering::AcqRel) + 1;
         self.waiters.wake(freed);
     }
@@ -343,11 +422,6 @@ impl ShareGroup {
     pub(super) fn local_rules(&self) -> (Option<Arc<Rules>>, bool) {
         let members = self.members.lock();
         (members.local_rules.clone(), members.has_local())
-    }
-
-    /// The rules stay what they are until this is dropped.
-    pub(super) fn keep_rules(&self) -> impl Sized + '_ {
-        self.adopting.read()
     }
 }
 

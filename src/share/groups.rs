@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
-use super::group::{Empty, ShareGroup, Shared};
+use super::group::{Empty, MemberKind, ShareGroup, Shared};
+use super::isolation::Isolation;
 use super::member::ShareMember;
-use super::rules::Rules;
 use super::share_partition::SharePartition;
 use super::space::Space;
 use super::state_log::{StateLog, StateWriter, Stored};
 use super::state_record::StateKey;
+use super::stored_settings::StoredSettings;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -50,8 +51,8 @@ impl ShareGroups {
             log,
             opened: clock.instant(),
             last_number: Mutex::default(),
-            #[cfg(feature = "server")]
-            settings: super::remote::StoredSettings::default(),
+            settings: StoredSettings::default(),
+            isolation: Isolation::default(),
         });
         let has_unknown = !topics.are_all_readable();
         let groups = Arc::new(ShareGroups { shared, space: Space::default(), groups: Mutex::default() });
@@ -78,6 +79,7 @@ impl ShareGroups {
         }
         written.iter().try_for_each(|(log, end): &(Arc<Partition>, Offset)| log.sync_to(*end))?;
         groups.shared.log.correct_settings();
+        groups.excuse_shared_crash();
         Ok((groups, clamped))
     }
 
@@ -98,7 +100,7 @@ impl ShareGroups {
         if let Some(end) = lost_from {
             in_flight = stored.in_flight(partition, end, now);
             let all = (Some(in_flight.start()), in_flight.ranges(now), in_flight.done_count());
-            let end = writer.snapshot(all, false, now.1)?;
+            let end = writer.snapshot(all, &in_flight.notes().all(), false, now.1)?;
             written.push((Arc::clone(&writer.log), end));
         }
         let share = SharePartition::new(&group, Arc::clone(partition), writer, in_flight);
@@ -127,16 +129,16 @@ impl ShareGroups {
     ///
     /// `InconsistentGroupProtocol` if the name is that of another kind of group, `IllegalState` if the members have other settings.
     pub(crate) fn join(&self, config: &ShareConsumerConfig) -> Result<Arc<ShareMember>> {
-        self.join_as(config, false)
+        self.join_as(config, MemberKind::Consumer)
     }
 
-    pub(super) fn join_as(&self, config: &ShareConsumerConfig, is_remote: bool) -> Result<Arc<ShareMember>> {
+    pub(super) fn join_as(&self, config: &ShareConsumerConfig, kind: MemberKind) -> Result<Arc<ShareMember>> {
         check_dead_letter_topic(config)?;
         loop {
             self.shared.coordinator.begin_share_group(config.get_group_id())?;
             let group = self.find_or_make(config.get_group_id());
-            let number = group.join(Rules::new(config), config.get_client_id(), is_remote)?;
-            let member = ShareMember::new(group, number, config.get_share_topic_order());
+            let number = group.join(config, kind)?;
+            let member = ShareMember::new(group, number, kind, config.get_share_topic_order());
             if self.shared.coordinator.is_share_group(config.get_group_id()) {
                 return Ok(Arc::new(member)); // else it was deleted in between
             }
@@ -156,6 +158,30 @@ impl ShareGroups {
             self.check_state(name, &lost)?;
         }
         Ok(describe(&group, self.state(name)))
+    }
+
+    /// Returns the number of unfinished jobs in the topic of a queue. The time depends only on the number of partitions.
+    pub(crate) fn queue_backlog(&self, name: &str) -> Result<u64> {
+        let group = self.known(name)?;
+        let topic = match self.shared.topics.get(name) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(0),
+            topic => topic?,
+        };
+        let mut backlog = 0;
+        for partition in topic.partitions() {
+            let len = match group.find(partition) {
+                Some(share) => share.backlog(),
+                // The group starts at the first record of a partition that was added.
+                None => self
+                    .check_state(name, partition)
+                    .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),
+            };
+            match len {
+                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
+                len => backlog += len?.max(0).unsigned_abs(),
+            }
+        }
+        Ok(backlog)
     }
 
     /// The records of a partition that are in somebody's hands, or wait.
@@ -193,7 +219,7 @@ impl ShareGroups {
             }
             if let Some(share) = group.find(&partition) {
                 let mut writer = share.writing.lock();
-                let end = writer.snapshot((Some(*offset), Vec::new(), 0), true, self.shared.clock.now())?;
+                let end = writer.snapshot((Some(*offset), Vec::new(), 0), &[], true, self.shared.clock.now())?;
                 written.push((Arc::clone(&writer.log), end));
                 share.begin_anew(*offset)?;
                 share.partition.log()?.note_share_begins(*offset);
@@ -243,9 +269,12 @@ impl ShareGroups {
         self.shared.log.damage()
     }
 
-    /// Where a group puts its dead letters, as far as a member has said so.
+    /// Returns the dead-letter topic of a group, by the settings of its members or else the stored ones.
     pub(crate) fn dead_letter_topic(&self, name: &str) -> Option<String> {
-        self.find(name)?.rules()?.dead_letters.clone()
+        match self.find(name).and_then(|group| group.rules()) {
+            Some(rules) => rules.dead_letters.clone(),
+            None => self.stored_dead_letter_topic(name),
+        }
     }
 
     /// Forgets what a group without members knows of a topic. Durable when it returns.

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::dead_letters::{DeadLetterGuard, PREFIX};
 use super::groups::ShareGroups;
-use super::in_flight::InFlight;
 use super::letter_topic::redrive_group;
 use super::member::ShareMember;
 use super::share_partition::SharePartition;
@@ -210,7 +209,7 @@ impl SharePartition {
         writer.update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
         let (start, done_count) = {
             let in_flight = &mut self.state.lock().in_flight;
-            mark_done(in_flight, &ranges);
+            ranges.iter().for_each(|range| in_flight.mark_done(range.first, range.last));
             (Some(in_flight.start()), Some(i32::try_from(in_flight.done_count()).unwrap_or(i32::MAX)))
         };
         let end = writer.update(Update { start, done_count, ..Update::default() }, now)?;
@@ -235,16 +234,4 @@ fn acknowledged(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
         }
     }
     ranges
-}
-
-/// Rebuilds the state of a redrive group with `ranges` done. Such a group has no delivery counts or delays to keep.
-fn mark_done(in_flight: &mut InFlight, ranges: &[StateRange]) {
-    let mut runs: Vec<_> = ranges.iter().map(|range| (range.first, range.last)).collect();
-    let mut next = in_flight.start();
-    while next < in_flight.end() {
-        let (first, last) = in_flight.unfinished_from(next).unwrap_or((in_flight.end(), in_flight.end()));
-        runs.extend((next < first).then_some((next, first - 1)));
-        next = last + 1;
-    }
-    *in_flight = InFlight::load(in_flight.start(), &acknowledged(runs), (0, 0), 0);
 }

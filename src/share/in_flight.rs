@@ -8,6 +8,7 @@ mod change;
 mod locks;
 mod plan;
 mod ranges;
+mod ready;
 mod runs;
 
 use std::cmp::Reverse;
@@ -16,20 +17,30 @@ use std::collections::{BTreeSet, BinaryHeap};
 pub(super) use self::change::{Change, Next};
 pub(crate) use self::locks::Part;
 pub(super) use self::plan::{Hold, Plan};
+use self::ready::ReadyQueue;
 use self::runs::{Changing, Dead, Free, Held, Waiting};
 use super::key_order::KeyOrder;
-use super::spans::Spans;
-use crate::types::Offset;
+use super::notes::Notes;
+use super::rules::Rules;
+use super::spans::{Span, Spans};
+use crate::types::{Offset, Timestamp};
 
 /// Microseconds since the broker was opened.
 pub(super) type Micros = u64;
+
+/// Most runs of blocked records, unless `share.partition.max.waiting.records` is larger. A run takes 16 to 64 bytes.
+const BLOCKED_RUNS_MAX: usize = 2_000_000;
 
 /// The records of a partition, as a group sees them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlight {
     /// The first offset that nobody has been given yet.
     end: Offset,
+    /// The end of the log, as the caller last reported it.
+    log_end: Offset,
+    /// Records that were released or interrupted. They keep their position, ahead of all others.
     free: Spans<Free>,
+    ready: ReadyQueue,
     /// Free ones whose last delivery ended with the process, and that may have been the cause.
     suspects: Spans<Free>,
     waiting: Spans<Waiting>,
@@ -40,6 +51,7 @@ pub(super) struct InFlight {
     locks: BTreeSet<(Micros, Offset)>,
     dead: Spans<Dead>,
     keys: KeyOrder,
+    notes: Notes,
     /// Records that will be done when what is being written has been.
     leaving: i64,
     last_delivery: u64,
@@ -67,7 +79,9 @@ impl InFlight {
     fn start_with(&self, held: Option<Offset>, dead: Option<Offset>) -> Offset {
         let [free, suspect] = [&self.free, &self.suspects].map(|free| free.first().map(|(first, _)| first));
         let waiting = self.waiting.first().map(|(first, _)| first);
-        let all = [held, dead, free, suspect, waiting, self.keys.first()];
+        let ready = self.ready.runs().first().map(|(first, _)| first);
+        let blocked = self.keys.blocked().first().map(|(first, _)| first);
+        let all = [held, dead, free, suspect, waiting, ready, blocked];
         all.into_iter().flatten().fold(self.end, Offset::min)
     }
 
@@ -86,8 +100,31 @@ impl InFlight {
     }
 
     fn unfinished(&self) -> i64 {
-        let free = self.free.len() + self.suspects.len();
-        free + self.waiting_count() + self.held.len() + self.dead.len()
+        self.waiting_count() + self.held.len() + self.dead.len()
+    }
+
+    /// Returns the number of unfinished offsets below `log_end`, in constant time.
+    pub(super) fn backlog(&self, log_end: Offset) -> i64 {
+        (log_end - self.end + self.unfinished()).max(0)
+    }
+
+    pub(super) fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    pub(super) fn notes_mut(&mut self) -> &mut Notes {
+        &mut self.notes
+    }
+
+    /// Reports the end of the log. Records that become runnable from now on are younger than the new records below it.
+    pub(super) fn observe_log_end(&mut self, log_end: Offset) {
+        self.log_end = log_end;
+    }
+
+    /// Returns whether so many records wait that no new ones are taken, to bound memory.
+    pub(super) fn is_full(&self, rules: &Rules) -> bool {
+        let retries = usize::try_from(self.waiting.len() + self.ready.runs().len()).unwrap_or(usize::MAX);
+        rules.waiting_max <= retries || rules.waiting_max.max(BLOCKED_RUNS_MAX) <= self.keys.run_count()
     }
 
     /// Records in somebody's hands.
@@ -100,9 +137,10 @@ impl InFlight {
         self.free.iter().filter(|(_, free)| free.was_cut).map(|(first, free)| free.last - first + 1).sum()
     }
 
-    /// Records that wait for a time, or for another one with the same key.
+    /// Returns the number of records below the end that wait for a time, for their key, or for a worker.
     pub(super) fn waiting_count(&self) -> i64 {
-        self.waiting.len() + self.keys.len()
+        let runnable = self.free.len() + self.suspects.len() + self.ready.runs().len();
+        runnable + self.waiting.len() + self.keys.blocked().len()
     }
 
     pub(super) fn dead_count(&self) -> i64 {
@@ -111,27 +149,78 @@ impl InFlight {
 
     /// Whether nothing is to be done with a record any more.
     pub(super) fn is_done(&self, offset: Offset) -> bool {
-        let is_free = self.free.find(offset).is_some() || self.suspects.find(offset).is_some();
-        let is_known = is_free || self.waiting.find(offset).is_some() || self.keys.is_behind(offset);
-        offset < self.end && !is_known && self.held.find(offset).is_none() && self.dead.find(offset).is_none()
+        offset < self.end && self.unfinished_from(offset).is_none_or(|(first, _)| offset < first)
     }
 
-    /// What waits: first and last offset, until when, deliveries.
+    /// Returns the runs that [`waiting_count`](InFlight::waiting_count) counts: first and last offset, due time, and delivery
+    /// count. The due time is 0 if a run is runnable, and `None` if its key blocks it.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
+        let free = self.free.iter().chain(self.suspects.iter()).map(|(first, run)| (first, run.last, run.count));
+        let ready = self.ready.runs().iter().map(|(first, run)| (first, run.last, run.count));
+        let runnable = free.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
         let by_time = self.waiting.iter().map(|(first, run)| (first, run.last, Some(run.until), run.count));
-        by_time.chain(self.keys.iter().map(|(offset, count)| (offset, offset, None, count)))
+        let blocked = self.keys.blocked().iter().map(|(first, run)| (first, run.last, None, run.count));
+        runnable.chain(by_time).chain(blocked)
     }
 
-    /// Lets those go on that waited for the keys of records that are done.
-    fn release_keys(&mut self, first: Offset, last: Offset) -> bool {
+    /// Returns the runs whose dead letters are being written: first and last offset, and delivery count.
+    pub(super) fn dead(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
+        self.dead.iter().map(|(first, dead)| (first, dead.last, dead.count))
+    }
+
+    /// Drops the notes of records that are done, and unblocks their keys. Returns whether a record has become runnable.
+    fn finish(&mut self, first: Offset, last: Offset) -> bool {
+        self.notes.forget(first, last);
         if self.keys.is_idle() {
             return false;
         }
-        let freed = self.keys.end_within(first, last);
-        for (offset, count) in &freed {
-            self.free.insert(*offset, Free { last: *offset, count: *count, was_cut: false });
+        let mut heads = self.keys.end_within(first, last);
+        heads.sort_unstable();
+        for (offset, count) in &heads {
+            self.ready.push_successor(*offset, *count, self.log_end);
         }
-        !freed.is_empty()
+        !heads.is_empty()
+    }
+
+    /// Marks records as done without a delivery, also beyond the end. None of them may be acquired or blocked.
+    pub(super) fn mark_done(&mut self, first: Offset, last: Offset) {
+        if self.end < first {
+            self.free.insert(self.end, Free { last: first - 1, count: 0, was_cut: false });
+        }
+        self.remove_waiting(first, last);
+        self.end = self.end.max(last + 1);
+    }
+
+    /// Returns the delivery count of a record that waits for a time or for a worker.
+    fn count_of_waiting(&self, offset: Offset) -> Option<i16> {
+        let free = self.free.find(offset).or_else(|| self.suspects.find(offset)).map(|(_, free)| free.count);
+        free.or_else(|| self.ready.runs().find(offset).map(|(_, ready)| ready.count))
+            .or_else(|| self.waiting.find(offset).map(|(_, waiting)| waiting.count))
+    }
+
+    /// Removes the records in a range that wait for a time or for a worker.
+    fn remove_waiting(&mut self, first: Offset, last: Offset) {
+        self.free.take(first, last);
+        self.suspects.take(first, last);
+        self.ready.take(first, last);
+        self.cut_waiting(first);
+        self.cut_waiting(last + 1);
+        self.waiting.take(first, last);
+        while self.times.peek().is_some_and(|Reverse((until, first))| !self.waits_until(*first, *until)) {
+            self.times.pop();
+        }
+    }
+
+    fn waits_until(&self, first: Offset, until: Micros) -> bool {
+        self.waiting.find(first).is_some_and(|(at, waiting)| (at, waiting.until) == (first, until))
+    }
+
+    /// Ends the wait of a record that was [deferred](InFlight::defer) until `until`.
+    pub(super) fn end_deferral(&mut self, offset: Offset, until: Micros) -> bool {
+        let deferred = self.waits_until(offset, until).then(|| self.waiting.remove(offset)).flatten();
+        deferred
+            .map(|run| self.free.insert(offset, Free { last: run.last, count: run.count, was_cut: false }))
+            .is_some()
     }
 
     fn wait(&mut self, first: Offset, waiting: Waiting) {
@@ -139,25 +228,35 @@ impl InFlight {
         self.waiting.insert(first, waiting);
     }
 
-    /// Frees what has waited long enough. Returns whether there was any.
-    pub(super) fn free_due(&mut self, now: Micros) -> bool {
+    /// Queues the retries that are due. `now` is the present by both clocks. Returns whether there were any.
+    pub(super) fn free_due(&mut self, now: (Micros, Timestamp)) -> bool {
         let mut frees = false;
-        while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now) {
+        while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now.0) {
             self.times.pop();
-            if self.waiting.find(first).is_some_and(|(at, waiting)| (at, waiting.until) == (first, until))
+            if self.waits_until(first, until)
                 && let Some(waiting) = self.waiting.remove(first)
             {
-                self.free.insert(first, Free { last: waiting.last, count: waiting.count, was_cut: false });
+                let since = now.1.saturating_sub_unsigned((now.0 - until) / 1000);
+                self.ready.push_retry((first, waiting.last), waiting.count, since, Some(self.log_end));
                 frees = true;
             }
         }
         frees
     }
 
-    /// When something is to be done by the clock.
+    /// Returns when the next retry becomes due.
+    pub(super) fn next_retry(&self) -> Option<Micros> {
+        self.times.peek().map(|Reverse((until, _))| *until)
+    }
+
+    /// Returns whether a retry is due and waits for a worker.
+    pub(super) fn has_due_retry(&self) -> bool {
+        self.ready.has_retry()
+    }
+
+    /// Returns when the next lock expires or the next retry becomes due.
     pub(super) fn next_due(&self) -> Option<Micros> {
-        let lock = self.locks.first().map(|(until, _)| *until);
-        lock.into_iter().chain(self.times.peek().map(|Reverse((until, _))| *until)).min()
+        self.locks.first().map(|(until, _)| *until).into_iter().chain(self.next_retry()).min()
     }
 
     /// Everything below `to` is gone from the log. Returns how many records were not done.
@@ -166,10 +265,8 @@ impl InFlight {
             return 0;
         }
         let lost = self.unfinished() + (to - self.end).max(0);
-        self.free.take(0, to - 1);
-        self.suspects.take(0, to - 1);
-        self.cut_waiting(to);
-        self.waiting.take(0, to - 1);
+        self.remove_waiting(0, to - 1);
+        self.notes.forget(0, to - 1);
         self.cut_held(to);
         for (first, held) in self.held.take(0, to - 1) {
             self.locks.remove(&(held.until, first));
@@ -179,7 +276,7 @@ impl InFlight {
             self.leaving -= if dead.goes { dead.last - first + 1 } else { 0 };
         }
         for (offset, count) in self.keys.raise(to) {
-            self.free.insert(offset, Free { last: offset, count, was_cut: false });
+            self.ready.push_successor(offset, count, self.log_end);
         }
         self.end = self.end.max(to);
         lost - self.unfinished()
@@ -193,12 +290,13 @@ impl InFlight {
 
     /// The records that are not done, from `from` on: first and last offset of some.
     pub(super) fn unfinished_from(&self, from: Offset) -> Option<(Offset, Offset)> {
-        let free = |free: &Spans<Free>| free.next_from(from).map(|(first, free)| (first, free.last));
-        let waiting = self.waiting.next_from(from).map(|(first, waiting)| (first, waiting.last));
-        let held = self.held.next_from(from).map(|(first, held)| (first, held.last));
-        let dead = self.dead.next_from(from).map(|(first, dead)| (first, dead.last));
-        let blocked = self.keys.next_from(from).map(|offset| (offset, offset));
-        let next = [free(&self.free), free(&self.suspects), waiting, held, dead, blocked].into_iter().flatten().min();
+        fn next<T: Span>(runs: &Spans<T>, from: Offset) -> Option<(Offset, Offset)> {
+            runs.next_from(from).map(|(first, run)| (first, run.last()))
+        }
+        let runnable = [next(&self.free, from), next(&self.suspects, from), next(self.ready.runs(), from)];
+        let waiting = [next(&self.waiting, from), next(self.keys.blocked(), from)];
+        let all = runnable.into_iter().chain(waiting).chain([next(&self.held, from), next(&self.dead, from)]);
+        let next = all.flatten().min();
         next.map(|(first, last)| (first.max(from), last))
     }
 
@@ -209,14 +307,8 @@ impl InFlight {
             self.keys.lead(key, offset);
             return;
         }
-        let free = self.free.find(offset).or_else(|| self.suspects.find(offset)).map(|(_, free)| free.count);
-        let Some(count) = free.or_else(|| self.waiting.find(offset).map(|(_, waiting)| waiting.count)) else { return };
-        if !self.keys.begin(key, offset, count) {
-            self.free.take(offset, offset);
-            self.suspects.take(offset, offset);
-            self.cut_waiting(offset);
-            self.cut_waiting(offset + 1);
-            self.waiting.take(offset, offset);
+        if self.count_of_waiting(offset).is_some_and(|count| !self.keys.begin(key, offset, count)) {
+            self.remove_waiting(offset, offset);
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::types::Timestamp;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Free { is_suspect: bool, was_cut: bool },
+    Ready { is_retry: bool },
     Behind,
     Waiting(Micros),
     Held { delivery: u64, until: Micros, member: u32, is_suspect: bool, changing: Changing },
@@ -38,6 +39,10 @@ struct World {
     now: Micros,
     /// End of the partition's log.
     log_end: Offset,
+    /// The ready records, oldest first, each with the end of the log at that time.
+    ready: Vec<(Offset, Offset)>,
+    /// Whether a successor was delivered since the last new record.
+    yields_to_new: bool,
     /// What was given to somebody.
     parts: Vec<Part>,
     /// Marked, and being appended.
@@ -82,6 +87,9 @@ fn observe(state: &InFlight) -> Cells {
             add(first, free.last, Place::Free { is_suspect, was_cut: free.was_cut }, free.count);
         });
     }
+    for (first, run) in state.ready.runs().iter() {
+        add(first, run.last, Place::Ready { is_retry: 0 < run.since }, run.count);
+    }
     state.keys.iter().for_each(|(offset, count)| add(offset, offset, Place::Behind, count));
     state.waiting.iter().for_each(|(first, run)| add(first, run.last, Place::Waiting(run.until), run.count));
     state.dead.iter().for_each(|(first, dead)| add(first, dead.last, Place::Dead { goes: dead.goes }, dead.count));
@@ -115,6 +123,8 @@ impl World {
             end: start,
             now: 0,
             log_end: start,
+            ready: Vec::new(),
+            yields_to_new: false,
             parts: Vec::new(),
             marked: Vec::new(),
             writing: None,
@@ -127,6 +137,7 @@ impl World {
     }
 
     fn step(&mut self) {
+        self.live.observe_log_end(self.log_end);
         match self.random.below(20) {
             0..2 => self.log_end += self.random.below(12) as Offset,
             2..7 => self.take(),
@@ -139,6 +150,7 @@ impl World {
             18 if self.random.percent(20) => self.open_again(),
             _ => self.take_snapshot(),
         }
+        self.ready.retain(|(offset, _)| matches!(self.cells.get(offset), Some((Place::Ready { .. }, _))));
         self.check();
     }
 
@@ -154,7 +166,9 @@ impl World {
         assert_eq!(live.next_start(), start(&|place| !leaves(place)));
         assert_eq!(live.next_done_count(), self.end - live.next_start() - len(&|place| !leaves(place)));
         assert_eq!(live.held_count(), len(&|place| matches!(place, Place::Held { .. })));
-        assert_eq!(live.waiting_count(), len(&|place| matches!(place, Place::Waiting(_) | Place::Behind)));
+        assert_eq!(live.waiting_count(), len(&|place| !matches!(place, Place::Held { .. } | Place::Dead { .. })));
+        assert_eq!(live.backlog(self.log_end), self.log_end - self.end + len(&|_| true));
+        assert!((0..self.end).all(|offset| live.is_done(offset) != cells.contains_key(&offset)));
         assert_eq!(live.dead_count(), len(&|place| matches!(place, Place::Dead { .. })));
         let held = live.held.iter().filter(|(_, held)| held.changing == Changing::Nothing);
         assert!(held.map(|(first, held)| (held.until, first)).collect::<BTreeSet<_>>() == live.locks);
@@ -177,14 +191,37 @@ impl World {
         for (offset, (place, _)) in &mut self.cells {
             let is_first = key(*offset).is_none_or(|key| seen.insert(key));
             if *place == Place::Behind && is_first {
-                *place = FREE;
+                *place = Place::Ready { is_retry: false };
+                self.ready.push((*offset, self.log_end));
             }
+        }
+    }
+
+    /// The next of the ready and new records: the oldest ready one, unless older new records must go first.
+    fn next_in_order(&self, has_new: bool) -> Option<(Offset, i16)> {
+        let waits = self.cells.values().filter(|(place, _)| matches!(place, Place::Waiting(_) | Place::Ready { .. }));
+        let has_new = has_new && waits.count() < self.rules.waiting_max;
+        let has_older_new = |log_end| has_new && self.end < log_end;
+        let first = |is_retry| self.ready.iter().position(|(at, _)| self.cells[at].0 == Place::Ready { is_retry });
+        let retry = first(true).filter(|index| !has_older_new(self.ready[*index].1));
+        match retry.into_iter().chain(first(false)).min() {
+            Some(index) if Some(index) == retry || !(self.yields_to_new && has_older_new(self.ready[index].1)) => {
+                let offset = self.ready[index].0;
+                Some((offset, self.cells[&offset].1))
+            }
+            _ => has_new.then_some((self.end, 0)),
         }
     }
 
     fn take(&mut self) {
         let (held_max, may_take_suspect) = (self.rules.locks_max as i64, self.random.percent(70));
-        let plan = self.live.plan(&self.rules, may_take_suspect);
+        if self.live.unplaced_retry().is_some() {
+            let is_retry = |offset| self.cells[offset].0 == Place::Ready { is_retry: true };
+            let first = self.ready.iter().find(|(offset, _)| is_retry(offset)).unwrap();
+            self.live.place_retry(first.1);
+        }
+        let has_new = self.end < self.log_end;
+        let plan = self.live.plan(&self.rules, may_take_suspect, has_new);
         let find = |wanted: bool| {
             let is_wanted = |place| matches!(place, Place::Free { is_suspect, .. } if is_suspect == wanted);
             self.cells.iter().find(|(_, (place, _))| is_wanted(*place)).map(|(offset, (_, count))| (*offset, *count))
@@ -194,7 +231,7 @@ impl World {
         } else if let Some(free) = find(true).filter(|_| may_take_suspect).or_else(|| find(false)) {
             Some(free)
         } else {
-            (self.live.waiting_count() < self.rules.waiting_max as i64).then_some((self.end, 0))
+            self.next_in_order(has_new)
         };
         assert_eq!(plan.map(|plan| (plan.first, plan.count)), expected);
         let Some(plan) = plan else { return };
@@ -216,7 +253,13 @@ impl World {
             }
         }
         let key_of = found.first().and_then(|first| key(*first)).filter(|_| self.rules.by_key);
-        let hold = Hold { member: 1 + self.random.below(3) as u32, since: self.now, until: self.now + 5_000_000 };
+        let hold = Hold {
+            member: 1 + self.random.below(3) as u32,
+            since: self.now,
+            until: self.now + 5_000_000,
+            has_handler: false,
+        };
+        let was = self.cells.get(&plan.first).map(|(place, _)| *place);
         let begun = self.live.hold(&plan, &runs, next, key_of, hold);
         // And so does the map.
         (plan.first..next).for_each(|offset| _ = self.cells.remove(&offset));
@@ -230,6 +273,11 @@ impl World {
             }
             Some(_) => {
                 let (part, count) = begun.unwrap();
+                match was {
+                    None => self.yields_to_new = false,
+                    Some(Place::Ready { is_retry: false }) => self.yields_to_new = true,
+                    Some(_) => {}
+                }
                 assert_eq!((part.len, count), (found.len() as i64, plan.count + 1));
                 let (until, changing) = (hold.until, Changing::Stays);
                 let is_suspect = plan.is_suspect;
@@ -385,12 +433,18 @@ impl World {
 
     fn pass(&mut self) {
         self.now += self.random.below(4000) * 1000;
-        self.live.free_due(self.now);
-        for (place, _) in self.cells.values_mut() {
-            if matches!(place, Place::Waiting(until) if *until <= self.now) {
-                *place = FREE;
+        self.live.free_due((self.now, self.wall()));
+        let mut due = Vec::new();
+        for (offset, (place, _)) in &mut self.cells {
+            if let Place::Waiting(until) = *place
+                && until <= self.now
+            {
+                *place = Place::Ready { is_retry: true };
+                due.push((until, *offset));
             }
         }
+        due.sort_unstable();
+        self.ready.extend(due.into_iter().map(|(_, offset)| (offset, self.log_end)));
         let late = |place| matches!(place, Place::Held { until, changing: Changing::Nothing, .. } if until <= self.now);
         let late: Vec<_> =
             self.cells.iter().filter(|(_, (place, _))| late(*place)).map(|(offset, _)| *offset).collect();
@@ -434,8 +488,8 @@ impl World {
             if to <= self.live.start() { 0 } else { self.cells.range(..to).count() as i64 + (to - self.end).max(0) };
         assert_eq!(self.live.raise(to), expected);
         self.cells = self.cells.split_off(&to);
-        (self.end, self.log_end) = (self.end.max(to), self.log_end.max(to));
         self.settle_keys();
+        (self.end, self.log_end) = (self.end.max(to), self.log_end.max(to));
     }
 
     fn take_snapshot(&mut self) {
@@ -463,7 +517,7 @@ impl World {
         let expected = |(place, count): (Place, i16)| match place {
             Place::Free { was_cut, .. } => (Place::Free { is_suspect: false, was_cut: was_cut && !by_key }, count),
             Place::Held { .. } => (Place::Free { is_suspect: false, was_cut: !by_key }, count),
-            Place::Behind => (FREE, count),
+            Place::Behind | Place::Ready { .. } => (FREE, count),
             Place::Waiting(until) if until <= self.now => (FREE, count),
             Place::Waiting(until) => (Place::Waiting(until), count),
             Place::Dead { .. } => (Place::Dead { goes: false }, count),
@@ -475,11 +529,17 @@ impl World {
             // With an order of keys a record may have come behind another one since its delivery was cut.
             let is = is.map(|(place, count)| match place {
                 Place::Free { .. } if by_key => (FREE, count),
+                Place::Ready { .. } => (FREE, count),
                 _ => (place, count),
             });
             assert_eq!(is, was, "offset {offset}");
         }
         (self.cells, self.end) = (found, self.live.end());
+        let due = self.live.ready.runs().iter().flat_map(|(first, run)| first..=run.last);
+        let mut due: Vec<_> = due.map(|offset| (self.stored.1[&offset].not_before, offset)).collect();
+        due.sort_unstable();
+        self.ready = due.into_iter().map(|(_, offset)| (offset, self.log_end)).collect();
+        self.yields_to_new = false;
         self.parts.clear();
         self.begin();
     }

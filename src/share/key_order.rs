@@ -1,118 +1,156 @@
-//! Which records wait for another one with the same key.
+//! The records that wait for an earlier record with the same key.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
+use super::spans::{Span, Spans};
 use crate::types::Offset;
 
-/// Of the records with the same key one has the turn: the first that is not done. Keys are known by their hashes: two that have the
-/// same wait for each other, which costs time and no order.
+/// The first unfinished record of each key is its *head*, and blocks the others. Keys are known by their hashes, so a collision
+/// costs parallelism but never order.
+///
+/// Blocked records are stored as runs of consecutive offsets, so a burst of one key takes constant memory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyOrder {
-    queues: HashMap<u64, Queue>,
-    /// The key of each record that has the turn.
-    turns: HashMap<Offset, u64>,
-    /// All that are behind one, with their deliveries.
-    behind: BTreeMap<Offset, i16>,
+    queues: HashMap<u64, KeyQueue>,
+    /// The key of each head.
+    heads: HashMap<Offset, u64>,
+    /// The blocked records of all keys.
+    blocked: Spans<Blocked>,
+    /// Number of runs in all `queues`.
+    run_count: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Queue {
-    turn: Offset,
-    behind: VecDeque<Offset>,
+struct KeyQueue {
+    head: Offset,
+    /// First and last offset of each run, in order.
+    blocked: VecDeque<(Offset, Offset)>,
+}
+
+/// Consecutive blocked records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blocked {
+    pub(super) last: Offset,
+    /// Deliveries so far.
+    pub(super) count: i16,
+}
+
+impl Span for Blocked {
+    fn last(&self) -> Offset {
+        self.last
+    }
+
+    fn up_to(self, last: Offset) -> Self {
+        Blocked { last, ..self }
+    }
+
+    fn joins(&self, other: &Self) -> bool {
+        self.count == other.count
+    }
 }
 
 impl KeyOrder {
-    /// Whether the record at `offset` may be handed out. If not, it is behind another one until [`end`](KeyOrder::end) returns it.
+    /// Returns whether the record at `offset` may be delivered. If not, it is blocked until [`end`](KeyOrder::end) returns it.
     pub(super) fn begin(&mut self, key: u64, offset: Offset, count: i16) -> bool {
         let Some(queue) = self.queues.get_mut(&key) else {
-            self.queues.insert(key, Queue { turn: offset, behind: VecDeque::new() });
-            self.turns.insert(offset, key);
+            self.queues.insert(key, KeyQueue { head: offset, blocked: VecDeque::new() });
+            self.heads.insert(offset, key);
             return true;
         };
-        if queue.turn != offset {
-            let at = queue.behind.partition_point(|other| *other < offset);
-            queue.behind.insert(at, offset);
-            self.behind.insert(offset, count);
+        if queue.head != offset {
+            let at = queue.blocked.partition_point(|(first, _)| *first < offset);
+            match at.checked_sub(1).and_then(|before| queue.blocked.get_mut(before)) {
+                Some((_, last)) if *last + 1 == offset => *last = offset,
+                _ => {
+                    queue.blocked.insert(at, (offset, offset));
+                    self.run_count += 1;
+                }
+            }
+            self.blocked.insert(offset, Blocked { last: offset, count });
         }
-        queue.turn == offset
+        queue.head == offset
     }
 
-    /// Gives the record at `offset`, which nobody can take, the turn, unless another one has it.
+    /// Makes a record that is already in flight the head of its key, unless the key has one.
     pub(super) fn lead(&mut self, key: u64, offset: Offset) {
         if !self.queues.contains_key(&key) {
             self.begin(key, offset, 0);
         }
     }
 
-    /// The record at `offset` is done. Returns the one whose turn it is then, and that is free.
+    /// Finishes the head at `offset`. Returns the next head of its key, with its delivery count.
     pub(super) fn end(&mut self, offset: Offset) -> Option<(Offset, i16)> {
-        let key = self.turns.remove(&offset)?;
-        let next = self.queues.get_mut(&key).and_then(|queue| {
-            queue.turn = queue.behind.pop_front()?;
-            Some(queue.turn)
-        });
-        match next {
-            Some(next) => {
-                self.turns.insert(next, key);
-                Some((next, self.behind.remove(&next).unwrap_or(0)))
-            }
-            None => {
-                self.queues.remove(&key);
-                None
-            }
+        let key = self.heads.remove(&offset)?;
+        let queue = self.queues.get_mut(&key)?;
+        let Some((next, last)) = queue.blocked.pop_front() else {
+            self.queues.remove(&key);
+            return None;
+        };
+        if next < last {
+            queue.blocked.push_front((next + 1, last));
+        } else {
+            self.run_count -= 1;
         }
+        queue.head = next;
+        self.heads.insert(next, key);
+        Some((next, self.blocked.take(next, next).first().map_or(0, |(_, run)| run.count)))
     }
 
-    /// The records within these offsets are done or gone, however few of them there are. Returns those whose turn it is then.
+    /// Finishes all heads in a range of offsets, and returns the next heads.
     pub(super) fn end_within(&mut self, first: Offset, last: Offset) -> Vec<(Offset, i16)> {
         let len = usize::try_from(last.saturating_sub(first)).unwrap_or(0);
-        if len <= self.turns.len() {
+        if len <= self.heads.len() {
             return (first..=last).filter_map(|offset| self.end(offset)).collect();
         }
-        let ended: Vec<_> = self.turns.keys().filter(|offset| (first..=last).contains(*offset)).copied().collect();
+        let ended: Vec<_> = self.heads.keys().filter(|offset| (first..=last).contains(*offset)).copied().collect();
         ended.into_iter().filter_map(|offset| self.end(offset)).collect()
     }
 
-    /// The records below `to` are gone. Returns those whose turn it is now.
+    /// Drops the records below `to`, and returns the new heads in offset order.
     pub(super) fn raise(&mut self, to: Offset) -> Vec<(Offset, i16)> {
-        let kept = self.behind.split_off(&to);
-        let gone = std::mem::replace(&mut self.behind, kept);
-        let mut freed = Vec::new();
-        if !gone.is_empty() {
-            self.queues.values_mut().for_each(|queue| queue.behind.retain(|offset| to <= *offset));
+        if !self.blocked.take(0, to - 1).is_empty() {
+            for queue in self.queues.values_mut() {
+                queue.blocked.retain_mut(|(first, last)| {
+                    *first = to.max(*first);
+                    to <= *last
+                });
+            }
+            self.run_count = self.queues.values().map(|queue| queue.blocked.len()).sum();
         }
-        let ended: Vec<_> = self.turns.keys().filter(|offset| **offset < to).copied().collect();
-        ended.into_iter().for_each(|offset| freed.extend(self.end(offset)));
-        freed
+        let ended: Vec<_> = self.heads.keys().filter(|offset| **offset < to).copied().collect();
+        let mut heads: Vec<_> = ended.into_iter().filter_map(|offset| self.end(offset)).collect();
+        heads.sort_unstable();
+        heads
     }
 
     /// Whether no key is in use.
     pub(super) fn is_idle(&self) -> bool {
-        self.turns.is_empty()
+        self.heads.is_empty()
     }
 
-    pub(super) fn is_behind(&self, offset: Offset) -> bool {
-        self.behind.contains_key(&offset)
+    /// Returns the key of the head at `offset`.
+    pub(super) fn key_of(&self, offset: Offset) -> Option<u64> {
+        self.heads.get(&offset).copied()
     }
 
-    /// Returns the first blocked offset at or after `from`.
-    pub(super) fn next_from(&self, from: Offset) -> Option<Offset> {
-        self.behind.range(from..).next().map(|(offset, _)| *offset)
+    /// Returns the offset of the head of `key`.
+    pub(super) fn head_of(&self, key: u64) -> Option<Offset> {
+        self.queues.get(&key).map(|queue| queue.head)
     }
 
-    /// Number of records behind others.
-    pub(super) fn len(&self) -> i64 {
-        i64::try_from(self.behind.len()).unwrap_or(i64::MAX)
+    pub(super) fn blocked(&self) -> &Spans<Blocked> {
+        &self.blocked
     }
 
-    /// The first of them.
-    pub(super) fn first(&self) -> Option<Offset> {
-        self.behind.first_key_value().map(|(offset, _)| *offset)
+    /// Returns the number of runs of blocked records, which determines the memory use.
+    pub(super) fn run_count(&self) -> usize {
+        self.run_count
     }
 
-    /// Those behind others, with their deliveries.
+    /// Returns each blocked record with its delivery count.
+    #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = (Offset, i16)> + '_ {
-        self.behind.iter().map(|(offset, count)| (*offset, *count))
+        self.blocked.iter().flat_map(|(first, run)| (first..=run.last).map(move |offset| (offset, run.count)))
     }
 }
 
@@ -125,12 +163,20 @@ mod tests {
         let mut order = KeyOrder::default();
         assert!(order.begin(1, 5, 0) && order.begin(2, 6, 0) && !order.begin(1, 9, 3) && !order.begin(1, 7, 0));
         assert!(order.begin(1, 5, 1), "tried again");
-        assert_eq!((order.len(), order.first()), (2, Some(7)));
+        assert!(order.iter().eq([(7, 0), (9, 3)]));
         assert_eq!([order.end(6), order.end(5)], [None, Some((7, 0))]);
         assert!(order.begin(1, 7, 0) && !order.begin(1, 11, 0));
         assert_eq!(order.raise(8), [(9, 3)]);
         assert_eq!([order.end(9), order.end(11)], [Some((11, 0)), None]);
-        assert!(order.is_idle() && order.len() == 0 && order.queues.is_empty());
+        assert!(order.is_idle() && order.blocked().len() == 0 && order.run_count() == 0 && order.queues.is_empty());
+    }
+
+    #[test]
+    fn burst_of_one_key_takes_one_run() {
+        let mut order = KeyOrder::default();
+        assert_eq!((0..100_000).filter(|offset| order.begin(1, *offset, 0)).count(), 1);
+        assert_eq!((order.blocked().len(), order.blocked().run_count(), order.run_count()), (99_999, 1, 1));
+        assert_eq!([order.end(0), order.end(1)], [Some((1, 0)), Some((2, 0))]);
     }
 
     /// The same as a list of all records that were looked at: of each key the first that is not done may go on.
@@ -171,6 +217,6 @@ mod tests {
             let behind = open.keys().filter(|offset| !has_turn(&open, **offset)).map(|offset| (*offset, 7));
             assert!(order.iter().eq(behind.collect::<Vec<_>>()));
         }
-        assert!(order.queues.len() <= 6 && order.turns.len() == order.queues.len());
+        assert!(order.queues.len() <= 6 && order.heads.len() == order.queues.len());
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::group::ShareGroup;
+use super::group::{MemberKind, ShareGroup};
 use super::share_partition::{Acquired, SharePartition, Want};
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
-use crate::sync::{Arc, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::{Waiter, check_topic_name};
 
 /// A member, for any number of threads at the same time. Dropping it leaves the group.
@@ -15,6 +15,8 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) number: u32,
     order: ShareTopicOrder,
+    /// Whether it is an unconfigured queue handle. Cleared by its first acquisition; a stale value repeats a harmless step.
+    is_unconfigured: AtomicBool,
     wanted: Mutex<Arc<Wanted>>,
     /// Where the next look begins: partitions take turns.
     turn: AtomicUsize,
@@ -32,8 +34,9 @@ struct Wanted {
 }
 
 impl ShareMember {
-    pub(super) fn new(group: Arc<ShareGroup>, number: u32, order: ShareTopicOrder) -> Self {
-        ShareMember { group, number, order, wanted: Mutex::default(), turn: AtomicUsize::new(0) }
+    pub(super) fn new(group: Arc<ShareGroup>, number: u32, kind: MemberKind, order: ShareTopicOrder) -> Self {
+        let is_unconfigured = AtomicBool::new(kind == MemberKind::UnconfiguredQueue);
+        ShareMember { group, number, order, is_unconfigured, wanted: Mutex::default(), turn: AtomicUsize::new(0) }
     }
 
     /// Is no member from now on.
@@ -119,6 +122,10 @@ impl ShareMember {
     ///
     /// The first partition's that has one, if no other has records.
     pub(crate) fn acquire(&self, want: Want) -> Result<Option<Acquired>> {
+        if self.is_unconfigured.load(Ordering::Acquire) {
+            self.group.configure_queue(self.number)?;
+            self.is_unconfigured.store(false, Ordering::Release);
+        }
         let (wanted, mut failed) = (self.wanted()?, None);
         for shares in &wanted.shares {
             let turn = self.turn.load(Ordering::Relaxed);
@@ -152,6 +159,11 @@ impl ShareMember {
             waiter.wake();
         }
         Ok(Watch { group, wanted, waiter: Arc::clone(waiter) })
+    }
+
+    /// Wakes the waiters that [`watch`](ShareMember::watch) has registered.
+    pub(crate) fn wake_watchers(&self) {
+        self.group.tell_free();
     }
 
     /// Gives back what it has in its hands. Returns how many records that were.

@@ -5,6 +5,7 @@
 //!   written.
 //! - [`state_log`] is the topic `__share_group_state`, whose records are Kafka's, see [`state_record`].
 //! - [`ShareGroups`] knows all groups, [`ShareMember`] what a member has subscribed to.
+//! - [`queue_settings`] stores the settings of a queue, and [`isolation`] finds a record that crashes the process.
 //! - [`space`] frees finished records and superseded state.
 //! - `remote` has the members that come through a server.
 //!
@@ -19,9 +20,12 @@ mod group;
 mod groups;
 mod handled_letters;
 mod in_flight;
+mod isolation;
 mod key_order;
 mod letter_topic;
 mod member;
+mod notes;
+mod queue_settings;
 mod read_only;
 mod reading;
 #[cfg(feature = "server")]
@@ -32,6 +36,7 @@ mod space;
 mod spans;
 mod state_log;
 mod state_record;
+mod stored_settings;
 
 pub use ack::ShareAck;
 pub(crate) use ack::Written;
@@ -43,5 +48,6 @@ pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::Part;
 pub(crate) use letter_topic::{append_moved, redrive_group, upgrade_dead_letter_topics};
 pub(crate) use member::ShareMember;
+pub(crate) use queue_settings::recorded_dead_letter_topic;
 pub(crate) use read_only::{Unfinished, describe_all_recorded, describe_recorded};
 pub(crate) use share_partition::{Acquired, Round, SharePartition, Verdict, Want};

@@ -153,5 +153,6 @@ fn describe_stored(place: &TopicPlace, partition: &Partition, stored: &Stored) -
     in_flight.raise(partition.log_start()?);
     let in_hand = in_flight.cut_count();
     let oldest = oldest(partition, in_flight.start());
-    Ok(SharePartitionDescription { in_hand, oldest, ..describe_state(partition, &in_flight, 0) })
+    let waiting = in_flight.waiting_count() - in_hand;
+    Ok(SharePartitionDescription { in_hand, waiting, oldest, ..describe_state(partition, &in_flight, 0) })
 }

@@ -86,7 +86,7 @@ impl Rules {
         let count = u32::from(count.unsigned_abs());
         let wait = self.backoff.saturating_mul(count.saturating_pow(4)).min(self.backoff_max);
         let spread = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(count) % 201).unwrap_or(0);
-        wait / 1000 * (900 + spread)
+        (wait / 1000).saturating_mul(900 + spread)
     }
 }
 

@@ -6,15 +6,16 @@
 
 mod acknowledge;
 mod acquire;
+mod overruns;
 mod timer;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::thread::ThreadId;
 use std::time::Duration;
 
 pub(crate) use self::acknowledge::Verdict;
 pub(crate) use self::acquire::{Acquired, Want};
+use self::overruns::Overruns;
 use super::ack::Written;
 use super::group::ShareGroup;
 use super::in_flight::{Change, InFlight, Micros};
@@ -58,8 +59,9 @@ pub(super) struct ShareState {
     /// What is to be written, and what will have become of that.
     changes: Vec<Change>,
     round: Arc<Round>,
-    /// Why records were given up or failed last, by their offsets.
-    reasons: Reasons,
+    overruns: Overruns,
+    /// When the pause ends that an isolated record of this partition has caused or waits for.
+    isolated_until: Option<Micros>,
     /// Records that were deleted before they were done.
     pub(super) lost: u64,
     /// Why the last dead letter could not be written, and when to try again.
@@ -180,7 +182,8 @@ impl SharePartition {
                 let done_count = Some(i32::try_from(state.in_flight.next_done_count()).unwrap_or(i32::MAX));
                 let ranges = InFlight::ranges_of(&changes, start);
                 let start = Some(start);
-                (changes, Update { start, ranges, done_count, ..Update::default() }, state.ended.clone())
+                let notes = state.in_flight.notes_mut().take_unwritten();
+                (changes, Update { start, ranges, done_count, notes, ..Update::default() }, state.ended.clone())
             };
             // Nothing may follow the word that the state is gone.
             let outcome = ended.map_or(Ok(()), Err).and_then(|()| self.check_exists());
@@ -189,8 +192,14 @@ impl SharePartition {
                 let mut state = self.state.lock();
                 let was_held_up = self.is_held_up(&state);
                 let mut frees = false;
+                self.observe_log_end(&mut state);
                 for change in &changes {
                     frees |= state.in_flight.written(change, outcome.is_ok());
+                }
+                frees |= self.queue_due_retries(&mut state);
+                if shared.isolation.is_active() && state.in_flight.held_count() == 0 {
+                    shared.isolation.request_wake(); // an isolated record may be waiting for this
+                    frees = true;
                 }
                 frees |= self.let_go_of_suspect(&mut state) || was_held_up && !self.is_held_up(&state);
                 state.paused_until = if outcome.is_ok() { 0 } else { self.now() + micros(RETRY_AFTER) };
@@ -218,21 +227,51 @@ impl SharePartition {
 
     /// Whether so many records are in hand, or wait, that no new ones are taken.
     pub(super) fn is_held_up(&self, state: &ShareState) -> bool {
-        let is_full = |count: i64, max: usize| i64::try_from(max).is_ok_and(|max| max <= count);
-        self.group.rules().is_some_and(|rules| {
-            is_full(state.in_flight.held_count(), rules.locks_max)
-                || is_full(state.in_flight.waiting_count(), rules.waiting_max)
-        })
+        let held = usize::try_from(state.in_flight.held_count()).unwrap_or(usize::MAX);
+        self.group.rules().is_some_and(|rules| rules.locks_max <= held || state.in_flight.is_full(&rules))
+    }
+
+    fn observe_log_end(&self, state: &mut ShareState) {
+        if let Ok(end) = self.partition.high_watermark() {
+            state.in_flight.observe_log_end(end);
+        }
+    }
+
+    /// Makes the retries runnable that are due. Returns whether there were any.
+    fn queue_due_retries(&self, state: &mut ShareState) -> bool {
+        let Some(due) = state.in_flight.next_retry() else { return false };
+        let now = self.now();
+        if now < due {
+            return false;
+        }
+        self.observe_log_end(state);
+        state.in_flight.free_due((now, self.group.shared.clock.now()))
+    }
+
+    /// Exempts the deliveries that a crash has interrupted from the delivery limit, and writes that.
+    pub(super) fn excuse_interruptions(&self) -> Result<()> {
+        let round = {
+            let mut state = self.state.lock();
+            state.in_flight.excuse_interruptions().then(|| Arc::clone(&state.round))
+        };
+        round.map(|round| self.write(&round)).transpose().map(drop)
+    }
+
+    /// Returns the number of unfinished offsets, in constant time.
+    pub(super) fn backlog(&self) -> Result<i64> {
+        let mut state = self.state.lock();
+        self.follow_log_start(&mut state)?;
+        Ok(state.in_flight.backlog(self.partition.high_watermark()?))
     }
 
     /// Appends all of the state.
     pub(super) fn write_snapshot(&self, writer: &mut StateWriter, is_reset: bool) -> Result<Offset> {
         let now = (self.now(), self.group.shared.clock.now());
-        let all = {
-            let state = self.state.lock();
-            (Some(state.in_flight.start()), state.in_flight.ranges(now), state.in_flight.done_count())
+        let (all, notes) = {
+            let in_flight = &self.state.lock().in_flight;
+            ((Some(in_flight.start()), in_flight.ranges(now), in_flight.done_count()), in_flight.notes().all())
         };
-        writer.snapshot(all, is_reset, now.1)
+        writer.snapshot(all, &notes, is_reset, now.1)
     }
 
     /// If the record that may end the process has come out of somebody's hands, the next one may be tried.
@@ -255,7 +294,6 @@ impl SharePartition {
                 let (group, partition) = (&*self.group.name, self.partition.name());
                 tracing::warn!(group, %partition, lost, "records were deleted before the share group was done with them");
             }
-            state.reasons.forget(0, log_start - 1);
             self.let_go_of_suspect(state);
             state.frees = true; // what waited for them, by key or as a suspect
             self.call_timer(state);
@@ -307,7 +345,6 @@ impl SharePartition {
         let mut state = self.usable()?;
         state.in_flight = InFlight::new(start);
         state.changes.clear(); // of what was there before
-        state.reasons = Reasons::default();
         self.let_go_of_suspect(&mut state);
         Ok(())
     }
@@ -332,8 +369,8 @@ impl SharePartition {
     }
 
     /// The last reason that somebody gave for a record.
-    pub(super) fn reason(state: &ShareState, offset: Offset) -> Option<&str> {
-        state.reasons.0.get(&offset).map(|reason| &**reason)
+    pub(super) fn reason(state: &ShareState, offset: Offset) -> Option<String> {
+        state.in_flight.notes().reason(offset).map(|reason| reason.to_string())
     }
 
     /// Writes that dead letters are where they belong.
@@ -342,7 +379,6 @@ impl SharePartition {
             let mut state = self.state.lock();
             let change = state.in_flight.bury(first, last);
             state.counts.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
-            state.reasons.forget(first, last);
             state.changes.extend(change);
             Arc::clone(&state.round)
         };
@@ -352,31 +388,6 @@ impl SharePartition {
 
 pub(super) fn micros(time: Duration) -> Micros {
     Micros::try_from(time.as_micros()).unwrap_or(Micros::MAX)
-}
-
-/// Why records have failed, by offset: as much as there is memory for.
-#[derive(Debug, Default)]
-struct Reasons(BTreeMap<Offset, Box<str>>, usize);
-
-/// Longest text that is kept of one, and of one when there are many.
-const REASON_LEN_MAX: usize = 4096;
-const SHORT_REASON_LEN_MAX: usize = 200;
-const REASONS_LEN_MAX: usize = 4 << 20;
-
-impl Reasons {
-    fn keep(&mut self, offset: Offset, reason: &str) {
-        self.forget(offset, offset);
-        let len_max = if self.1 < REASONS_LEN_MAX { REASON_LEN_MAX } else { SHORT_REASON_LEN_MAX };
-        let end = (0..=reason.len().min(len_max)).rev().find(|end| reason.is_char_boundary(*end)).unwrap_or(0);
-        self.1 += end;
-        self.0.insert(offset, reason.get(..end).unwrap_or_default().into());
-    }
-
-    fn forget(&mut self, first: Offset, last: Offset) {
-        while let Some(offset) = self.0.range(first..=last).next().map(|(offset, _)| *offset) {
-            self.1 -= self.0.remove(&offset).map_or(0, |reason| reason.len());
-        }
-    }
 }
 
 #[cfg(test)]
@@ -396,13 +407,13 @@ mod tests {
         let jobs = [(); 3].map(|()| queue.take(Duration::from_secs(10)).unwrap().unwrap());
         let [rejected, failed, _held] = jobs;
         let share = broker.engine().shares.find("mails").unwrap().shares().remove(0);
-        let count = || share.state.lock().reasons.0.len();
+        let count = || share.state.lock().in_flight.notes().all().len();
         rejected.reject("no such address").wait().unwrap();
         assert_eq!(count(), 0, "nobody will ask for it");
         failed.fail("busy").wait().unwrap();
         assert_eq!(count(), 1);
         share.partition.delete_records(2).unwrap();
         share.follow_log_start(&mut share.state.lock()).unwrap();
-        assert_eq!((count(), share.state.lock().reasons.1), (0, 0));
+        assert_eq!(count(), 0);
     }
 }

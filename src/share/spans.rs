@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::types::Offset;
 
 /// What holds for a run of records.
-pub(super) trait Span: Copy {
+pub(super) trait Span: Clone {
     /// The last of them, inclusive.
     fn last(&self) -> Offset;
 
@@ -35,27 +35,32 @@ impl<T: Span> Spans<T> {
         self.len
     }
 
+    /// Number of runs.
+    pub(super) fn run_count(&self) -> usize {
+        self.runs.len()
+    }
+
     pub(super) fn first(&self) -> Option<(Offset, T)> {
-        self.runs.first_key_value().map(|(first, run)| (*first, *run))
+        self.runs.first_key_value().map(|(first, run)| (*first, run.clone()))
     }
 
     pub(super) fn last(&self) -> Option<(Offset, T)> {
-        self.runs.last_key_value().map(|(first, run)| (*first, *run))
+        self.runs.last_key_value().map(|(first, run)| (*first, run.clone()))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Offset, T)> + '_ {
-        self.runs.iter().map(|(first, run)| (*first, *run))
+        self.runs.iter().map(|(first, run)| (*first, run.clone()))
     }
 
     /// The run that `offset` is in.
     pub(super) fn find(&self, offset: Offset) -> Option<(Offset, T)> {
         let (first, run) = self.runs.range(..=offset).next_back()?;
-        (offset <= run.last()).then_some((*first, *run))
+        (offset <= run.last()).then(|| (*first, run.clone()))
     }
 
     /// The first run that has something from `offset` on.
     pub(super) fn next_from(&self, offset: Offset) -> Option<(Offset, T)> {
-        self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, *run)))
+        self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.clone())))
     }
 
     /// The run that begins at `first`, to be changed in everything but its length.
@@ -65,15 +70,15 @@ impl<T: Span> Spans<T> {
 
     /// The runs that begin within these offsets: all of them, where [`cut`](Spans::cut) was called at both ends.
     pub(super) fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
-        self.runs.range(first..=last).map(|(first, run)| (*first, *run))
+        self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
     }
 
     /// Has a run begin at `at`, if one goes over it. Returns the part before and the new one behind.
     pub(super) fn cut(&mut self, at: Offset) -> Option<(Offset, T)> {
         let (first, run) = self.runs.range_mut(..at).next_back().filter(|(_, run)| at <= run.last())?;
-        let (first, behind) = (*first, *run);
-        *run = behind.up_to(at - 1);
-        self.runs.insert(at, behind);
+        let (first, behind) = (*first, run.clone());
+        *run = behind.clone().up_to(at - 1);
+        self.runs.insert(at, behind.clone());
         Some((first, behind))
     }
 
@@ -84,7 +89,7 @@ impl<T: Span> Spans<T> {
             len += run.last() - first + 1;
             match joined.last_mut() {
                 Some((_, former)) if former.last() + 1 == first && former.joins(&run) => {
-                    *former = former.up_to(run.last());
+                    *former = former.clone().up_to(run.last());
                 }
                 _ => joined.push((first, run)),
             }
@@ -109,7 +114,7 @@ impl<T: Span> Spans<T> {
             first = *before;
         }
         let behind = run.last() + 1;
-        if !is_last && let Some(next) = self.runs.get(&behind).copied().filter(|next| run.joins(next)) {
+        if !is_last && let Some(next) = self.runs.get(&behind).filter(|next| run.joins(next)).cloned() {
             self.runs.remove(&behind);
             run = run.up_to(next.last());
         }
@@ -138,7 +143,7 @@ impl<T: Span> Spans<T> {
             return self.remove_last().into_iter().collect(); // what was said last is often what changes next
         }
         self.cut(first);
-        self.cut(last + 1);
+        self.cut(last.saturating_add(1));
         let firsts: Vec<_> = self.runs.range(first..=last).map(|(first, _)| *first).collect();
         firsts.into_iter().filter_map(|first| Some((first, self.remove(first)?))).collect()
     }

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::groups::ShareGroups;
 use super::in_flight::{InFlight, Micros};
+use super::notes::{Note, Notes};
 use super::spans::{Span, Spans};
 use super::state_record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
@@ -25,6 +26,9 @@ const SNAPSHOT_AFTER: usize = 64 << 10;
 
 /// Ranges in one record: what is more goes on in the next. One takes at most 30 bytes.
 const RANGES_MAX: usize = (512 << 10) / 30;
+
+/// Notes in one record. One takes at most 4.2 KiB.
+const NOTES_MAX: usize = 100;
 
 /// The topic, and how it is made.
 #[derive(Debug)]
@@ -60,6 +64,7 @@ pub(super) struct Stored {
     ranges: Spans<StateRange>,
     /// Those behind all of them, as they came: a snapshot has millions in order, which are put there together.
     behind: Vec<StateRange>,
+    notes: Notes,
     /// The longest time from the writing of a range until its records were to be free, in milliseconds. They wait no longer
     /// after an open: clocks may have been set meanwhile.
     pub(super) wait_max: Timestamp,
@@ -119,11 +124,18 @@ impl Stored {
         ranges.retain(|range| range.first < end);
         ranges.iter_mut().for_each(|range| range.last = range.last.min(end - 1));
         let wait_max = u64::try_from(self.wait_max).unwrap_or(0).saturating_mul(1000);
-        InFlight::load(start.min(end), &ranges, now, wait_max)
+        let mut in_flight = InFlight::load(start.min(end), &ranges, now, wait_max);
+        in_flight.load_notes(self.notes.all());
+        in_flight
     }
 
     pub(super) fn is_unused(&self) -> bool {
         self.start.is_none() && self.ranges.len() == 0 && self.behind.is_empty()
+    }
+
+    fn apply_update(&mut self, update: Update, written: Timestamp) {
+        self.apply(&update.ranges, update.start, written);
+        update.notes.into_iter().for_each(|note| self.notes.apply(note));
     }
 
     /// Takes in what was written at a time.
@@ -324,7 +336,7 @@ impl StateLog {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.number_of(key)? == Some(log.name().partition()) {
                 let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.place);
-                writer.snapshot((stored.start, stored.ranges(), 0), false, now)?;
+                writer.snapshot((stored.start, stored.ranges(), 0), &stored.notes.all(), false, now)?;
                 stored.place = writer.place;
             }
         }
@@ -425,31 +437,33 @@ impl StateWriter {
     pub(super) fn snapshot(
         &mut self,
         (start, ranges, done_count): (Option<Offset>, Vec<StateRange>, i64),
+        notes: &[Note],
         is_reset: bool,
         now: Timestamp,
     ) -> Result<Offset> {
-        let parts: Vec<_> = ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec).collect();
+        let mut chunks = ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec);
+        let ranges = chunks.next().unwrap_or_default();
+        let parts: Vec<_> =
+            chunks.map(|ranges| Update { ranges, ..Update::default() }).chain(note_parts(notes)).collect();
         let snapshot_epoch = self.place.snapshot_epoch.wrapping_add(1);
         let state_epoch = self.place.state_epoch.wrapping_add(i32::from(is_reset));
         let created = if self.place.created == 0 { now } else { self.place.created };
-        let mut snapshot = Snapshot {
+        let snapshot = Snapshot {
             snapshot_epoch,
             state_epoch,
             leader_epoch: 0,
             start,
             created,
             written: now,
-            ranges: Vec::new(),
+            ranges,
             done_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
-            parts_behind: i32::try_from(parts.len().saturating_sub(1)).unwrap_or(i32::MAX),
+            parts_behind: i32::try_from(parts.len()).unwrap_or(i32::MAX),
         };
-        let mut parts = parts.into_iter();
-        snapshot.ranges = parts.next().unwrap_or_default();
         self.add(SNAPSHOT, now, |value| snapshot.encode(value))?;
         let mut end = self.append()?;
         let mut snapshot_len = self.buffers.1.len();
-        for ranges in parts {
-            let part = Update { snapshot_epoch, leader_epoch: 0, start: None, ranges, done_count: None };
+        for part in parts {
+            let part = Update { snapshot_epoch, ..part };
             self.add(UPDATE, now, |value| part.encode(value))?;
             end = self.append()?;
             snapshot_len += self.buffers.1.len();
@@ -493,13 +507,21 @@ impl StateWriter {
 
 /// An update as records that are not too long. Only the last one moves the start: who reads it forgets what is below, and it must
 /// stay where it is if one of them cannot be written.
-fn in_parts(update: Update) -> Vec<Update> {
-    let last = Update { ranges: Vec::new(), ..update };
-    let parts = update.ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec);
-    let mut parts: Vec<_> = parts.map(|ranges| Update { ranges, ..Update::default() }).collect();
-    let ranges = parts.pop().unwrap_or_default().ranges;
-    parts.push(Update { ranges, ..last });
+fn in_parts(mut update: Update) -> Vec<Update> {
+    // Notes go first, so that no record is given up without its reason.
+    let notes = update.notes.drain(..update.notes.len().saturating_sub(NOTES_MAX));
+    let mut parts: Vec<_> = note_parts(notes.as_slice()).collect();
+    drop(notes);
+    let ranges = update.ranges.drain(..update.ranges.len().saturating_sub(1) / RANGES_MAX * RANGES_MAX);
+    let chunks = ranges.as_slice().chunks(RANGES_MAX);
+    parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
+    drop(ranges);
+    parts.push(update);
     parts
+}
+
+fn note_parts(notes: &[Note]) -> impl Iterator<Item = Update> + '_ {
+    notes.chunks(NOTES_MAX).map(|notes| Update { notes: notes.to_vec(), ..Update::default() })
 }
 
 fn too_long(cause: crate::primitive::TooLong) -> Error {
@@ -595,7 +617,7 @@ fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usiz
             if let Some((next, parts)) = &mut state.unfinished
                 && next.place.snapshot_epoch == update.snapshot_epoch
             {
-                next.apply(&update.ranges, update.start, written);
+                next.apply_update(update, written);
                 next.place.snapshot_len += len;
                 *parts -= 1;
                 if *parts == 0
@@ -605,7 +627,7 @@ fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usiz
                 }
                 return;
             }
-            state.apply(&update.ranges, update.start, written);
+            state.apply_update(update, written);
             state.place.behind += len;
         }
     }

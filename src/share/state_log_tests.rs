@@ -41,10 +41,10 @@ fn a_snapshot_that_is_cut_anywhere_is_the_old_state_or_the_new_one() {
     let log = StateLog::new(&broker.engine().topics, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
     let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), Place::default());
-    writer.snapshot((Some(0), ranges(3), 0), false, 0).unwrap();
+    writer.snapshot((Some(0), ranges(3), 0), &[], false, 0).unwrap();
     writer.update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();
-    writer.snapshot((Some(9), ranges(2), 0), false, 0).unwrap();
+    writer.snapshot((Some(9), ranges(2), 0), &[], false, 0).unwrap();
     let new = writer.log.size().unwrap();
 
     // As the process would leave it that ends there.

@@ -4,16 +4,21 @@
 //! | | key, classic encoding | value: i16 version 0, then flexible |
 //! |---|---|---|
 //! | snapshot | i16 0, group string, topic id, partition i32 | snapshot epoch, state epoch, leader epoch i32; start offset i64, -1 if not known; made and written at, i64; ranges; tag 0: number of records done above the start, i32; tag 100: updates that belong to it, i32 |
-//! | update | i16 1 and the same | snapshot epoch, leader epoch i32; start offset i64, -1 for as before; ranges; tag 0 |
+//! | update | i16 1 and the same | snapshot epoch, leader epoch i32; start offset i64, -1 for as before; ranges; tag 0; tag 101: notes |
 //!
 //! A range is first offset, last offset i64, state i8, deliveries i16, and tag 100: not before this time, i64, 0 for at once. Kafka
-//! has no tag 100 and passes over it.
+//! ignores tags 100 and 101.
+//!
+//! Tag 101 is an array. Each [note](Note) is first offset, last offset i64, and kind i8: 0 is followed by the failure reason as a
+//! string, and 1 by the number of excused deliveries and the count of the last one, i16. The notes of a snapshot are in the updates
+//! that belong to it.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use uuid::Uuid;
 
+use super::notes::{Excuse, Fact, Note};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::{Offset, Timestamp};
 
@@ -72,6 +77,7 @@ pub(crate) struct Update {
     pub(crate) start: Option<Offset>,
     pub(crate) ranges: Vec<StateRange>,
     pub(crate) done_count: Option<i32>,
+    pub(crate) notes: Vec<Note>,
 }
 
 /// One record of the topic.
@@ -225,10 +231,13 @@ impl Update {
         writer.i32(self.leader_epoch);
         writer.optional_i64(self.start);
         encode_ranges(&self.ranges, &mut writer)?;
-        match self.done_count {
-            Some(count) => writer.end_of_struct(&[(DONE_COUNT, &count.to_be_bytes())]),
-            None => writer.end_of_struct(&[]),
+        let done = self.done_count.map(i32::to_be_bytes);
+        let done = done.as_ref().map(|count| (DONE_COUNT, count.as_slice()));
+        if self.notes.is_empty() {
+            return writer.end_of_struct(done.as_slice());
         }
+        let notes = encode_notes(&self.notes)?;
+        writer.end_of_struct(&done.into_iter().chain([(NOTES, notes.as_slice())]).collect::<Vec<_>>())
     }
 
     fn decode(value: &[u8]) -> Result<Self, MalformedState> {
@@ -239,14 +248,19 @@ impl Update {
             start: start(reader.i64()?),
             ranges: decode_ranges(&mut reader)?,
             done_count: None,
+            notes: Vec::new(),
         };
+        let mut notes = None;
         reader.end_of_struct(|tag, bytes| {
-            if tag == DONE_COUNT {
-                update.done_count = Reader::tagged(bytes).optional_i32()?;
+            match tag {
+                DONE_COUNT => update.done_count = Reader::tagged(bytes).optional_i32()?,
+                NOTES => notes = Some(bytes),
+                _ => {}
             }
             Ok(())
         })?;
         reader.end()?;
+        update.notes = notes.map(decode_notes).transpose()?.unwrap_or_default();
         Ok(update)
     }
 }
@@ -300,12 +314,55 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
     Ok(ranges)
 }
 
+fn encode_notes(notes: &[Note]) -> Result<Vec<u8>, TooLong> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
+    writer.array_count(notes.len())?;
+    for note in notes {
+        writer.i64(note.first);
+        writer.i64(note.last);
+        match &note.fact {
+            Fact::Reason(reason) => {
+                writer.i8(REASON);
+                writer.string(reason)?;
+            }
+            Fact::Excuse(excuse) => {
+                writer.i8(EXCUSE);
+                writer.i16(excuse.crashes);
+                writer.i16(excuse.delivery);
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+fn decode_notes(bytes: &[u8]) -> Result<Vec<Note>, MalformedState> {
+    let (mut reader, mut notes) = (Reader::tagged(bytes), Vec::new());
+    for _ in 0..reader.array_count()? {
+        let (first, last) = (reader.i64()?, reader.i64()?);
+        let fact = match reader.i8()? {
+            REASON => Fact::Reason(reader.string()?.into()),
+            EXCUSE => Fact::Excuse(Excuse { crashes: reader.i16()?.max(0), delivery: reader.i16()? }),
+            kind => return Err(MalformedState::UnknownState(kind)),
+        };
+        if first < 0 || last < first || last == Offset::MAX {
+            return Err(MalformedState::BadRange(first));
+        }
+        notes.push(Note { first, last, fact });
+    }
+    Ok(notes)
+}
+
 pub(super) const SNAPSHOT: i16 = 0;
 pub(super) const UPDATE: i16 = 1;
 const VERSION: i16 = 0;
 const DONE_COUNT: u32 = 0;
 /// The tag of what Kafka does not have.
 const OURS: u32 = 100;
+const NOTES: u32 = 101;
+/// The kinds of notes.
+const REASON: i8 = 0;
+const EXCUSE: i8 = 1;
 
 #[cfg(test)]
 #[path = "state_record_tests.rs"]
@@ -349,7 +406,7 @@ mod tests {
 
     fn sample_update(not_before: Option<Timestamp>) -> Update {
         let range = StateRange { first: 7, last: 9, state: RecordState::Available, count: 2, not_before };
-        Update { snapshot_epoch: 1, leader_epoch: 0, start: Some(5), ranges: vec![range], done_count: Some(0) }
+        Update { snapshot_epoch: 1, start: Some(5), ranges: vec![range], done_count: Some(0), ..Update::default() }
     }
 
     #[test]
@@ -411,7 +468,10 @@ mod tests {
             byte in any::<u8>(),
         ) {
             let [snapshot_epoch, state_epoch, leader_epoch] = numbers;
-            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), done_count };
+            let facts = [Fact::Reason("größe".into()), Fact::Excuse(Excuse { crashes: 2, delivery: 3 })];
+            let note = |(range, fact): (&StateRange, Fact)| Note { first: range.first, last: range.last, fact };
+            let notes = ranges.iter().zip(facts).map(note).collect();
+            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), done_count, notes };
             let snapshot = Snapshot {
                 snapshot_epoch, state_epoch, leader_epoch, start, created: 1, written: 2, ranges, done_count, parts_behind,
             };

@@ -18,6 +18,7 @@ mod append_file;
 mod bounded;
 mod desktop_files;
 mod disk;
+mod erased_error;
 #[cfg(test)]
 mod faulty;
 mod file_bytes;
@@ -67,6 +68,7 @@ mod whole;
 pub(crate) use append_file::{AppendFile, WriteFailure};
 pub(crate) use bounded::{Evict, Eviction, OpenFiles};
 pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
+pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file_bytes::FileBytes;

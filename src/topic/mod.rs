@@ -97,7 +97,6 @@ pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, no_partition};
 pub(crate) use topic_copy::{count_partitions, read_topic_copy};
 pub(crate) use topic_file::{TopicFile, TopicState, id_in_partition_metadata, id_text};
-#[cfg(feature = "server")]
 pub(crate) use topic_name::GROUP_CONFIGS_TOPIC;
 pub(crate) use topic_name::{
     OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,

@@ -342,6 +342,8 @@ fn a_record_that_compaction_has_taken_lets_the_next_one_of_its_key_go() {
     let first = broker.partition(&partition()).unwrap().fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     assert_eq!(first.iter().next().unwrap().offset(), 1);
     old.postpone(Duration::ZERO).wait().unwrap();
+    let earlier: Vec<_> = (0..20).map(|_| take(&pool)).collect();
+    assert!(earlier.iter().all(|job| job.value().len() == 200), "they were runnable before the postponed one");
     assert_eq!(take(&pool).value(), b"new");
 }
 

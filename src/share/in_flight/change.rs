@@ -54,6 +54,7 @@ impl InFlight {
         for first in runs {
             if let Some(held) = self.held.at(first) {
                 held.changing = changing;
+                held.has_handler = false;
                 count = held.count;
                 self.locks.remove(&(held.until, first));
             }
@@ -119,7 +120,7 @@ impl InFlight {
                 for (first, dead) in self.dead.take(first, last) {
                     self.leaving -= dead.last - first + 1;
                     if is_written {
-                        frees |= self.release_keys(first, dead.last);
+                        frees |= self.finish(first, dead.last);
                     } else {
                         self.dead.insert(first, Dead { goes: false, ..dead });
                     }
@@ -132,7 +133,7 @@ impl InFlight {
     fn become_next(&mut self, first: Offset, held: Held, next: Next) -> bool {
         let (last, count) = (held.last, held.count);
         match next {
-            Next::Accepted | Next::Archived => self.release_keys(first, last),
+            Next::Accepted | Next::Archived => self.finish(first, last),
             Next::Dead => {
                 self.dead.insert(first, Dead { last, count, is_sent: false, goes: false });
                 false

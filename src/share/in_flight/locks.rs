@@ -28,6 +28,17 @@ impl InFlight {
         self.held.find(offset).map(|(_, held)| held.since)
     }
 
+    /// Returns how many deliveries of acquired records count towards the delivery limit.
+    pub(in crate::share) fn attempts_of_held(&self, part: Part) -> i16 {
+        self.held.find(part.first).map_or(0, |(_, held)| self.attempts(part.first, part.last, held.count))
+    }
+
+    /// Returns the delivery and the key of an acquired record that a handler in this process is running.
+    pub(in crate::share) fn handler(&self, offset: Offset) -> Option<(Held, Option<u64>)> {
+        let (_, held) = self.held.find(offset).filter(|(_, held)| held.has_handler)?;
+        Some((held, self.keys.key_of(offset)))
+    }
+
     /// Whether all of these records are in the hands of their delivery, and nothing is being written of them.
     pub(in crate::share) fn is_held(&self, part: Part) -> bool {
         let from = self.held.find(part.first).map_or(part.first, |(first, _)| first);

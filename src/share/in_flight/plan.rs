@@ -1,9 +1,11 @@
 //! Handing records out: which ones are next, and taking them in hand.
 
-use super::runs::{Changing, Free, Held};
+use super::ready::Choice;
+use super::runs::{Changing, Free, Held, Waiting};
 use super::{Change, InFlight, Micros, Next, Part};
+use crate::share::isolation::EXCUSES_BEFORE_ISOLATION;
 use crate::share::rules::Rules;
-use crate::types::Offset;
+use crate::types::{Offset, Timestamp};
 
 /// Records to be looked at for somebody who wants some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +29,16 @@ pub(in crate::share) struct Plan {
 enum Source {
     Free,
     Suspects,
+    Retry,
+    Successor,
     New,
+}
+
+impl Plan {
+    /// Whether the plan is for records from the end offset on.
+    pub(in crate::share) fn is_new(&self) -> bool {
+        self.source == Source::New
+    }
 }
 
 /// Who takes records, and for how long.
@@ -36,6 +47,8 @@ pub(in crate::share) struct Hold {
     pub(in crate::share) member: u32,
     pub(in crate::share) since: Micros,
     pub(in crate::share) until: Micros,
+    /// Whether a handler in this process will run the record.
+    pub(in crate::share) has_handler: bool,
 }
 
 impl InFlight {
@@ -46,16 +59,58 @@ impl InFlight {
         for (first, _) in was_cut {
             // One that is not there any more has been joined with another.
             let Some(free) = self.suspects.remove(first).or_else(|| self.free.remove(first)) else { continue };
-            let list = if rules.makes_alone(free.count) { &mut self.suspects } else { &mut self.free };
+            let excuses = self.notes.excuse_within(first, free.last).crashes;
+            let is_suspect =
+                rules.makes_alone(free.count.saturating_sub(excuses)) || EXCUSES_BEFORE_ISOLATION <= excuses;
+            let list = if is_suspect { &mut self.suspects } else { &mut self.free };
             list.insert(first, free);
         }
-        let is_out = |(_, free): &(Offset, Free)| rules.delivery_limit <= free.count;
+        let is_out =
+            |(first, free): &(Offset, Free)| rules.delivery_limit <= self.attempts(*first, free.last, free.count);
         let out: Vec<_> = self.free.iter().chain(self.suspects.iter()).filter(is_out).collect();
         let changes = out.into_iter().map(|(first, free)| {
             let _ = self.free.remove(first).or_else(|| self.suspects.remove(first));
+            if free.was_cut {
+                self.notes.set_reason(first, free.last, &format!("the process ended during delivery {}", free.count));
+            }
             self.give_up((first, free.last), free.count, rules)
         });
         changes.collect()
+    }
+
+    /// Returns how many of `count` deliveries of a range of records count towards the delivery limit.
+    pub(in crate::share) fn attempts(&self, first: Offset, last: Offset, count: i16) -> i16 {
+        // The count saturates, so the excuses must end there too.
+        if count == i16::MAX { count } else { count.saturating_sub(self.notes.excuse_within(first, last).crashes) }
+    }
+
+    /// Returns the runs whose last delivery was interrupted by a crash, and has not been excused.
+    fn new_interruptions(&self) -> impl Iterator<Item = (Offset, Free)> + '_ {
+        let interrupted = self.free.iter().filter(|(_, free)| free.was_cut);
+        interrupted.filter(|(first, free)| self.notes.excuse_within(*first, free.last).delivery != free.count)
+    }
+
+    pub(in crate::share) fn has_new_interruptions(&self) -> bool {
+        self.new_interruptions().next().is_some()
+    }
+
+    /// Exempts the interrupted deliveries from the delivery limit. Returns whether there were any.
+    pub(in crate::share) fn excuse_interruptions(&mut self) -> bool {
+        let runs: Vec<_> = self.new_interruptions().collect();
+        for (first, free) in &runs {
+            self.notes.excuse(*first, free.last, free.count);
+        }
+        !runs.is_empty()
+    }
+
+    /// Returns the time at which the next retry became due, if the end of the log at that time must be looked up.
+    pub(in crate::share) fn unplaced_retry(&self) -> Option<Timestamp> {
+        self.ready.unplaced_retry()
+    }
+
+    /// Sets the result of that lookup.
+    pub(in crate::share) fn place_retry(&mut self, log_end: Offset) {
+        self.ready.place_retry(log_end);
     }
 
     /// Gives up a record of a plan that cannot be read. What lies before it is not there, and done.
@@ -79,20 +134,21 @@ impl InFlight {
             member: 0,
             count,
             is_suspect: false,
+            has_handler: false,
             changing,
         };
         self.held.insert(first, held);
         Change::Ended { part, count, next }
     }
 
-    /// What to look at for somebody who wants records.
-    pub(in crate::share) fn plan(&self, rules: &Rules, may_take_suspect: bool) -> Option<Plan> {
+    /// Chooses the next records to read. `has_new` is false if a read at the end offset has just returned nothing.
+    pub(in crate::share) fn plan(&self, rules: &Rules, may_take_suspect: bool, has_new: bool) -> Option<Plan> {
         let held_max = i64::try_from(rules.locks_max).unwrap_or(i64::MAX);
         if held_max <= self.held.len() {
             return None;
         }
         let of = |(first, free): (Offset, Free), source| {
-            let is_alone = rules.makes_alone(free.count);
+            let is_alone = source == Source::Suspects || rules.makes_alone(free.count);
             let len_max = if is_alone || rules.by_key { 1 } else { held_max - self.held.len() };
             let is_suspect = source == Source::Suspects;
             let Free { last, count, was_cut } = free;
@@ -104,10 +160,18 @@ impl InFlight {
         if let Some(free) = self.free.first() {
             return Some(of(free, Source::Free));
         }
-        if i64::try_from(rules.waiting_max).unwrap_or(i64::MAX) <= self.waiting_count() {
-            return None;
-        }
-        Some(of((self.end, Free { last: Offset::MAX - 1, count: 0, was_cut: false }), Source::New))
+        Some(match self.ready.choose((has_new && !self.is_full(rules)).then_some(self.end))? {
+            Choice::Ready(first, run) => {
+                let source = if run.since == 0 { Source::Successor } else { Source::Retry };
+                of((first, Free { last: run.last, count: run.count, was_cut: false }), source)
+            }
+            Choice::NewBelow(end) => of((self.end, Free { last: end - 1, count: 0, was_cut: false }), Source::New),
+        })
+    }
+
+    /// Returns whether the first record of a plan is still there to take. It may have been deleted, or accepted late.
+    pub(in crate::share) fn is_current(&self, plan: &Plan) -> bool {
+        if plan.is_new() { plan.first == self.end } else { self.count_of_waiting(plan.first).is_some() }
     }
 
     /// A plan to look at records without taking them.
@@ -127,7 +191,7 @@ impl InFlight {
         let (mut from, mut frees) = (plan.first, false);
         for (first, last) in runs.iter().copied().chain([(next, next)]) {
             if from < first {
-                frees |= self.release_keys(from, first - 1);
+                frees |= self.finish(from, first - 1);
             }
             from = last + 1;
         }
@@ -152,6 +216,9 @@ impl InFlight {
         {
             return None;
         }
+        if matches!(plan.source, Source::New | Source::Successor) {
+            self.ready.on_delivery(plan.source == Source::Successor);
+        }
         self.last_delivery += 1;
         let mut part = Part { first, last, len: 0, delivery: self.last_delivery };
         for (first, last) in runs {
@@ -164,11 +231,48 @@ impl InFlight {
                 member: hold.member,
                 count: plan.count.saturating_add(1),
                 is_suspect: plan.is_suspect,
+                has_handler: hold.has_handler,
                 changing: Changing::Stays,
             };
             self.held.insert(*first, held);
         }
         Some((part, plan.count.saturating_add(1)))
+    }
+
+    /// Makes the one record that a plan has found wait until `until`, without a delivery. Returns false, and changes nothing, if
+    /// its key blocks it anyway.
+    pub(in crate::share) fn defer(&mut self, plan: &Plan, offset: Offset, key: Option<u64>, until: Micros) -> bool {
+        if key.is_some_and(|key| self.keys.head_of(key).is_some_and(|head| head != offset)) {
+            return false;
+        }
+        self.take_out(plan, offset + 1);
+        if let Some(key) = key {
+            self.keys.lead(key, offset);
+        }
+        self.wait(offset, Waiting { last: offset, until, count: plan.count });
+        true
+    }
+
+    /// Acquires a record again for the expired delivery number `count`, unless it was delivered or given up since.
+    pub(in crate::share) fn reclaim(&mut self, part: Part, count: i16, now: Micros) -> bool {
+        if self.count_of_waiting(part.first) != Some(count) {
+            return false;
+        }
+        self.remove_waiting(part.first, part.first);
+        let held = Held {
+            last: part.first,
+            delivery: part.delivery,
+            since: now,
+            until: now,
+            member: 0,
+            count,
+            is_suspect: false,
+            has_handler: false,
+            changing: Changing::Nothing,
+        };
+        self.held.insert(part.first, held);
+        self.locks.insert((now, part.first));
+        true
     }
 
     /// Takes what lies before `next` out of where a plan has found it.
@@ -177,6 +281,7 @@ impl InFlight {
             Source::New => self.end = self.end.max(next),
             Source::Free => _ = self.free.take(plan.first, next - 1),
             Source::Suspects => _ = self.suspects.take(plan.first, next - 1),
+            Source::Retry | Source::Successor => self.ready.take(plan.first, next - 1),
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use std::cmp::Reverse;
 
+use super::ready::ReadyQueue;
 use super::runs::{Dead, Free, Waiting};
 use super::{Change, InFlight, Micros, Next, Part};
+use crate::share::notes::Note;
 use crate::share::spans::Spans;
 use crate::share::state_record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
@@ -17,7 +19,7 @@ impl InFlight {
         now: (Micros, Timestamp),
         wait_max: Micros,
     ) -> Self {
-        let (mut free, mut waiting, mut dead) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut free, mut due, mut waiting, mut dead) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let mut end = start;
         for range in ranges.iter().filter(|range| start <= range.last) {
             let (first, last, count) = (range.first.max(start), range.last, range.count);
@@ -28,21 +30,38 @@ impl InFlight {
                 (RecordState::Acknowledged | RecordState::Archived, _) => {}
                 (RecordState::Archiving, _) => dead.push((first, Dead { last, count, is_sent: false, goes: false })),
                 (_, None) => free.push((first, Free { last, count, was_cut: 0 < count })),
-                (_, Some(time)) if time <= now.1 => free.push((first, Free { last, count, was_cut: false })),
+                (_, Some(..=0)) => free.push((first, Free { last, count, was_cut: false })),
+                (_, Some(time)) if time <= now.1 => due.push((time, first, last, count)),
                 (_, Some(time)) => {
-                    let wait = u64::try_from(time - now.1).unwrap_or(0).saturating_mul(1000).min(wait_max);
-                    waiting.push((first, Waiting { last, until: now.0 + wait, count }));
+                    let wait =
+                        u64::try_from(time.saturating_sub(now.1)).unwrap_or(0).saturating_mul(1000).min(wait_max);
+                    waiting.push((first, Waiting { last, until: now.0.saturating_add(wait), count }));
                 }
             }
             end = last + 1;
         }
+        due.sort_unstable();
+        let mut ready = ReadyQueue::default();
+        for (time, first, last, count) in due {
+            ready.push_retry((first, last), count, time, None);
+        }
         InFlight {
             end,
+            ready,
             free: Spans::in_order(free.into_iter()),
             times: waiting.iter().map(|(first, waiting)| Reverse((waiting.until, *first))).collect(),
             waiting: Spans::in_order(waiting.into_iter()),
             dead: Spans::in_order(dead.into_iter()),
             ..InFlight::default()
+        }
+    }
+
+    /// Adds the stored notes of records that are unfinished.
+    pub(in crate::share) fn load_notes(&mut self, notes: Vec<Note>) {
+        for note in notes {
+            if let Some((first, _)) = self.unfinished_from(note.first).filter(|(first, _)| *first <= note.last) {
+                self.notes.apply(Note { first, last: note.last.min(self.end - 1), ..note });
+            }
         }
     }
 
@@ -68,13 +87,14 @@ impl InFlight {
             let wait = i64::try_from(run.until.saturating_sub(now.0) / 1000).unwrap_or(i64::MAX);
             available(first, run.last, run.count, Some(now.1.saturating_add(wait).max(0)))
         });
-        let behind = self.keys.iter().map(|(offset, count)| available(offset, offset, count, Some(0)));
+        let ready = self.ready.runs().iter().map(|(first, run)| available(first, run.last, run.count, Some(run.since)));
+        let blocked = self.keys.blocked().iter().map(|(first, run)| available(first, run.last, run.count, Some(0)));
         let held = self.held.iter().map(|(first, held)| available(first, held.last, held.count, None));
         let dead = self.dead.iter().map(|(first, dead)| StateRange {
             state: RecordState::Archiving,
             ..available(first, dead.last, dead.count, None)
         });
-        let mut unfinished: Vec<_> = free.chain(waiting).chain(behind).chain(held).chain(dead).collect();
+        let mut unfinished: Vec<_> = free.chain(waiting).chain(ready).chain(blocked).chain(held).chain(dead).collect();
         unfinished.sort_unstable_by_key(|range| range.first);
         let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), self.start());
         let done = |first, last| StateRange { state: RecordState::Acknowledged, ..available(first, last, 0, None) };

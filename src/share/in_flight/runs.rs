@@ -31,6 +31,8 @@ pub(in crate::share) struct Held {
     pub(in crate::share) member: u32,
     pub(in crate::share) count: i16,
     pub(super) is_suspect: bool,
+    /// Whether a handler in this process is running the record.
+    pub(super) has_handler: bool,
     pub(super) changing: Changing,
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::super::group::MemberInfo;
+use super::super::group::{MemberInfo, MemberKind};
 use super::super::groups::ShareGroups;
 use super::super::member::ShareMember;
 use super::super::rules::Rules;
@@ -178,7 +178,7 @@ impl RemoteMembers {
         let member = match self.find(&beat.name) {
             // The last local member may have left.
             Some(member) => member.group.follow(Rules::new(&config)).map(|()| member)?,
-            None => self.groups.join_as(&config.client_id(&beat.client_id), true)?,
+            None => self.groups.join_as(&config.client_id(&beat.client_id), MemberKind::Remote)?,
         };
         Ok((member, timing))
     }

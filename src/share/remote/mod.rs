@@ -19,5 +19,4 @@ pub(crate) use acknowledgement::Acknowledgement;
 pub(crate) use members::{DescribedMember, Heartbeat, RemoteMembers};
 pub(crate) use session::{Demand, MemberName, PartitionKey, Session, SessionRefusal};
 pub(crate) use settings::DEAD_LETTER_KEY;
-pub(super) use settings::StoredSettings;
 pub(crate) use taken::Taken;

@@ -183,7 +183,15 @@ impl Session {
         self.refused.lock().clone_from(&refused);
         let _rules = member.group.keep_rules();
         let Demand { count, bytes, is_whole } = demand;
-        let mut want = Want { member: self.holder, count, bytes, is_whole, is_first: true, lock: self.lock_duration() };
+        let mut want = Want {
+            member: self.holder,
+            count,
+            bytes,
+            is_whole,
+            is_first: true,
+            lock: self.lock_duration(),
+            has_handler: false,
+        };
         let turn = self.turn.load(Ordering::Relaxed);
         for (at, (key, partition)) in partitions.iter().enumerate().cycle().skip(turn).take(partitions.len()) {
             let share = member.group.find(partition).filter(|share| share.is_begun() && !refused.contains(key));
@@ -221,7 +229,7 @@ fn take_from(share: &Arc<SharePartition>, want: &mut Want, taken: &mut Taken) ->
         let Some(acquired) = share.acquire(*want)? else { break };
         let before = taken.len();
         if let Err(error) = taken.add(&acquired) {
-            let round = share.end(vec![(acquired.part, Verdict::Postpone(Duration::ZERO))])?;
+            let round = share.end(vec![(acquired.part, Verdict::GiveBack)])?;
             round.map(|round| share.write(&round)).transpose()?;
             // Share consumers have no position that could be out of range: these records were just deleted.
             return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };

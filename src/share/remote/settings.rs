@@ -1,28 +1,23 @@
 //! The settings that administrators give to groups (Kafka's `GroupConfig`).
 //!
-//! Each record of [`GROUP_CONFIGS_TOPIC`] has the id of a group as its key, and all that is set for it as lines of `key=value`. Settings
-//! can be there before their group, and outlive it. Those of local members go first: they belong to the application's code.
+//! They are [stored](crate::share::stored_settings), can be there before their group, and outlive it. Those of local members go
+//! first: they belong to the application's code.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::super::group::Shared;
 use super::super::groups::{ShareGroups, check_dead_letter_topic};
+use super::super::queue_settings::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
 use super::super::rules::Rules;
-use crate::config::{CleanupPolicy, ShareConsumerConfig, TopicConfig};
+use super::super::stored_settings::{Settings, to_text};
+use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression};
-use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, Partition};
-use crate::types::{Durability, Offset, TopicPartition};
+use crate::sync::Arc;
 
 /// The key that names a topic which the group writes to.
 pub(crate) const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
 const SESSION_KEY: &str = "share.session.timeout.ms";
 const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
-
-/// What stands before the stored keys that local members had.
-const LOCAL: &str = "local:";
 
 /// What the settings of all groups may take, and the longest value: the name of a topic.
 const LEN_MAX: usize = 1 << 20;
@@ -43,22 +38,6 @@ pub(crate) struct GroupSetting {
     pub(crate) is_default: bool,
 }
 
-type Settings = BTreeMap<String, String>;
-
-/// The topic, as far as it was read.
-#[derive(Debug, Default)]
-pub(in crate::share) struct StoredSettings {
-    /// Held from reading a group's settings until the new ones are durable, before `known`.
-    altering: Mutex<()>,
-    known: Mutex<Known>,
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    next_offset: Offset,
-    by_group: BTreeMap<String, String>,
-}
-
 impl ShareGroups {
     /// All settings of a group, which need not exist.
     pub(crate) fn settings(&self, name: &str, defaults: Timing) -> Result<Vec<GroupSetting>> {
@@ -74,7 +53,9 @@ impl ShareGroups {
 
     /// The groups for which something is set.
     pub(crate) fn with_settings(&self) -> Result<Vec<String>> {
-        Ok(self.shared.settings.read(&self.shared)?.by_group.keys().cloned().collect())
+        let known = self.shared.settings.read(&self.shared)?;
+        let is_set = |text: &str| text.lines().any(|line| !line.starts_with(QUEUE));
+        Ok(known.iter().filter(|(_, text)| is_set(text)).map(|(name, _)| name.clone()).collect())
     }
 
     /// Sets keys of a group, or with `None` takes them back; all or none. Durable when it returns, and in effect.
@@ -120,7 +101,7 @@ impl ShareGroups {
         if only_checks {
             return Ok(());
         }
-        self.shared.settings.store(&self.shared, name, &stored)?;
+        self.store_within_limit(name, &stored)?;
         self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config)))
     }
 
@@ -132,16 +113,29 @@ impl ShareGroups {
         // The next heartbeat tries again: a full disk must not stop those who empty it.
         if altering.is_some()
             && present != stored
-            && let Err(error) = self.shared.settings.store(&self.shared, name, &present)
+            && let Err(error) = self.store_within_limit(name, &present)
         {
             tracing::warn!(group = name, "the settings of local members cannot be stored for remote ones: {error}");
         }
         self.interpret(name, &present, defaults)
     }
 
+    fn store_within_limit(&self, name: &str, settings: &Settings) -> Result<()> {
+        let known = self.shared.settings.read(&self.shared)?;
+        let others = known.iter().filter(|(other, _)| *other != name);
+        let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
+        drop(known);
+        if !settings.is_empty() && LEN_MAX < others_len + name.len() + to_text(settings).len() {
+            return Err(invalid("group.id", name, "1 MiB of settings for all groups together: delete those of others"));
+        }
+        self.shared.settings.store(&self.shared, name, settings)
+    }
+
     /// Stored settings with those that local members had last, and whether some are there now.
     fn with_local(&self, name: &str, stored: &Settings) -> (Settings, bool) {
         let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
+        let of_queue = || Some(Arc::new(Rules::new(&queue_settings::decode(name, stored).ok()??)));
+        let local = local.or_else(of_queue);
         let mut all = stored.clone();
         if let Some(rules) = local {
             all.retain(|key, _| !key.starts_with(LOCAL));
@@ -173,6 +167,7 @@ fn config_of<'a>(
 ) -> Result<ShareConsumerConfig> {
     let stored = stored.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key) && !key.starts_with(LOCAL));
+    let stored = stored.filter(|(key, _)| !key.starts_with(QUEUE));
     let mut all = BTreeMap::from_iter(below);
     if all.is_empty() {
         all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: the right to read must not be enough to create and fill a topic
@@ -194,70 +189,4 @@ fn listed(config: &ShareConsumerConfig, timing: Timing) -> BTreeMap<&'static str
 
 fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
-}
-
-impl StoredSettings {
-    fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
-        let mut known = self.known.lock();
-        find_partition(shared)?.map(|partition| known.read_on(&partition)).transpose()?;
-        Ok(known)
-    }
-
-    fn of(&self, shared: &Shared, name: &str) -> Result<Settings> {
-        let known = self.read(shared)?;
-        let lines = known.by_group.get(name).into_iter().flat_map(|text| text.lines());
-        Ok(lines.filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect())
-    }
-
-    fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
-        let text = settings.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n");
-        if !text.is_empty() && LEN_MAX < self.known.lock().len_without(name) + name.len() + text.len() {
-            return Err(invalid("group.id", name, "1 MiB of settings for all groups together: delete those of others"));
-        }
-        let partition = match find_partition(shared)? {
-            Some(partition) => partition,
-            None => {
-                let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
-                Arc::clone(shared.topics.create(GROUP_CONFIGS_TOPIC, 1, config)?.partition(0)?)
-            }
-        };
-        let mut batch = BatchBuilder::new();
-        let value = (!text.is_empty()).then_some(text.as_bytes());
-        batch.push(shared.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
-        let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
-        let end = partition.append(batch, Durability::Fsync, true)?.end;
-        partition.wake_waiters();
-        partition.sync_to(end)
-    }
-}
-
-fn find_partition(shared: &Shared) -> Result<Option<Arc<Partition>>> {
-    match shared.topics.partition(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-        found => found.map(Some),
-    }
-}
-
-impl Known {
-    fn read_on(&mut self, partition: &Partition) -> Result<()> {
-        self.next_offset = self.next_offset.max(partition.log_start()?);
-        loop {
-            let records = partition.fetch(self.next_offset, &FetchOptions::new())?.decode(true)?;
-            for record in &records {
-                let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
-                match record.value() {
-                    Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
-                    None => self.by_group.remove(&name),
-                };
-            }
-            if records.next_offset() <= self.next_offset {
-                return Ok(());
-            }
-            self.next_offset = records.next_offset();
-        }
-    }
-
-    fn len_without(&self, name: &str) -> usize {
-        self.by_group.iter().filter(|(other, _)| *other != name).map(|(other, text)| other.len() + text.len()).sum()
-    }
 }

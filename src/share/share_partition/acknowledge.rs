@@ -19,6 +19,8 @@ pub(crate) enum Verdict {
     Fail(String),
     /// Again after this time, and the delivery does not count.
     Postpone(Duration),
+    /// Again at once, at its former position, and the delivery does not count.
+    GiveBack,
     Reject(String),
 }
 
@@ -29,8 +31,34 @@ impl SharePartition {
     ///
     /// `InvalidRecordState` if one of them is not in the hands of its delivery, `UnknownTopicOrPartition`, `Closed`.
     pub(crate) fn end(&self, verdicts: Vec<(Part, Verdict)>) -> Result<Option<Arc<Round>>> {
-        let rules = self.group.rules();
+        self.end_locked(&mut *self.usable()?, verdicts)
+    }
+
+    /// Ends delivery number `count` of a single record, like [`end`](SharePartition::end).
+    ///
+    /// If the lock has expired, a handler's `Accept` still completes the record, unless it was delivered again or given up since.
+    pub(crate) fn end_one(&self, part: Part, count: i16, verdict: Verdict) -> Result<Option<Arc<Round>>> {
         let mut state = self.usable()?;
+        if !state.in_flight.is_held(part) {
+            drop(state);
+            let _ = self.write_rest(); // the expiry may be on its way to the log
+            state = self.usable()?;
+            if matches!(verdict, Verdict::Accept) && state.overruns.contains(part.delivery) {
+                state.in_flight.reclaim(part, count, self.now());
+            }
+        }
+        let deferred = state.overruns.remove(part.delivery);
+        let frees = deferred.is_some_and(|(offset, until)| state.in_flight.end_deferral(offset, until));
+        let outcome = self.end_locked(&mut state, vec![(part, verdict)]);
+        drop(state);
+        if frees {
+            self.group.tell_free();
+        }
+        outcome
+    }
+
+    fn end_locked(&self, state: &mut ShareState, verdicts: Vec<(Part, Verdict)>) -> Result<Option<Arc<Round>>> {
+        let rules = self.group.rules();
         let start = state.in_flight.start();
         let verdicts = verdicts.into_iter().filter(|(part, _)| start <= part.last);
         let verdicts: Vec<_> = verdicts.map(|(part, verdict)| (state.in_flight.rest_of(part), verdict)).collect();
@@ -43,7 +71,7 @@ impl SharePartition {
         let now = (self.now(), self.group.shared.clock.now());
         state.seen = now.0;
         for (part, verdict) in verdicts {
-            self.mark(&mut state, part, verdict, rules.as_deref(), now);
+            self.mark(state, part, verdict, rules.as_deref(), now);
         }
         Ok(Some(Arc::clone(&state.round)))
     }
@@ -59,8 +87,9 @@ impl SharePartition {
         let len = u64::try_from(part.len).unwrap_or(0);
         let given_up = rules.map_or(Next::Archived, Rules::given_up);
         let since = state.in_flight.since(part.first).unwrap_or(now.0);
-        state.counts.in_hand += now.0.saturating_sub(since).saturating_mul(len);
-        let is_out = |count: i16| rules.is_some_and(|rules| rules.delivery_limit <= count);
+        state.counts.in_hand = state.counts.in_hand.saturating_add(now.0.saturating_sub(since).saturating_mul(len));
+        let attempts = state.in_flight.attempts_of_held(part);
+        let is_out = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
         let change = match verdict {
             Verdict::Accept => {
@@ -70,22 +99,24 @@ impl SharePartition {
             Verdict::Release => {
                 state.counts.released += len;
                 reason = Some("the consumer released it".to_owned());
-                state.in_flight.end_delivery(part, |held| if is_out(held.count) { given_up } else { Next::Free })
+                state.in_flight.end_delivery(part, |_| if is_out { given_up } else { Next::Free })
             }
             Verdict::Fail(why) => {
                 state.counts.released += len;
                 reason = Some(why);
-                state.in_flight.end_delivery(part, |held| {
+                state.in_flight.end_delivery(part, |_| {
                     let seed = part.first.cast_unsigned() ^ part.delivery.rotate_left(32);
-                    let wait = rules.map_or(Duration::ZERO, |rules| rules.wait_after(held.count, seed));
-                    if is_out(held.count) { given_up } else { waits(wait, true, now) }
+                    let wait = rules.map_or(Duration::ZERO, |rules| rules.wait_after(attempts, seed));
+                    if is_out { given_up } else { waits(wait, true, now) }
                 })
             }
             Verdict::Postpone(delay) => {
                 state.counts.released += len;
-                state
-                    .in_flight
-                    .end_delivery(part, |_| if delay.is_zero() { Next::GivenBack } else { waits(delay, false, now) })
+                state.in_flight.end_delivery(part, |_| waits(delay, false, now))
+            }
+            Verdict::GiveBack => {
+                state.counts.released += len;
+                state.in_flight.end_delivery(part, |_| Next::GivenBack)
             }
             Verdict::Reject(why) => {
                 state.counts.rejected += len;
@@ -94,11 +125,8 @@ impl SharePartition {
             }
         };
         let is_over = matches!(change, Some(Change::Ended { next, .. }) if next.is_end());
-        match reason {
-            Some(reason) if !is_over => {
-                (part.first..=part.last).for_each(|offset| state.reasons.keep(offset, &reason));
-            }
-            _ => state.reasons.forget(part.first, part.last),
+        if let Some(reason) = reason.filter(|_| !is_over) {
+            state.in_flight.notes_mut().set_reason(part.first, part.last, &reason);
         }
         state.changes.extend(change);
     }
@@ -132,7 +160,10 @@ impl SharePartition {
             let rules = self.group.rules();
             let len = held.iter().map(|part| u64::try_from(part.len).unwrap_or(0)).sum();
             for part in held {
-                let verdict = if counts { Verdict::Release } else { Verdict::Postpone(Duration::ZERO) };
+                if let Some((_, key)) = state.in_flight.handler(part.first) {
+                    state.overruns.add(part.delivery, part.first, key);
+                }
+                let verdict = if counts { Verdict::Release } else { Verdict::GiveBack };
                 self.mark(&mut state, part, verdict, rules.as_deref(), now);
             }
             (Arc::clone(&state.round), len)
@@ -141,6 +172,7 @@ impl SharePartition {
     }
 
     pub(super) fn end_locks(&self, now: Micros) -> Result<()> {
+        let mut overrunning = Vec::new();
         let round = {
             let mut state = self.state.lock();
             let expired = state.in_flight.expired(now);
@@ -149,20 +181,38 @@ impl SharePartition {
             }
             let (rules, wall) = (self.group.rules(), self.group.shared.clock.now());
             for part in expired {
+                if let Some((held, key)) = state.in_flight.handler(part.first) {
+                    overrunning.push(part.first);
+                    // The last attempt stays with its handler: a dead letter could not be taken back if the handler succeeds.
+                    if rules
+                        .as_ref()
+                        .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_held(part))
+                    {
+                        let elapsed = now.saturating_sub(held.since).max(1);
+                        state.in_flight.renew(part, now.saturating_add(elapsed));
+                        continue;
+                    }
+                    state.overruns.add(part.delivery, part.first, key);
+                }
                 state.counts.expired += u64::try_from(part.len).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
                 self.mark(&mut state, part, Verdict::Fail(reason), rules.as_deref(), (now, wall));
             }
             Arc::clone(&state.round)
         };
+        for offset in overrunning {
+            tracing::warn!(
+                group = &*self.group.name,
+                partition = %self.name(),
+                offset,
+                "a handler has exceeded its time limit; no other handler starts this job or its key until it returns"
+            );
+        }
         self.write(&round).map(drop)
     }
 }
 
 fn waits(wait: Duration, counts: bool, now: (Micros, Timestamp)) -> Next {
-    if wait.is_zero() {
-        return if counts { Next::Free } else { Next::GivenBack };
-    }
     let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
     Next::Waits { until: now.0.saturating_add(micros(wait)), not_before: now.1.saturating_add(millis), counts }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::{Round, SharePartition, ShareState, micros};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::Records;
-use crate::share::in_flight::{Change, Hold, InFlight, Part, Plan};
+use crate::log::{OffsetSpec, Records};
+use crate::share::in_flight::{Change, Hold, InFlight, Micros, Part, Plan};
+use crate::share::isolation::EXCUSES_BEFORE_ISOLATION;
 use crate::share::reading::{key_of, runs};
 use crate::share::rules::Rules;
 use crate::sync::Arc;
@@ -37,10 +38,15 @@ pub(crate) struct Want {
     pub(crate) is_first: bool,
     /// How long they are to have them.
     pub(crate) lock: Duration,
+    /// Whether a handler in this process will run the record. `count` is 1 then.
+    pub(crate) has_handler: bool,
 }
 
 /// Bytes that a look at a partition fetches at most.
 const FETCH_BYTES: usize = 1 << 20;
+
+/// How long a record is deferred while an earlier handler conflicts with it. Other kinds of members can take it in between.
+const DEFERRAL: Micros = 1_000_000;
 
 impl SharePartition {
     /// Where the order of keys counts, reads those of all records that are not done, so that none overtakes another.
@@ -81,9 +87,13 @@ impl SharePartition {
     /// Takes records, if there are any for now. They are in the log as begun before they are returned, so that a record which ends
     /// the process is known by its number of deliveries.
     pub(crate) fn acquire(self: &Arc<Self>, want: Want) -> Result<Option<Acquired>> {
-        let Some(rules) = self.group.rules() else { return Ok(None) };
         loop {
-            let Some((acquired, round)) = self.hold(&rules, want)? else { return Ok(None) };
+            let held = {
+                let _rules = self.group.keep_rules();
+                let Some(rules) = self.group.rules() else { return Ok(None) };
+                self.hold(&rules, want)?
+            };
+            let Some((acquired, round)) = held else { return Ok(None) };
             self.write(&round)?;
             if acquired.is_some() {
                 return Ok(acquired);
@@ -95,16 +105,12 @@ impl SharePartition {
     fn hold(self: &Arc<Self>, rules: &Rules, want: Want) -> Result<Option<(Option<Acquired>, Arc<Round>)>> {
         let mut reading = self.reading.lock();
         reading.set_level(rules.isolation_level);
+        let mut has_new = true;
         loop {
             if reading.is_closed() {
                 return Ok(None);
             }
-            let plan = {
-                let mut state = self.usable()?;
-                self.follow_log_start(&mut state)?;
-                let Some(plan) = state.in_flight.plan(rules, !self.group.has_suspect()) else { return Ok(None) };
-                plan
-            };
+            let Some(plan) = self.plan(rules, has_new)? else { return Ok(None) };
             if plan.is_alone && !want.is_first {
                 return Ok(None);
             }
@@ -124,25 +130,36 @@ impl SharePartition {
                 Ok(records) => records,
             };
             if records.is_empty() && records.next_offset() <= plan.first {
-                return Ok(None);
+                if !plan.is_new() {
+                    return Ok(None);
+                }
+                has_new = false; // retries must not wait for records that an open transaction hides
+                continue;
             }
             let has_claimed = plan.is_suspect && !records.is_empty() && self.group.claim_suspect();
             if plan.is_suspect && !records.is_empty() && !has_claimed {
-                continue; // somebody was faster
+                continue; // another member was faster
+            }
+            if has_claimed && !self.isolate(plan.first) {
+                self.group.release_suspect();
+                return Ok(None);
             }
             let key = if rules.by_key { key_of(&records, &self.group.hasher) } else { None };
             let now = self.now();
-            let hold = Hold { member: want.member, since: now, until: now.saturating_add(micros(want.lock)) };
+            let until = now.saturating_add(micros(want.lock));
+            let hold = Hold { member: want.member, since: now, until, has_handler: want.has_handler };
             let mut state = self.state.lock();
-            if state.ended.is_some() || plan.first < state.in_flight.start() {
+            if state.ended.is_some() || !state.in_flight.is_current(&plan) || self.is_paused() {
                 if has_claimed {
                     self.group.release_suspect();
                 }
-                continue; // the topic or the records were deleted meanwhile
+                continue; // the plan is out of date
             }
             let (runs, next) = (runs(&records), records.next_offset());
             self.pass_over(&mut state, &plan, &runs, next);
-            let begun = state.in_flight.hold(&plan, &runs, next, key, hold);
+            let is_deferred = want.has_handler
+                && runs.first().is_some_and(|(offset, _)| self.defer(&mut state, &plan, *offset, key, now));
+            let begun = if is_deferred { None } else { state.in_flight.hold(&plan, &runs, next, key, hold) };
             let Some((part, count)) = begun else {
                 if has_claimed {
                     self.group.release_suspect();
@@ -158,6 +175,59 @@ impl SharePartition {
         }
     }
 
+    /// Chooses the next records to read. The caller holds the lock of the reader.
+    fn plan(&self, rules: &Rules, has_new: bool) -> Result<Option<Plan>> {
+        let mut state = self.usable()?;
+        if self.is_paused() {
+            return Ok(None);
+        }
+        self.follow_log_start(&mut state)?;
+        if self.queue_due_retries(&mut state) {
+            state.frees = true; // the timer wakes the other members
+            self.call_timer(&state);
+        }
+        if let Some(due) = state.in_flight.unplaced_retry() {
+            drop(state); // the lookup may read from disk
+            let log_end = match self.partition.list_offset(OffsetSpec::Timestamp(due)) {
+                Ok(Some(found)) => found.offset,
+                Ok(None) => self.partition.high_watermark()?,
+                Err(_) => 0, // a corrupt batch must not hold back the retry
+            };
+            state = self.usable()?;
+            state.in_flight.place_retry(log_end);
+        }
+        Ok(state.in_flight.plan(rules, !self.group.has_suspect(), has_new))
+    }
+
+    /// Returns whether another group is delivering an isolated record.
+    fn is_paused(&self) -> bool {
+        self.group.shared.isolation.pauses(&self.group, || self.now())
+    }
+
+    /// Pauses the other groups if the suspect at `offset` needs that. Returns whether it may be delivered now.
+    fn isolate(&self, offset: Offset) -> bool {
+        let excuses = self.state.lock().in_flight.notes().excuse_within(offset, offset).crashes;
+        if excuses < EXCUSES_BEFORE_ISOLATION {
+            return true;
+        }
+        let (may_deliver, until) = self.group.shared.isolation.enter(&self.group, excuses, self.now());
+        let mut state = self.state.lock();
+        state.isolated_until = Some(until);
+        self.call_timer(&state);
+        may_deliver
+    }
+
+    /// Defers a record if an earlier handler is still running it, or another record with its key.
+    fn defer(&self, state: &mut ShareState, plan: &Plan, offset: Offset, key: Option<u64>, now: Micros) -> bool {
+        let until = now.saturating_add(DEFERRAL);
+        let ShareState { overruns, in_flight, .. } = state;
+        let is_deferred = overruns.defer(offset, key, until, || in_flight.defer(plan, offset, key, until));
+        if is_deferred {
+            self.call_timer(state);
+        }
+        is_deferred
+    }
+
     /// What a plan has not found keeps nobody waiting.
     fn pass_over(&self, state: &mut ShareState, plan: &Plan, runs: &[(Offset, Offset)], next: Offset) {
         if state.in_flight.pass_over(plan, runs, next) {
@@ -171,12 +241,12 @@ impl SharePartition {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         let offset = (*offset).clamp(plan.first, plan.last);
         let mut state = self.usable()?;
-        if state.in_flight.start() <= plan.first {
+        if state.in_flight.is_current(plan) {
             tracing::error!(group = &*self.group.name, "a record is given up, because it cannot be read: {error}");
             self.pass_over(&mut state, plan, &[(offset, offset)], offset + 1);
             let change = state.in_flight.give_up_unreadable(plan, offset, rules);
             state.counts.rejected += 1;
-            state.reasons.keep(offset, &error.to_string());
+            state.in_flight.notes_mut().set_reason(offset, offset, &error.to_string());
             state.changes.push(change);
         }
         Ok(Arc::clone(&state.round))

@@ -10,15 +10,23 @@ use crate::topic::Task;
 /// If the timer comes so much later than it should, the process did not run: nobody could work on the records.
 const PAUSE_MIN: Micros = 1_000_000;
 
+/// The timer is never set further ahead than this, so that no delay overflows an `Instant`.
+const SLEEP_MAX: Micros = 365 * 86_400 * 1_000_000;
+
 impl SharePartition {
     /// Has the timer come when something is due.
     pub(in crate::share) fn call_timer(&self, state: &ShareState) {
         let Some(due) = self.next_due(state) else { return };
         if due < self.timer_at.load(Ordering::Relaxed) {
-            let due = due.max(self.now());
+            let due = self.clamp_due(due);
             self.timer_at.store(due, Ordering::Relaxed);
             self.group.shared.timer.wake_at(self, self.group.shared.instant(due));
         }
+    }
+
+    fn clamp_due(&self, due: Micros) -> Micros {
+        let now = self.now();
+        due.clamp(now, now.saturating_add(SLEEP_MAX))
     }
 
     fn next_due(&self, state: &ShareState) -> Option<Micros> {
@@ -30,6 +38,7 @@ impl SharePartition {
             .next_due()
             .into_iter()
             .chain(dead)
+            .chain(state.isolated_until)
             .chain(state.frees.then_some(0))
             .min()
             .map(|due| due.max(state.paused_until))
@@ -46,7 +55,11 @@ impl Task for SharePartition {
             if PAUSE_MIN <= late {
                 state.in_flight.extend_locks(unseen);
             }
-            state.in_flight.free_due(now) | std::mem::take(&mut state.frees)
+            let has_pause_ended = state.isolated_until.take_if(|until| *until <= now).is_some();
+            if has_pause_ended {
+                self.group.shared.isolation.request_wake();
+            }
+            self.queue_due_retries(&mut state) | std::mem::take(&mut state.frees) | has_pause_ended
         };
         if frees {
             self.group.tell_free();
@@ -54,7 +67,7 @@ impl Task for SharePartition {
         // What cannot be written pauses the timer.
         let _ = self.end_locks(now).and_then(|()| self.write_dead_letters());
         let state = self.state.lock();
-        let next = self.next_due(&state)?.max(self.now());
+        let next = self.clamp_due(self.next_due(&state)?);
         self.timer_at.store(next, Ordering::Relaxed);
         Some(self.group.shared.instant(next))
     }

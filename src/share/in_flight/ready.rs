@@ -1,0 +1,146 @@
+//! Records that have become runnable after a wait, in the order in which they did.
+//!
+//! New records are runnable in offset order. Each entry here therefore stores the end of the log at the moment it became runnable:
+//! new records below that offset are older than the entry, and the others are younger.
+//!
+//! - A *retry* runs after all older new records. Postponed jobs thus cannot monopolise the workers.
+//! - A *successor*, whose key has become free, lets one older new record go first. Waiting for all of them would block every later
+//!   record of its key, and so make the group scan the whole backlog.
+
+use std::collections::VecDeque;
+
+use crate::share::spans::{Span, Spans};
+use crate::types::{Offset, Timestamp};
+
+/// Consecutive records that became runnable together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ready {
+    pub(super) last: Offset,
+    /// Deliveries so far.
+    pub(super) count: i16,
+    /// When a retry became due, by the wall clock. It is 0 for a successor.
+    pub(super) since: Timestamp,
+    ticket: u64,
+}
+
+impl Span for Ready {
+    fn last(&self) -> Offset {
+        self.last
+    }
+
+    fn up_to(self, last: Offset) -> Self {
+        Ready { last, ..self }
+    }
+
+    fn joins(&self, _: &Self) -> bool {
+        false // each has its own entry
+    }
+}
+
+/// The position of a run in the order.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    first: Offset,
+    last: Offset,
+    ticket: u64,
+    /// `None` for a retry that became due while the broker was closed, until the offset is looked up by time.
+    log_end: Option<Offset>,
+}
+
+/// The first entry of each deque always has a run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReadyQueue {
+    runs: Spans<Ready>,
+    retries: VecDeque<Entry>,
+    successors: VecDeque<Entry>,
+    last_ticket: u64,
+    /// Whether a successor was delivered since the last new record.
+    yields_to_new: bool,
+}
+
+/// The records that go next.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Choice {
+    Ready(Offset, Ready),
+    /// New records below this offset.
+    NewBelow(Offset),
+}
+
+impl ReadyQueue {
+    pub(super) fn runs(&self) -> &Spans<Ready> {
+        &self.runs
+    }
+
+    pub(super) fn has_retry(&self) -> bool {
+        !self.retries.is_empty()
+    }
+
+    pub(super) fn push_retry(&mut self, run: (Offset, Offset), count: i16, since: Timestamp, log_end: Option<Offset>) {
+        let entry = self.insert(run, count, since.max(1), log_end);
+        self.retries.push_back(entry);
+    }
+
+    pub(super) fn push_successor(&mut self, offset: Offset, count: i16, log_end: Offset) {
+        let entry = self.insert((offset, offset), count, 0, Some(log_end));
+        self.successors.push_back(entry);
+    }
+
+    fn insert(&mut self, (first, last): (Offset, Offset), count: i16, since: i64, log_end: Option<Offset>) -> Entry {
+        self.last_ticket += 1;
+        self.runs.insert(first, Ready { last, count, since, ticket: self.last_ticket });
+        Entry { first, last, ticket: self.last_ticket, log_end }
+    }
+
+    /// Chooses between the queue and new records. `next_new` is the first new offset, or `None` if none may be taken.
+    pub(super) fn choose(&self, next_new: Option<Offset>) -> Option<Choice> {
+        let older_new = |entry: &Entry| entry.log_end.filter(|end| next_new.is_some_and(|next| next < *end));
+        let retry = self.retries.front().filter(|retry| older_new(retry).is_none());
+        let entry = match (retry, self.successors.front()) {
+            (Some(retry), Some(successor)) if retry.ticket < successor.ticket => retry,
+            (Some(retry), None) => retry,
+            (_, Some(successor)) => match older_new(successor).filter(|_| self.yields_to_new) {
+                Some(end) => return Some(Choice::NewBelow(end)),
+                None => successor,
+            },
+            (None, None) => {
+                let end = self.retries.front().and_then(older_new).unwrap_or(Offset::MAX);
+                return next_new.map(|_| Choice::NewBelow(end));
+            }
+        };
+        first_run(&self.runs, entry).map(|(first, run)| Choice::Ready(first, run))
+    }
+
+    /// Records that a successor, or else a new record, was delivered.
+    pub(super) fn on_delivery(&mut self, is_successor: bool) {
+        self.yields_to_new = is_successor;
+    }
+
+    /// Returns the due time of the first retry, if the end of the log at that time is unknown.
+    pub(super) fn unplaced_retry(&self) -> Option<Timestamp> {
+        let entry = self.retries.front().filter(|entry| entry.log_end.is_none())?;
+        first_run(&self.runs, entry).map(|(_, run)| run.since)
+    }
+
+    /// Sets the end of the log that [`unplaced_retry`](ReadyQueue::unplaced_retry) has asked for.
+    pub(super) fn place_retry(&mut self, log_end: Offset) {
+        if let Some(entry) = self.retries.front_mut() {
+            entry.log_end.get_or_insert(log_end);
+        }
+    }
+
+    /// Removes the records in a range of offsets.
+    pub(super) fn take(&mut self, first: Offset, last: Offset) {
+        if self.runs.take(first, last).is_empty() {
+            return;
+        }
+        for entries in [&mut self.retries, &mut self.successors] {
+            while entries.front().is_some_and(|entry| first_run(&self.runs, entry).is_none()) {
+                entries.pop_front();
+            }
+        }
+    }
+}
+
+fn first_run(runs: &Spans<Ready>, entry: &Entry) -> Option<(Offset, Ready)> {
+    runs.within(entry.first, entry.last).find(|(_, run)| run.ticket == entry.ticket)
+}

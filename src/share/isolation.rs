@@ -1,0 +1,121 @@
+//! Isolation of a record that may crash the process from the records of other groups.
+//!
+//! A crash that interrupts deliveries of several groups cannot be attributed, so it counts as an attempt for none of them. A record
+//! that was excused twice is then delivered while no other group has records in flight, and a crash during that delivery counts.
+//!
+//! The other groups pause for a limited time, because the record may just be a long job. That time doubles with each further
+//! excuse, so a record that crashes the process late is still found.
+
+use super::group::ShareGroup;
+use super::groups::ShareGroups;
+use super::in_flight::Micros;
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+
+/// Number of excused crashes after which a record is isolated.
+pub(super) const EXCUSES_BEFORE_ISOLATION: i16 = 2;
+
+/// Longest wait for the other groups' records, and longest pause after that, for the first isolated delivery of a record.
+const FIRST_PAUSE: Micros = 10_000_000;
+
+/// The isolated delivery of a broker. There is one at a time.
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    pause: Mutex<Option<Pause>>,
+    /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each acquisition.
+    /// The owner sets it before it locks those states, so either side sees the other.
+    is_active: AtomicBool,
+    /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
+    needs_wake: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Pause {
+    owner: Arc<str>,
+    until: Micros,
+    /// False while the owner waits for the records of other groups.
+    is_delivered: bool,
+}
+
+impl Isolation {
+    /// Returns whether `group` must not acquire records now.
+    pub(super) fn pauses(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
+        if !self.is_active.load(Ordering::Acquire) {
+            return false;
+        }
+        let (pause, now) = (self.pause.lock(), now());
+        let pause = pause.as_ref().filter(|pause| now < pause.until);
+        self.is_active.store(pause.is_some(), Ordering::Release);
+        pause.is_some_and(|pause| pause.owner != group.name)
+    }
+
+    /// Pauses the other groups for a record with `excuses`. Returns whether it may be delivered now, and when the pause ends.
+    ///
+    /// The caller must not hold a state lock.
+    pub(super) fn enter(&self, group: &ShareGroup, excuses: i16, now: Micros) -> (bool, Micros) {
+        let doublings = (excuses - EXCUSES_BEFORE_ISOLATION).clamp(0, 20);
+        let until = now.saturating_add(FIRST_PAUSE << doublings);
+        let start = |pause: &mut Option<Pause>, is_delivered| {
+            *pause = Some(Pause { owner: Arc::clone(&group.name), until, is_delivered });
+            self.is_active.store(true, Ordering::Release);
+        };
+        let deadline = {
+            let mut pause = self.pause.lock();
+            match pause.as_ref() {
+                Some(current) if now < current.until && current.owner != group.name => return (false, current.until),
+                Some(current) if !current.is_delivered => current.until,
+                _ => {
+                    start(&mut pause, false);
+                    until
+                }
+            }
+        };
+        if now < deadline && others_have_records(group) {
+            return (false, deadline);
+        }
+        start(&mut self.pause.lock(), true);
+        (true, until)
+    }
+
+    /// Ends the pause if `group` has delivered a record under it.
+    pub(super) fn leave(&self, group: &ShareGroup) {
+        if self.pause.lock().take_if(|pause| pause.is_delivered && pause.owner == group.name).is_some() {
+            self.request_wake();
+        }
+    }
+
+    /// Returns whether a group may be waiting for the records of the others.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    pub(super) fn request_wake(&self) {
+        self.needs_wake.store(true, Ordering::Release);
+    }
+
+    pub(super) fn take_wake_request(&self) -> bool {
+        self.needs_wake.load(Ordering::Acquire) && self.needs_wake.swap(false, Ordering::AcqRel)
+    }
+}
+
+fn others_have_records(group: &ShareGroup) -> bool {
+    let groups = group.shared.log.owner().map(|groups| groups.all()).unwrap_or_default();
+    let mut shares = groups.iter().filter(|other| other.name != group.name).flat_map(|other| other.shares());
+    shares.any(|share| 0 < share.state.lock().in_flight.held_count())
+}
+
+impl ShareGroups {
+    /// Excuses the deliveries that the last crash interrupted, if they belong to several groups. Called once, by the open.
+    pub(super) fn excuse_shared_crash(&self) {
+        let mut affected = self.all();
+        affected
+            .retain(|group| group.shares().iter().any(|share| share.state.lock().in_flight.has_new_interruptions()));
+        if affected.len() < 2 {
+            return;
+        }
+        for share in affected.iter().flat_map(|group| group.shares()) {
+            if let Err(error) = share.excuse_interruptions() {
+                tracing::warn!("cannot record that a crash does not count against the jobs of a queue: {error}");
+            }
+        }
+    }
+}

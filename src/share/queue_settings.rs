@@ -1,0 +1,109 @@
+//! The stored settings of a queue, and joining its group with them.
+//!
+//! They are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored_settings). Only values that differ
+//! from the defaults are stored, beside a marker. Without the marker the settings are unknown: the queue is from a release that did
+//! not store them.
+
+use super::group::MemberKind;
+use super::groups::ShareGroups;
+use super::member::ShareMember;
+use super::stored_settings::{Known, Settings};
+use crate::config::ShareConsumerConfig;
+use crate::error::{ErrorKind, Result};
+use crate::sync::Arc;
+use crate::topic::{GROUP_CONFIGS_TOPIC, TopicPlace};
+use crate::types::TopicPartition;
+
+pub(super) const PREFIX: &str = "queue:";
+
+/// The prefix of the settings that local members had when a remote member joined.
+pub(super) const LOCAL_PREFIX: &str = "local:";
+
+const MARKER: &str = "queue:stored";
+
+impl ShareGroups {
+    /// Joins the group of the queue `name`. With `settings`, they replace the queue's settings for all its handles.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`join`](ShareGroups::join), and of reading or writing the settings. A full disk is only logged: workers
+    /// must be able to empty it.
+    pub(crate) fn join_queue(&self, name: &str, settings: Option<ShareConsumerConfig>) -> Result<Arc<ShareMember>> {
+        let _altering = self.shared.settings.altering.lock();
+        let stored = self.shared.settings.of(&self.shared, name);
+        let defaults = ShareConsumerConfig::new().group_id(name);
+        let is_missing = |kind: &ErrorKind| matches!(kind, ErrorKind::UnknownTopicOrPartition { .. });
+        let config = match settings {
+            Some(settings) => settings.group_id(name),
+            None => {
+                let in_use = self.find(name).and_then(|group| group.queue_config());
+                if self.shared.topics.get(name).is_err_and(|error| is_missing(error.kind())) {
+                    in_use.unwrap_or(defaults)
+                } else if let Some(config) = in_use {
+                    return self.join_as(&config, MemberKind::Queue);
+                } else if let Some(config) = decode(name, &stored.clone()?)? {
+                    config
+                } else if self.shared.coordinator.is_share_group(name) {
+                    return self.join_as(&defaults, MemberKind::UnconfiguredQueue);
+                } else {
+                    defaults
+                }
+            }
+        };
+        config.check()?;
+        let member = self.join_as(&config, MemberKind::Queue)?;
+        match self.store_queue_settings(name, &config, stored) {
+            Err(error) if error.is_retriable() => {
+                tracing::warn!(queue = name, "cannot store the queue's settings; they apply while it is open: {error}");
+            }
+            outcome => outcome?,
+        }
+        Ok(member)
+    }
+
+    fn store_queue_settings(&self, name: &str, config: &ShareConsumerConfig, stored: Result<Settings>) -> Result<()> {
+        let mut settings = match stored {
+            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => Settings::new(),
+            stored => stored?,
+        };
+        let new = encode(config);
+        if settings.iter().filter(|(key, _)| key.starts_with(PREFIX)).eq(&new) {
+            return Ok(());
+        }
+        settings.retain(|key, _| !key.starts_with(PREFIX) && !key.starts_with(LOCAL_PREFIX));
+        settings.extend(new);
+        self.shared.settings.store(&self.shared, name, &settings)
+    }
+
+    /// Returns the dead-letter topic in the stored settings of a queue.
+    pub(super) fn stored_dead_letter_topic(&self, name: &str) -> Option<String> {
+        decode(name, &self.shared.settings.of(&self.shared, name).ok()?).ok()??.get_dead_letter_topic()
+    }
+}
+
+/// Returns the dead-letter topic in the stored settings of a queue, for a directory that another process may have open.
+pub(crate) fn recorded_dead_letter_topic(place: &TopicPlace, name: &str) -> Result<Option<String>> {
+    let mut known = Known::default();
+    match place.open_read_only(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(None),
+        partition => known.read_to_end(&*partition?)?,
+    }
+    Ok(decode(name, &known.of(name)?)?.and_then(|config| config.get_dead_letter_topic()))
+}
+
+fn encode(config: &ShareConsumerConfig) -> Settings {
+    let defaults = ShareConsumerConfig::new().of_queue();
+    let changed = config.of_queue().into_iter().filter(|setting| !defaults.contains(setting));
+    let changed = changed.map(|(key, value)| (format!("{PREFIX}{key}"), value));
+    changed.chain([(MARKER.to_owned(), "true".to_owned())]).collect()
+}
+
+/// Returns the queue's settings, or `None` if none are stored.
+pub(super) fn decode(name: &str, stored: &Settings) -> Result<Option<ShareConsumerConfig>> {
+    if !stored.contains_key(MARKER) {
+        return Ok(None);
+    }
+    let own = stored.iter().filter(|(key, _)| *key != MARKER);
+    let own = own.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
+    Ok(Some(ShareConsumerConfig::from_properties(own)?.group_id(name)))
+}

@@ -1,0 +1,47 @@
+//! Handlers that are still running although their delivery has ended, by its time limit or by a close.
+//!
+//! While such a handler runs, no other handler in this process starts its record, or another record with its key.
+
+use crate::share::in_flight::Micros;
+use crate::types::Offset;
+
+/// At most one entry for each worker thread.
+#[derive(Debug, Default)]
+pub(super) struct Overruns(Vec<Overrun>);
+
+#[derive(Debug)]
+struct Overrun {
+    delivery: u64,
+    offset: Offset,
+    key: Option<u64>,
+    /// The record that was last deferred because of this handler, and until when.
+    deferred: Option<(Offset, Micros)>,
+}
+
+impl Overruns {
+    pub(super) fn add(&mut self, delivery: u64, offset: Offset, key: Option<u64>) {
+        self.0.push(Overrun { delivery, offset, key, deferred: None });
+    }
+
+    /// Calls `defer` if a record conflicts with a running handler. Returns whether that has deferred the record until `until`.
+    pub(super) fn defer(
+        &mut self,
+        offset: Offset,
+        key: Option<u64>,
+        until: Micros,
+        defer: impl FnOnce() -> bool,
+    ) -> bool {
+        let conflict = self.0.iter_mut().find(|other| other.offset == offset || key.is_some() && other.key == key);
+        conflict.filter(|_| defer()).map(|overrun| overrun.deferred = Some((offset, until))).is_some()
+    }
+
+    pub(super) fn contains(&self, delivery: u64) -> bool {
+        self.0.iter().any(|overrun| overrun.delivery == delivery)
+    }
+
+    /// Removes the handler of `delivery`, and returns the record that was deferred for it.
+    pub(super) fn remove(&mut self, delivery: u64) -> Option<(Offset, Micros)> {
+        let index = self.0.iter().position(|overrun| overrun.delivery == delivery)?;
+        self.0.swap_remove(index).deferred
+    }
+}

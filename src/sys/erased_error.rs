@@ -1,0 +1,28 @@
+//! Access to the causes of an error that is known only to implement `Display`.
+
+use std::any::TypeId;
+use std::error::Error;
+use std::io;
+
+/// Returns `value` as an error if it is a boxed error or an I/O error.
+///
+/// `Any` cannot do this, because `T` need not be `'static`.
+#[expect(unsafe_code, reason = "a downcast without a 'static bound")]
+pub(crate) fn as_error<'a, T>(value: &'a T) -> Option<&'a (dyn Error + 'a)> {
+    let (id, pointer) = (typeid::of::<T>(), std::ptr::from_ref(value));
+    // SAFETY: equal ids mean that `T` is the named type, apart from the lifetime bound of its trait object. That bound outlives
+    // `'a`, because `value` is borrowed for `'a`, and a shared reference may shorten it.
+    unsafe {
+        if id == TypeId::of::<Box<dyn Error>>() {
+            Some(&**pointer.cast::<Box<dyn Error + 'a>>())
+        } else if id == TypeId::of::<Box<dyn Error + Send>>() {
+            Some(&**pointer.cast::<Box<dyn Error + Send + 'a>>())
+        } else if id == TypeId::of::<Box<dyn Error + Send + Sync>>() {
+            Some(&**pointer.cast::<Box<dyn Error + Send + Sync + 'a>>())
+        } else if id == TypeId::of::<io::Error>() {
+            Some(&*pointer.cast::<io::Error>())
+        } else {
+            None
+        }
+    }
+}
