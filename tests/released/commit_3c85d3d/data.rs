@@ -196,6 +196,20 @@ fn jobs_keep_tries_beyond_the_default_limit() {
     both().for_each(|opened| assert_seventh_tries(&opened));
 }
 
+/// The queue has no stored settings, and its jobs have used more tries than the default allows.
+#[test]
+fn push_with_default_settings_changes_no_other_job() {
+    for opened in both() {
+        let queue = opened.broker.queue("tries").unwrap();
+        let pushed = queue.push("new").unwrap();
+        opened.advance(MINUTE);
+        pushed.wait().unwrap();
+        assert_eq!(queue.len().unwrap(), 3, "{}", opened.name);
+        drop(queue);
+        assert_seventh_tries(&opened.reopen());
+    }
+}
+
 #[test]
 fn only_unhandled_dead_letters_are_listed_and_redriven() {
     for opened in both() {
