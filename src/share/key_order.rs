@@ -156,6 +156,8 @@ impl KeyOrder {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]
