@@ -17,7 +17,14 @@ use crate::types::TopicPartition;
 
 /// Copies what readers of `topics` see into `target`, which is a data directory then that was closed in order. It is built
 /// beside and renamed at the end, so that a crash leaves no copy that only looks whole.
-pub(super) fn copy_directory(directory: &DataDirectory, topics: &Topics, target: &Path) -> Result<CheckpointReport> {
+///
+/// `hold` is dropped once the files are copied, because verifying them reads all data.
+pub(super) fn copy_directory(
+    directory: &DataDirectory,
+    topics: &Topics,
+    target: &Path,
+    hold: impl Sized,
+) -> Result<CheckpointReport> {
     if target.as_os_str().is_empty() {
         return Err(Error::illegal_argument("the path of the checkpoint is empty"));
     }
@@ -27,6 +34,7 @@ pub(super) fn copy_directory(directory: &DataDirectory, topics: &Topics, target:
     let beside = beside(&target);
     check_replaceable(disk, &beside, &target)?;
     let copied = build(directory, topics, &beside).and_then(|report| {
+        drop(hold);
         verify_logs(directory, &beside)?;
         rename(disk, &beside, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
         sync_parents(disk, &target)?;

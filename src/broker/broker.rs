@@ -309,8 +309,7 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let _commits = self.engine.transactions.hold_commits();
-        copy_directory(&open.directory, &self.engine.topics, target.as_ref())
+        copy_directory(&open.directory, &self.engine.topics, target.as_ref(), self.engine.transactions.hold_commits())
     }
 
     /// What tells the data directory from all others; `None` after the close, or if `meta.properties` does not say.

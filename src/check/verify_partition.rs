@@ -12,7 +12,7 @@ use super::closed_directory::read_whole;
 use super::finding::{Finding, Severity};
 use super::segment_walk::{SegmentWalk, WalkPlace, walk_segment};
 use super::verification::Verification;
-use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs, parse_snapshot};
+use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs, LeftoverPlan, parse_snapshot};
 use crate::segment::{Damage, Scan, ScanOffsets, SegmentFile, find_batch_behind, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode};
 use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, id_in_partition_metadata, read_text};
@@ -72,7 +72,8 @@ impl PartitionCheck<'_> {
         self.load_checkpoint(has(CHECKPOINT_FILE));
         self.check_epochs(has(LEADER_EPOCHS));
         self.check_metadata(has(PARTITION_METADATA));
-        for entry in entries {
+        let only_copies = self.check_only_copies(entries);
+        for entry in entries.iter().filter(|entry| !only_copies.contains(&entry.name)) {
             self.check_other(entry, &segments);
         }
         let below = self.judge().count_below_start(segments.iter().map(|(base, _)| *base));
@@ -186,6 +187,24 @@ impl PartitionCheck<'_> {
         if let Some((severity, file_pos, what)) = finding {
             self.find(Finding::new(severity, path, what).at(file_pos, None));
         }
+    }
+
+    /// Reports the leftovers whose records no segment holds, and returns their names. An open keeps such files.
+    fn check_only_copies(&mut self, entries: &[DiskEntry]) -> Vec<String> {
+        let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
+        if self.checkpoint.is_none() || !files.iter().any(|name| is_of_replacement(name)) {
+            return Vec::new();
+        }
+        // A file that cannot be read is reported by its own check.
+        let plan = LeftoverPlan::of(self.place.disk, &self.place.dir, &files, self.checkpoint).unwrap_or_default();
+        let mut names = Vec::new();
+        for (name, offset) in plan.only_copies.into_iter().filter(|(name, _)| is_of_replacement(name)) {
+            let what = "marked as obsolete, but no segment holds its records: restore the missing segment, or remove the suffix \
+                        after `.log` to use this file";
+            self.find(Finding::new(Severity::Error, self.path(&name), what).at(None, Some(offset)));
+            names.push(name);
+        }
+        names
     }
 
     /// A file that the next open renames or removes. Opening reads a replacement through before it uses it.

@@ -110,6 +110,7 @@ pub(crate) use follow::PARTITION_METADATA;
 pub(crate) use in_file::InFile;
 pub(crate) use inflated::Inflating;
 pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
+pub(crate) use leftovers::LeftoverPlan;
 pub(crate) use log::{Log, LogPlace};
 pub use lookup::{OffsetSpec, TimestampOffset};
 #[cfg(feature = "kafka")]
