@@ -309,7 +309,8 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        copy_directory(&open.directory, &self.engine.topics, target.as_ref(), self.engine.transactions.hold_commits())
+        let holds = (self.engine.shares.hold_for_backup(), self.engine.transactions.hold_commits());
+        copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 
     /// What tells the data directory from all others; `None` after the close, or if `meta.properties` does not say.

@@ -9,8 +9,19 @@ use crate::topic::{Topic, is_internal};
 impl Engine {
     /// As [`Broker::create_topic`](super::Broker::create_topic).
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
+        self.create_topic_after(name, partitions, config, self.shares.was_queue(name))
+    }
+
+    /// Creates a topic. If its name `was_queue`, the dead letters of that deleted queue are discarded first.
+    pub(crate) fn create_topic_after(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: TopicConfig,
+        was_queue: bool,
+    ) -> Result<Arc<Topic>> {
         self.check_change(name)?;
-        if 0 < partitions && config.check().is_ok() {
+        if was_queue && 0 < partitions && config.check().and_then(|()| config.check_codec()).is_ok() {
             self.shares.discard_letters_of_deleted(name)?;
         }
         let topic = self.topics.create(name, partitions, config)?;

@@ -172,8 +172,9 @@ impl Broker {
         check_topic_name(name)?;
         self.engine().check_open()?;
         let time_limit = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
+        let was_queue = self.engine().shares.was_queue(name);
         let member = self.engine().shares.join_queue(name, settings)?; // first, so that invalid settings create no topic
-        let topic = match self.create_topic(name, 1, topic.retention_share_hold(true)) {
+        let topic = match self.engine().create_topic_after(name, 1, topic.retention_share_hold(true), was_queue) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                 let config = self.topic(name)?.config().clone();
                 if config.get_retention_share_hold() {
@@ -182,7 +183,7 @@ impl Broker {
                     self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
                 }
             }
-            created => created?.config().clone(),
+            created => TopicConfig::clone(created?.config()),
         };
         member.subscribe(&[name])?;
         let sending = ProducerConfig::new();

@@ -221,12 +221,16 @@ impl Schedule {
             let (start, end) = (slot.log_start().ok()?, slot.log_end().ok()?);
             (start < end).then(|| (slot.name().partition(), end))
         };
-        let (commit, obsolete) = {
+        let (commit, ends, obsolete) = {
             let mut deletions = self.deletions.write();
             let ends: SlotEnds = slots.partitions().iter().filter_map(end_if_used).collect();
             let obsolete = deletions.prune(|slot| slots.partition(slot).ok()?.log_start().ok());
-            ((!ends.is_empty()).then(|| deletions.insert(name, ends)), obsolete)
+            ((!ends.is_empty()).then(|| deletions.insert(name, ends.clone())), ends, obsolete)
         };
+        // If a power cut shortened a slot, later entries would get offsets below its recorded end, and be dropped.
+        for (slot, end) in ends {
+            slots.partition(slot)?.sync_to(end)?;
+        }
         if !obsolete.is_empty()
             && let Err(error) = self.coordinator.delete_offsets(GROUP, &obsolete)
         {

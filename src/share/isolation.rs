@@ -83,6 +83,12 @@ impl Isolation {
         }
     }
 
+    /// Ends the pause of `group`, also if it is still waiting for the other groups.
+    pub(super) fn cancel(&self, group: &ShareGroup) {
+        self.pause.lock().take_if(|pause| pause.owner == group.name);
+        self.request_wake();
+    }
+
     /// Returns whether a group may be waiting for the records of the others.
     pub(super) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)

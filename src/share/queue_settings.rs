@@ -75,6 +75,14 @@ impl ShareGroups {
         self.shared.settings.store(&self.shared, name, &settings)
     }
 
+    /// Returns whether this directory has had a queue or share group called `name`. Dead letters that name any other queue were
+    /// copied from elsewhere.
+    pub(crate) fn was_queue(&self, name: &str) -> bool {
+        let has_settings =
+            || self.shared.settings.of(&self.shared, name).is_ok_and(|stored| stored.contains_key(MARKER));
+        self.shared.coordinator.is_share_group(name) || has_settings()
+    }
+
     /// Returns the dead-letter topic in the stored settings of a queue.
     pub(super) fn stored_dead_letter_topic(&self, name: &str) -> Option<String> {
         decode(name, &self.shared.settings.of(&self.shared, name).ok()?).ok()??.get_dead_letter_topic()

@@ -351,14 +351,19 @@ impl SharePartition {
 
     /// Nothing can be done with it from now on.
     pub(super) fn finish(&self, error: Error) {
-        let had_suspect = {
+        let (had_suspect, was_isolated) = {
             let mut state = self.state.lock();
             state.ended.get_or_insert(error);
-            std::mem::take(&mut state.has_suspect)
+            (std::mem::take(&mut state.has_suspect), state.isolated_until.take().is_some())
         };
         self.reading.lock().close();
+        if was_isolated {
+            self.group.shared.isolation.cancel(&self.group); // its timer will not end the pause
+        }
         if had_suspect {
             self.group.release_suspect();
+        }
+        if had_suspect || was_isolated {
             self.group.tell_free();
         }
     }

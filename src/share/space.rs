@@ -16,7 +16,7 @@ use super::share_partition::SharePartition;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::{UnfinishedOffsets, Urgency};
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::types::Offset;
 
@@ -34,10 +34,23 @@ const SENDER_RANGES_MAX: usize = 10_000;
 pub(super) struct Space {
     /// Held while finished records are removed. Contains the bytes appended to all logs when a sender last did so.
     freeing: Mutex<Option<u64>>,
+    /// The number of backups in progress. Written and read under `freeing`.
+    backups: AtomicUsize,
     /// Held while state is pruned.
     pruning: Mutex<()>,
     /// The bytes appended to all logs when a worker last pruned. Written under `pruning`; a stale value costs one more check.
     pruned_at: AtomicU64,
+}
+
+/// Keeps finished records from being freed until it is dropped.
+pub(crate) struct BackupHold<'a>(&'a Space);
+
+impl Drop for BackupHold<'_> {
+    fn drop(&mut self) {
+        let mut last_reclaim = self.0.freeing.lock();
+        *last_reclaim = None;
+        self.0.backups.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Shared {
@@ -52,6 +65,13 @@ impl Shared {
 }
 
 impl ShareGroups {
+    /// Keeps all records for a backup. It copies the state first, so it needs the records that are finished while it runs.
+    pub(crate) fn hold_for_backup(&self) -> BackupHold<'_> {
+        let _freeing = self.space.freeing.lock();
+        self.space.backups.fetch_add(1, Ordering::Relaxed);
+        BackupHold(&self.space)
+    }
+
     /// Frees what can be freed, for a sender that has found the disk or the store full. The caller holds no lock.
     ///
     /// It returns at once if nothing was appended since the last call, because no record can have been finished.
@@ -111,7 +131,7 @@ impl ShareGroups {
     fn free(&self, urgency: Urgency, ranges_max: usize, changed: &mut Vec<Arc<Partition>>) -> (u64, Result<()>) {
         let topics = &self.shared.topics;
         // The rewinds are read first, so that they reveal any group that the next step misses.
-        let queues = topics.queue_partitions().into_iter();
+        let queues = topics.queue_partitions().into_iter().filter(|_| self.space.backups.load(Ordering::Relaxed) == 0);
         let queues: Vec<_> = queues.filter_map(|queue| Some((queue.log().ok()?.share_rewinds(), queue))).collect();
         let readers = self.readers();
         let (mut freed, mut outcome) = (0, Ok(()));
@@ -281,4 +301,30 @@ fn keeps_dead_letters(config: &TopicConfig) -> bool {
 
 fn wake(partitions: &[Arc<Partition>]) {
     partitions.iter().for_each(|partition| partition.wake_all());
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::broker::Broker;
+    use crate::config::TopicConfig;
+    use crate::queue::QueueConfig;
+    use crate::types::TopicPartition;
+
+    #[test]
+    fn finished_jobs_are_kept_while_a_backup_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let topic = TopicConfig::new().retention_bytes(Some(0)).internal_segment_bytes(1000);
+        let queue = broker.queue_with("q", QueueConfig::new().topic(topic)).unwrap();
+        (0..5).for_each(|_| _ = queue.push([0; 600]).unwrap().wait().unwrap());
+        let log_start = || {
+            broker.enforce_retention().unwrap();
+            broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap()
+        };
+        let hold = broker.engine().shares.hold_for_backup();
+        queue.work_until_empty(1, |_| ()).unwrap();
+        assert_eq!(log_start(), 0);
+        drop(hold);
+        assert!(0 < log_start());
+    }
 }

@@ -111,3 +111,20 @@ fn queue_opens_with_new_settings_on_a_full_disk() {
     }
     assert_eq!(fail_all(&broker.queue_with("q", tries(3)).unwrap()), 3);
 }
+
+#[test]
+fn first_open_of_a_queue_keeps_dead_letters_that_were_copied_here() {
+    let (source, target) = (Simulated::new(), Simulated::new());
+    let (from, to) = (source.open(), target.open());
+    let queue = from.queue("q").unwrap();
+    push(&queue, &["job"]);
+    take(&queue).reject("invalid").wait().unwrap();
+    Background::of(&from).run_timers();
+    let letter = from.dead_letters("q").unwrap().remove(0).letter;
+    to.create_topic("dlq.q", 1, TopicConfig::new()).unwrap();
+    let producer = to.producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::forward("dlq.q", &letter)).unwrap().wait().unwrap();
+    let queue = to.queue("q").unwrap();
+    assert_eq!(to.redrive("q", |_| true, None).unwrap().sent, 1);
+    assert_eq!(take(&queue).value(), b"job");
+}
