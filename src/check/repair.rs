@@ -277,7 +277,8 @@ impl Repairing<'_> {
     }
 }
 
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
+#[cfg(feature = "simulation")]
 #[path = "repair_crash_tests.rs"]
 mod crash_tests;
 

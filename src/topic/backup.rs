@@ -162,7 +162,7 @@ mod tests {
             }
             topics.publish("dlq.mails", Some(&letters));
             faults.release();
-            assert_eq!(copying.join().unwrap().topics, 4);
+            assert_eq!(copying.join().unwrap().topics, 5, "the queue, its letters, and three internal topics");
         });
     }
 }

@@ -25,7 +25,7 @@ fn plain_open_uses_the_stored_settings_after_a_power_cut() {
     let _queue = broker.queue_with("q", tries(9).time_for_a_job(SECOND)).unwrap();
     let after = tempfile::tempdir().unwrap();
     let cut = Cut { at: world.disk.operations(), survival: Survival::Nothing, seed: 0 };
-    world.disk.cut(&cut).write(world.dir.path(), &after.path().join("data")).unwrap();
+    world.disk.cut(&cut).write(world.dir.path(), after.path().join("data")).unwrap();
 
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(after.path().join("data"), BrokerConfig::new()).unwrap();

@@ -7,7 +7,6 @@ use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 use crate::small::{FileSystem, Small};
 
 #[test]
-#[expect(clippy::print_stdout, reason = "a test that is skipped says so")]
 fn backlog_is_worked_off_after_a_restart() {
     for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs] {
         match Small::mount(kind) {

@@ -11,7 +11,7 @@ use thalweg::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const JOB: [u8; 20_000] = [7; 20_000];
+static JOB: [u8; 20_000] = [7; 20_000];
 
 fn name(topic: &str) -> TopicPartition {
     TopicPartition::new(topic, 0)

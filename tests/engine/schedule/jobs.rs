@@ -147,9 +147,9 @@ fn store_full_of_scheduled_jobs_can_be_worked_off() {
     let (disk, store) = (SimulatedDisk::new(), Store::new());
     let broker = disk.open_broker(store.dir.path(), config().store_max_bytes(Some(50_000))).unwrap();
     let queue = broker.queue("t").unwrap();
-    let pushed = (0..100).map_while(|_| queue.push_after(HOUR, [7; 1000]).ok()).map(|ack| ack.wait().unwrap()).count();
+    let pushed = (0..100).map_while(|_| queue.push_after(HOUR, [7; 1000]).ok().map(|ack| ack.wait().unwrap())).count();
     assert!((10..100).contains(&pushed), "{pushed}");
     disk.clock().advance(HOUR);
     turn(&broker);
-    assert_eq!(std::iter::from_fn(|| queue.take(Duration::ZERO).unwrap()).map(|job| job.accept()).count(), pushed);
+    assert_eq!(std::iter::from_fn(|| queue.take(Duration::ZERO).unwrap().map(|job| job.accept())).count(), pushed);
 }
