@@ -1,6 +1,7 @@
 //! Detection of batches that are only the content of a record, such as a value with raw bytes of a log.
 
 use std::io;
+use std::ops::Range;
 
 use crate::record::read_varlong;
 use crate::sys::DiskFile;
@@ -15,15 +16,16 @@ const PREFIX_MAX: usize = 6;
 /// Most bytes of a varint.
 const VARINT_MAX: usize = 10;
 
-/// Returns the end of a well-formed record that starts in `from..position` and contains `position`.
+/// Returns the end of a well-formed record that starts at or after `from`, and has all of `batch` in one of its fields.
 ///
 /// The file has `len` bytes. A record is well-formed if the lengths of its fields add up to exactly its own length.
 pub(super) fn enclosing_record_end(
     file: &dyn DiskFile,
     from: FilePos,
-    position: FilePos,
+    batch: Range<FilePos>,
     len: FilePos,
 ) -> io::Result<Option<FilePos>> {
+    let (position, batch) = (batch.start, u64::from(batch.start)..u64::from(batch.end));
     let mut piece = Vec::new();
     for piece_start in (from..position).step_by(PIECE as usize) {
         let count = (position - piece_start).min(PIECE);
@@ -36,9 +38,9 @@ pub(super) fn enclosing_record_end(
             };
             let attributes = u64::from(piece_start) + (read - rest.len()) as u64;
             let end = attributes + length;
-            if rest.first() == Some(&0) && u64::from(position) < end && end <= u64::from(len) {
-                let mut fields = Fields { file, at: attributes + 1, end };
-                if fields.fill_record()? {
+            if rest.first() == Some(&0) && batch.end <= end && end <= u64::from(len) {
+                let mut fields = Fields { file, at: attributes + 1, end, batch: &batch, has_batch: false };
+                if fields.fill_record()? && fields.has_batch {
                     return Ok(Some(end as FilePos));
                 }
             }
@@ -52,6 +54,9 @@ struct Fields<'a> {
     file: &'a dyn DiskFile,
     at: u64,
     end: u64,
+    batch: &'a Range<u64>,
+    /// Whether one of the skipped fields contains all of `batch`.
+    has_batch: bool,
 }
 
 impl Fields<'_> {
@@ -73,7 +78,9 @@ impl Fields<'_> {
     /// Skips a length of at least `min` and its bytes. Returns whether they are within the record.
     fn skip_bytes(&mut self, min: i64) -> io::Result<bool> {
         let Some(length) = self.varint()?.filter(|length| min <= *length) else { return Ok(false) };
-        self.at = self.at.saturating_add(u64::try_from(length).unwrap_or(0));
+        let start = self.at;
+        self.at = start.saturating_add(u64::try_from(length).unwrap_or(0));
+        self.has_batch |= start <= self.batch.start && self.batch.end <= self.at;
         Ok(self.at <= self.end)
     }
 

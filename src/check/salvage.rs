@@ -83,7 +83,11 @@ impl Salvage<'_> {
             if let Some(first) = chain.runs.first_mut() {
                 first.is_confirmed |= framed.is_some();
             }
-            let enclosing = enclosing_record_end(self.file, damage, chain.bytes.start, self.len)?;
+            // No record starts in a batch header, although its checksum and timestamps can resemble one.
+            let is_header = chains.last().is_some_and(|last| last.is_anchored && last.bytes.end == damage);
+            let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
+            let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
+            let enclosing = enclosing_record_end(self.file, records, start..start.saturating_add(size), self.len)?;
             // The search starts one byte after `damage`, and a batch can start exactly where the record ends.
             damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);
             if enclosing.is_none() {
