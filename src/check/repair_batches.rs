@@ -134,7 +134,11 @@ impl<'a> BatchRepair<'a> {
                 }
             };
         }
-        if lost.is_some() && self.name.topic().starts_with("__") {
+        if lost.is_some() && self.name.topic() == crate::topic::SCHEDULE_TOPIC {
+            what.push_str(
+                "; these are scheduled records, which will not be delivered, or cancellations, which are undone",
+            );
+        } else if lost.is_some() && self.name.topic().starts_with("__") {
             what.push_str("; this topic holds the broker's own state, so records and jobs may be delivered again");
         }
         what

@@ -11,7 +11,7 @@ use super::repair_batches::BatchRepair;
 use super::repair_log::LogDir;
 use super::segment_walk::{SegmentWalk, WalkPlace, walk_segment};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs};
+use crate::log::{CHECKPOINT_FILE, Checkpoint, Found, Judge, LeaderEpochs, LeftoverPlan};
 use crate::segment::{End, ScanOffsets, SegmentFile, holds_batch_behind, scan, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
@@ -56,9 +56,26 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let disk = self.disk();
         let entries = disk.list(&self.dir).map_err(|error| self.refused("list", &self.dir, error))?;
         if let Some(entry) = entries.iter().find(|entry| is_of_replacement(&entry.name)) {
-            let what =
-                "a replacement or removal of segments was cut short: open the directory first, which finishes it";
-            self.leave(&self.dir.join(&entry.name), what);
+            let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
+            let checkpoint = Checkpoint::load(disk, &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
+            let plan = LeftoverPlan::of(disk, &self.dir, &files, checkpoint).unwrap_or_default();
+            let only_copy = plan.only_copies.iter().find(|(name, _)| checkpoint.is_some() && is_of_replacement(name));
+            let (name, what) = match (&plan.corrupt, only_copy) {
+                (Some((name, ..)), _) => (
+                    name,
+                    "this replacement of segments is corrupt: if the segments that it replaces are still there, move it out of the \
+                     directory; otherwise remove the suffix `.swap`. Then repair again",
+                ),
+                (None, Some((name, _))) => (
+                    name,
+                    "no segment holds the records of this file: remove the suffix after `.log` to use it, then repair again",
+                ),
+                (None, None) => (
+                    &entry.name,
+                    "a replacement or removal of segments was cut short: open the directory first, which finishes it",
+                ),
+            };
+            self.leave(&self.dir.join(name), what);
             return Ok(());
         }
         self.segments = segments(&entries).0;

@@ -147,7 +147,7 @@ impl Broker {
     /// The same as [`dead_letters`](Broker::dead_letters).
     pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
-        let Some(topic) = self.dead_letter_topic(group) else { return Ok(Vec::new()) };
+        let Some(topic) = self.dead_letter_topic(group)? else { return Ok(Vec::new()) };
         read_page(self.topic(&topic)?.partitions(), after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
             self.engine().shares.unhandled_letters(&partition).map(|next_unhandled| (partition, next_unhandled))
@@ -201,7 +201,7 @@ impl Broker {
         handle: impl FnMut(Vec<DeadLetter>) -> Vec<bool>,
     ) -> Result<()> {
         self.engine().check_open()?;
-        let Some(topic) = self.dead_letter_topic(group) else { return Ok(()) };
+        let Some(topic) = self.dead_letter_topic(group)? else { return Ok(()) };
         let select = |partition: &Partition, record: &Record<'_>| {
             DeadLetter::new(copy_of(partition.name(), record)).filter(&filter)
         };
@@ -209,12 +209,12 @@ impl Broker {
     }
 
     /// The topic with the dead letters of a group, if there is one.
-    fn dead_letter_topic(&self, group: &str) -> Option<String> {
+    fn dead_letter_topic(&self, group: &str) -> Result<Option<String>> {
         // A queue's own topic has the name of its group: who looked for dead letters there would hold back its space.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
-        let names = [self.engine().shares.dead_letter_topic(group), Some(format!("dlq.{group}")), topic];
+        let names = [self.engine().shares.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
         // A topic that cannot be opened is found, so that the caller gets its error.
         let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
-        names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown))
+        Ok(names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown)))
     }
 }

@@ -256,11 +256,14 @@ impl Schedule {
     }
 }
 
-/// Reads entries from `offset` on. Damaged entries, which the wheel reports, and deleted ones read as none.
+/// Reads entries from `offset` on. Corrupt entries are logged. They and deleted ones read as none.
 pub(super) fn read_past_damage(slot: &Partition, offset: Offset) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {
-            ErrorKind::CorruptRecord { offset, .. } => Ok(Records::empty(slot.name().clone(), offset + 1)),
+            ErrorKind::CorruptRecord { offset, .. } => {
+                tracing::warn!("a scheduled record is corrupt, and is not counted: {error}");
+                Ok(Records::empty(slot.name().clone(), offset + 1))
+            }
             ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),
             _ => Err(error),
         }

@@ -270,9 +270,9 @@ impl ShareGroups {
     }
 
     /// Returns the dead-letter topic of a group, by the settings of its members or else the stored ones.
-    pub(crate) fn dead_letter_topic(&self, name: &str) -> Option<String> {
+    pub(crate) fn dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
         match self.find(name).and_then(|group| group.rules()) {
-            Some(rules) => rules.dead_letters.clone(),
+            Some(rules) => Ok(rules.dead_letters.clone()),
             None => self.stored_dead_letter_topic(name),
         }
     }

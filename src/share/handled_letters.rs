@@ -92,7 +92,8 @@ impl ShareGroups {
             has("group") && has("topic")
         };
         let default = format!("dlq.{queue}");
-        for name in self.dead_letter_topic(queue).filter(|name| *name != default).into_iter().chain([default]) {
+        let configured = self.dead_letter_topic(queue).unwrap_or_default(); // corrupt settings were logged
+        for name in configured.filter(|name| *name != default).into_iter().chain([default]) {
             let Some(letters) = topics.get(&name).ok().filter(|_| is_deleted()) else { continue };
             let mut has_letters = false;
             for partition in letters.partitions() {

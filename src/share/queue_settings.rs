@@ -84,8 +84,9 @@ impl ShareGroups {
     }
 
     /// Returns the dead-letter topic in the stored settings of a queue.
-    pub(super) fn stored_dead_letter_topic(&self, name: &str) -> Option<String> {
-        decode(name, &self.shared.settings.of(&self.shared, name).ok()?).ok()??.get_dead_letter_topic()
+    pub(super) fn stored_dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
+        let stored = decode(name, &self.shared.settings.of(&self.shared, name)?)?;
+        Ok(stored.and_then(|config| config.get_dead_letter_topic()))
     }
 }
 

@@ -128,3 +128,23 @@ fn first_open_of_a_queue_keeps_dead_letters_that_were_copied_here() {
     assert_eq!(to.redrive("q", |_| true, None).unwrap().sent, 1);
     assert_eq!(take(&queue).value(), b"job");
 }
+
+#[test]
+fn corrupt_settings_are_an_error_until_they_are_set_again() {
+    let world = Simulated::new();
+    let broker = world.open();
+    for name in ["damaged", "intact"] {
+        push(&broker.queue_with(name, tries(3)).unwrap(), &["job"]);
+    }
+    broker.close().unwrap();
+    let log = world.dir.path().join("__thalweg_group_configs-0/00000000000000000000.log");
+    crate::support::overwrite(&log, 70, b"?");
+
+    let broker = Broker::open(world.dir.path()).unwrap();
+    for error in [broker.queue("damaged").unwrap_err(), broker.redrive("damaged", |_| true, None).unwrap_err()] {
+        assert!(matches!(error.kind(), thalweg::ErrorKind::CorruptRecord { .. }), "{error}");
+    }
+    assert_eq!(fail_all(&broker.queue("intact").unwrap()), 3);
+    drop(broker.queue_with("damaged", tries(2)).unwrap());
+    assert_eq!(fail_all(&broker.queue("damaged").unwrap()), 2);
+}

@@ -49,8 +49,10 @@ fn only_copy_of_a_segment_is_kept_and_reported() {
         let store = Store::new();
         let expected = append_and_compact(&store, "first");
         fs::rename(first_file(&store, "log"), first_file(&store, suffix)).unwrap();
-        let findings = thalweg::check::verify(store.dir.path()).unwrap().to_string();
+        let findings = thalweg::verify(store.dir.path()).unwrap().to_string();
         assert!(findings.contains("no segment holds its records"), "{findings}");
+        let advice = thalweg::repair(store.dir.path(), &thalweg::RepairOptions::new()).unwrap().to_string();
+        assert!(advice.contains("remove the suffix"), "{advice}");
         let report = store.open().recovery().to_string();
         assert!(report.contains("no segment holds its records"), "{report}");
         fs::rename(first_file(&store, suffix), first_file(&store, "log")).unwrap();

@@ -42,7 +42,7 @@ enum LogCommand {
         /// Do it
         #[arg(long)]
         execute: bool,
-        /// Drop unreadable batches and keep all others at their offsets (the default without --cut-damage and --accept-loss)
+        /// Drop unreadable batches and keep all others at their offsets (the default without --cut-damage)
         #[arg(long)]
         drop_damaged: bool,
         /// Leave unreadable batches in place
@@ -103,7 +103,7 @@ impl Log {
                 }
             }
             LogCommand::Repair { execute, drop_damaged, keep_damaged, cut_damage, accept_loss, rebuild_topics } => {
-                let drops = *drop_damaged || !(*keep_damaged || *cut_damage || *accept_loss);
+                let drops = *drop_damaged || !(*keep_damaged || *cut_damage);
                 let options = RepairOptions::new().dry_run(!execute).drop_damaged(drops).cut_damage(*cut_damage);
                 let options = options.accept_loss(*accept_loss).rebuild_topics(*rebuild_topics);
                 let report = repair(&common.dir, &options)?;
