@@ -43,7 +43,7 @@ const SEGMENT_COPIES: [&str; 2] = [SEGMENT_BESIDE, INHERITED_BESIDE];
 /// Kinds of files whose names begin with an offset.
 const KINDS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
-/// What [`resolve_leftovers`] did.
+/// The result of [`resolve_leftovers`].
 #[derive(Debug, Default)]
 pub(super) struct Resolved {
     /// Files of replacements that were renamed or removed.

@@ -13,7 +13,7 @@ use crate::segment::{CLEANED, Damage, End, SWAP, SegmentFile, end_offset, segmen
 use crate::sys::{Disk, OpenMode};
 use crate::types::Offset;
 
-/// What the leftovers in a partition's directory turn out to be.
+/// The classification of the leftovers in a partition's directory.
 #[derive(Debug, Default)]
 pub(crate) struct LeftoverPlan {
     /// The offsets of each `.log.swap` that takes the place of the segments beginning in its range.
