@@ -42,10 +42,22 @@ fn send(broker: &Broker, topic: &str, count: usize) -> BTreeMap<Vec<u8>, Vec<u8>
 }
 
 /// The last value of every key for one who reads from `offset` to the end, and the number of records on the way.
-fn latest_from(partition: &Partition, mut offset: Offset) -> (BTreeMap<Vec<u8>, Vec<u8>>, usize) {
+fn latest_from(partition: &Partition, offset: Offset) -> Latest {
+    latest_unless_deleted(partition, offset).expect("no record is deleted meanwhile")
+}
+
+type Latest = (BTreeMap<Vec<u8>, Vec<u8>>, usize);
+
+/// Like `latest_from`, but returns `None` if the log start overtakes the reader.
+fn latest_unless_deleted(partition: &Partition, mut offset: Offset) -> Option<Latest> {
     let (mut latest, mut count) = (BTreeMap::new(), 0);
     loop {
-        let records = partition.fetch(offset, &Default::default()).unwrap().decode(true).unwrap();
+        let records = match partition.fetch(offset, &Default::default()) {
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { log_start, .. } if offset < *log_start) => {
+                return None;
+            }
+            fetched => fetched.unwrap().decode(true).unwrap(),
+        };
         for record in &records {
             assert!(offset <= record.offset());
             let (key, value) = (record.key().unwrap().to_vec(), record.value().map(<[u8]>::to_vec));
@@ -56,7 +68,7 @@ fn latest_from(partition: &Partition, mut offset: Offset) -> (BTreeMap<Vec<u8>, 
             count += 1;
         }
         if records.next_offset() <= offset {
-            return (latest, count);
+            return Some((latest, count));
         }
         offset = records.next_offset();
     }
@@ -250,7 +262,8 @@ fn nobody_is_disturbed() {
             while goes_on() {
                 let start = partition.log_start().unwrap();
                 let Ok(fetched) = partition.fetch(start, &Default::default()) else { continue }; // deleted meanwhile
-                let (found, _) = latest_from(&partition, fetched.next_offset().max(partition.log_start().unwrap()));
+                let from = fetched.next_offset().max(partition.log_start().unwrap());
+                let Some((found, _)) = latest_unless_deleted(&partition, from) else { continue };
                 assert!(found.len() <= 10);
                 held.push(fetched);
                 held.drain(..held.len().saturating_sub(20)).for_each(|fetched| drop(fetched.decode(true).unwrap()));
@@ -263,8 +276,8 @@ fn nobody_is_disturbed() {
             let mut reads = 0;
             while goes_on() {
                 let end = reads_only.high_watermark().unwrap();
-                // From inside, where nobody deletes: each key has ten values behind it.
-                let (found, _) = latest_from(&reads_only, end - 100);
+                // Each key has ten values after this offset. Only a reader that stalls for several rounds finds it deleted.
+                let Some((found, _)) = latest_unless_deleted(&reads_only, end - 100) else { continue };
                 assert_eq!(found.len(), 10, "from {} on", end - 100);
                 reads += 1;
             }
