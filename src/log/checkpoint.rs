@@ -134,7 +134,21 @@ impl Checkpoint {
     /// Reads the file, or what its second copy knows if it is damaged, missing or another partition's; `None` if there is neither.
     /// The other value says what is wrong, if anything is: a log that never had a checkpoint has no damaged one.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
+        Self::choose(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
+    }
+
+    /// Like [`load`](Checkpoint::load), and also returns whether a release that did not name the owner wrote the file.
+    pub(super) fn load_and_detect_legacy(
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> io::Result<(Option<Self>, Option<&'static str>, bool)> {
         let first = read(disk, dir, CHECKPOINT_FILE)?;
+        let is_legacy =
+            matches!(first, FileState::Valid(Stored { owner: None, .. })) && Owner::of(disk, dir)?.is_some();
+        Self::choose(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
+    }
+
+    fn choose(first: FileState, disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
         if let FileState::Valid(Stored { checkpoint, owner: Some(_) }) = first {
             return Ok((Some(checkpoint), None));
         }

@@ -51,7 +51,7 @@ use super::producer_snapshot::snapshot_name;
 use super::producers::{Producers, snapshots};
 use super::room::ends_with_a_batch;
 use super::seal::{Anchor, Seal};
-use super::stale_tail::{erase_beyond_end, truncate_aborted_indexes};
+use super::stale_tail::{erase_after_legacy_close, erase_beyond_end, truncate_aborted_indexes};
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
     Damage, End, Indexer, Indexes, ReadFailure, Room, Scan, ScanOffsets, Segment, SegmentFile, SegmentPlace,
@@ -91,8 +91,8 @@ impl Log {
     ) -> Result<(Self, PartitionRecovery)> {
         let refused = |what, error| Error::io(what, &place.dir, error).in_partition(&place.partition);
         let mut names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
-        let (checkpoint, damage) =
-            Checkpoint::load(&*place.disk, &place.dir).map_err(|error| refused("read the checkpoint", error))?;
+        let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy(&*place.disk, &place.dir)
+            .map_err(|error| refused("read the checkpoint", error))?;
         let leftovers = resolve_leftovers(&place, &names, checkpoint, left_by)?;
         if leftovers.count > 0 {
             names = place.disk.names(&place.dir).map_err(|error| refused("list the directory", error))?;
@@ -138,6 +138,9 @@ impl Log {
             stale: own.is_none(),
         };
         let trusted = if left_by == LeftBy::Close { recovering.trust_checkpoint(last)? } else { None };
+        if is_legacy && trusted.is_some() {
+            erase_after_legacy_close(&place, last.0);
+        }
         let (segments, inherited) = match (trusted, recovering.believe_cache(&found)?) {
             (Some(active), _) => ((recovering.open_unscanned(sealed, active.base()), active), Vec::new()),
             (None, Some(believed)) => believed,

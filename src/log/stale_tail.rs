@@ -9,7 +9,8 @@ use std::path::Path;
 
 use super::aborted_index::{aborted_index_base, truncate_aborted_index};
 use super::log::LogPlace;
-use crate::sys::{Disk, DiskFile, is_full};
+use crate::segment::SegmentFile;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_full};
 use crate::types::Offset;
 
 /// Makes the next sync of `file`, which is at `path`, erase whatever the device holds beyond the file's length.
@@ -37,6 +38,20 @@ pub(super) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path
     // Retention uses this time for records without a timestamp. Only the file's owner may set it.
     let _ = file.set_modified(modified);
     Ok(())
+}
+
+/// Erases stale bytes after the last segment of a log that an earlier release closed, perhaps after recovering it without this step.
+///
+/// A failure is only logged, because the log must stay readable.
+pub(super) fn erase_after_legacy_close(place: &LogPlace, base: Offset) {
+    let (disk, path) = (&*place.disk, place.segment(base).path(SegmentFile::Log));
+    let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
+        erase_beyond_end(disk, &*file, &path)?;
+        file.sync(SyncPoint::RecoveredSegment)
+    });
+    if let Err(error) = erased {
+        tracing::warn!("cannot erase stale bytes after the end of {}: {error}", path.display());
+    }
 }
 
 /// Removes the entries of transaction indexes whose markers a crash has taken. Other records will get those offsets.

@@ -53,7 +53,8 @@ fn latest_unless_deleted(partition: &Partition, mut offset: Offset) -> Option<La
     let (mut latest, mut count) = (BTreeMap::new(), 0);
     loop {
         let records = match partition.fetch(offset, &Default::default()) {
-            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { log_start, .. } if offset < *log_start) => {
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { log_start, .. } if offset < *log_start) =>
+            {
                 return None;
             }
             fetched => fetched.unwrap().decode(true).unwrap(),

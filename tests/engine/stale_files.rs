@@ -124,6 +124,16 @@ fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> Store {
 }
 
 #[test]
+fn last_block_is_rewritten_only_if_an_earlier_release_closed_the_log() {
+    for has_owner in [false, true] {
+        let (store, disk) = (log_from(0, 10, has_owner), SimulatedDisk::new());
+        let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+        assert_eq!(disk.count(thalweg::simulation::SyncPoint::RecoveredSegment), usize::from(!has_owner));
+        assert_eq!(all_values(&broker).len(), 20);
+    }
+}
+
+#[test]
 fn checkpoint_of_another_log_hides_no_record() {
     // Without an owner, the second copy or the positions of the batches expose it.
     for (has_owner, value_len, files, left) in
