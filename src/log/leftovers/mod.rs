@@ -113,8 +113,7 @@ pub(super) fn covered_files<'a>(
     })
 }
 
-/// Takes a replacement back that could not be finished, and of which nobody has seen anything. What counted counts no more
-/// with the first step.
+/// Rolls back an unfinished replacement that no reader has seen. The first step revokes its commit.
 pub(super) fn take_back(place: &LogPlace) -> io::Result<()> {
     let (disk, dir) = (&*place.disk, &*place.dir);
     let names = disk.names(dir)?;
@@ -130,7 +129,7 @@ pub(super) fn take_back(place: &LogPlace) -> io::Result<()> {
     written.rev().try_for_each(|name| disk.remove_file(&dir.join(name)))
 }
 
-/// What is to be done with one file. In the order in which it is done: a crash in between leaves the rest to be done.
+/// An operation on one file. Steps run in order, and the next open completes those that a crash interrupts.
 enum Step {
     Remove(String),
     /// Removes a file that only takes space if it stays.
@@ -138,8 +137,8 @@ enum Step {
     Rename(String, String),
     /// Renames a file to a side file, and reports the reason.
     SetAside(String, String),
-    /// What was done before is on the disk before anything that follows. Without it a power cut could leave a file that a
-    /// replacement covers beside the replacement, when nothing says any more that it was one.
+    /// Makes the earlier steps durable before the later ones. Otherwise a power cut could leave a replaced file beside a
+    /// replacement that has already lost its suffix.
     Sync,
 }
 
@@ -206,7 +205,7 @@ fn carry_out(place: &LogPlace, steps: Vec<Step>) -> io::Result<Resolved> {
             Step::Sync => disk.sync_dir(dir, SyncPoint::ReplacementStep)?,
         }
     }
-    Ok(Resolved { count, kept }) // what comes back of the last steps is done again
+    Ok(Resolved { count, kept }) // the next open repeats any step that a power cut undoes
 }
 
 /// The offset that a file is named after, if it is one of a log.

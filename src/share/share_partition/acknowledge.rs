@@ -9,7 +9,7 @@ use crate::share::rules::Rules;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-/// What somebody says of records in their hands.
+/// A member's acknowledgement of acquired records.
 #[derive(Clone, Debug)]
 pub(crate) enum Verdict {
     Accept,
@@ -25,7 +25,7 @@ pub(crate) enum Verdict {
 }
 
 impl SharePartition {
-    /// Marks what somebody says of records, all or none. It is to be [written](SharePartition::write).
+    /// Marks acknowledgements, all or none. The caller must [write](SharePartition::write) the returned round.
     ///
     /// # Errors
     ///

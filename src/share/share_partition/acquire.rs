@@ -228,7 +228,7 @@ impl SharePartition {
         is_deferred
     }
 
-    /// What a plan has not found keeps nobody waiting.
+    /// Unblocks the keys of planned records that are missing from the log.
     fn pass_over(&self, state: &mut ShareState, plan: &Plan, runs: &[(Offset, Offset)], next: Offset) {
         if state.in_flight.pass_over(plan, runs, next) {
             state.frees = true;
@@ -236,7 +236,7 @@ impl SharePartition {
         }
     }
 
-    /// Marks a damaged record as given up: nobody could ever work on it, and those behind it would wait for ever.
+    /// Gives up a corrupt record, which could never be delivered and would block later ones.
     fn give_up_unreadable(&self, rules: &Rules, plan: &Plan, error: Error) -> Result<Arc<Round>> {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         let offset = (*offset).clamp(plan.first, plan.last);
