@@ -4,4 +4,5 @@ pub use crate::log::{
     AbortedTransaction, BatchRecords, Fetched, OffsetSpec, RecordBatches, Records, RecordsIter, TimestampOffset,
 };
 pub use crate::record::{Header, Headers, Record};
-pub use crate::topic::{AppendedBatch, FetchFuture, FetchOptions, Fetcher, FetcherFuture, Partition, Waker};
+pub use crate::topic::{AppendedBatch, FetchFuture, FetchOptions, Fetcher, FetcherFuture, Partition};
+pub use crate::wait::Waker;

@@ -117,6 +117,7 @@ mod topic;
 mod transaction;
 pub mod typed;
 mod types;
+mod wait;
 
 // What most programs use.
 pub use broker::{Broker, ReadOnlyBroker};

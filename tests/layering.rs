@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Modules by level. Arrows point to a lower level; neighbours on one level do not know each other.
 const LEVELS: &[&[&str]] = &[
     &["client", "clock", "config", "error", "sync", "types"],
-    &["primitive", "record", "sys"],
+    &["primitive", "record", "sys", "wait"],
     &["assignor", "segment", "serialization"],
     &["log"],
     &["topic"],

@@ -17,11 +17,11 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, OpenFiles, Process, RealDisk, Reserve};
 use crate::topic::{
-    CheckpointReport, Compaction, Deadlines, FetchLimits, Flusher, Partition, RecoveryReport, Timer, TopicDescription,
-    TopicPlace, Topics,
+    CheckpointReport, Compaction, FetchLimits, Flusher, Partition, RecoveryReport, TopicDescription, TopicPlace, Topics,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
+use crate::wait::{Deadlines, Timer};
 
 /// An open data directory, with its topics, partitions, groups and background threads.
 ///

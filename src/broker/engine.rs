@@ -13,8 +13,9 @@ use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::Process;
-use crate::topic::{Deadlines, Timer, Topics};
+use crate::topic::Topics;
 use crate::transaction::TransactionCoordinator;
+use crate::wait::{Deadlines, Timer};
 
 /// What producers and consumers use of their broker. They keep it alive; the broker's close ends their work.
 pub(crate) struct Engine {

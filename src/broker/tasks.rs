@@ -28,8 +28,9 @@ use crate::log::Urgency;
 use crate::share::ShareGroups;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles};
-use crate::topic::{Alarm, Flusher, Panics, Pause, Timer, Topics};
+use crate::topic::{Alarm, Flusher, Pause, Topics};
 use crate::types::Timestamp;
+use crate::wait::{Panics, Timer};
 
 /// Who does the work of the background.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

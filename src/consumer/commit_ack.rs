@@ -12,10 +12,10 @@ use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Recorded;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-#[cfg(feature = "kafka")]
-use crate::topic::Outcome;
-use crate::topic::Waiter;
 use crate::types::TopicPartition;
+#[cfg(feature = "kafka")]
+use crate::wait::Outcome;
+use crate::wait::Waiter;
 
 /// The acknowledgement of a commit: [`wait`](CommitAck::wait) for it, `await` it, [look](CommitAck::try_wait) at it, have a
 /// [function called](CommitAck::on_complete), or drop it.

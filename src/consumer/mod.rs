@@ -54,8 +54,8 @@ pub use crate::client::{
     ConsumerGroupMetadata, ConsumerInterceptor, MemberSubscription, OffsetAndMetadata, PartitionAssignor,
     RebalanceProtocol,
 };
-pub use crate::topic::Waker;
 pub use crate::types::ConsumedRecord;
+pub use crate::wait::Waker;
 #[cfg(feature = "kafka")]
 pub(crate) use remote::{Reader, Received, StillValid, Taken};
 #[cfg(feature = "simulation")]

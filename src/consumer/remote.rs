@@ -36,8 +36,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::ReceivedRecords;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
-use crate::topic::{Outcome, Ticket, Waiter, Waker, is_internal};
+use crate::topic::is_internal;
 use crate::types::{Offset, TopicPartition};
+use crate::wait::{Outcome, Ticket, Waiter, Waker};
 
 pub(crate) use reader::{Reader, Received, StillValid, Taken};
 

@@ -1,7 +1,7 @@
 //! Ending a call of a consumer from another thread.
 
 use super::consumer::{Consumer, on_side};
-use crate::topic::Waker;
+use crate::wait::Waker;
 
 impl Consumer {
     /// Returns a waker that interrupts the consumer from another thread, for example to stop a poll loop on Ctrl-C.

@@ -25,8 +25,9 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::sync::{Arc, Mutex, MutexGuard, Weak};
-use crate::topic::{Partition, Timer, Topics, Waiter};
+use crate::topic::{Partition, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::wait::{Timer, Waiter};
 
 /// Keeps the groups of a data directory. What is answered has been recorded before, and is as durable as the topic's setting
 /// asks for.

@@ -14,8 +14,9 @@ use super::record::TopicIdPartition;
 use super::recorded::Recorded;
 use crate::client::OffsetAndMetadata;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
 use crate::types::TopicPartition;
+use crate::wait::Waiter;
 
 /// How a member presents itself to its group, and how long it may be silent.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use super::coordinator::Coordinator;
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// A partition that somebody waits for. Dropping it says that the wait is over, however it ended.
 #[derive(Debug)]

@@ -8,8 +8,9 @@ use super::pending::Pending;
 use super::record::CoordinatorRecord;
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
 use crate::types::{Durability, Offset, TopicPartition};
+use crate::wait::Waiter;
 
 /// Records of a group, or others of the engine, that are in the log. They count once the promise of the topic's durability
 /// holds for them.

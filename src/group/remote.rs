@@ -15,8 +15,9 @@ pub(crate) use super::record::GroupMetadata;
 use super::recorded::Recorded;
 use crate::client::{OffsetAndMetadata, TopicPattern};
 use crate::sync::Arc;
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
 use crate::types::TopicPartition;
+use crate::wait::Waiter;
 
 /// A group of this size takes no new member from another process, whatever the broker's settings allow.
 const SIZE_MAX: usize = 1000;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::coordinator::Coordinator;
 use super::member::{Due, Link};
-use crate::topic::Task;
+use crate::wait::Task;
 
 impl Task for Coordinator {
     /// Heartbeats come before deadlines are judged: after a pause of the whole process no member is taken for dead that was

@@ -16,8 +16,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::Fetched;
 use crate::record::Record;
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
-use crate::topic::Waker;
 use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::wait::Waker;
 
 /// Bytes of a transaction, and its longest time: each costs the cluster some writes.
 const TRANSACTION: usize = 32 << 20;

@@ -28,8 +28,9 @@ use crate::consumer::{Reader, Received, StillValid, Taken};
 use crate::error::{Error, ErrorKind, Result};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::topic::{Deadlines, Outcome, TopicDescription, Waiter, check_topic_name};
+use crate::topic::{TopicDescription, check_topic_name};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
+use crate::wait::{Deadlines, Outcome, Waiter};
 
 /// What it is called here and there, and the least that librdkafka takes.
 const SETTINGS: &[(&str, &str, u64)] = &[

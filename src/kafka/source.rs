@@ -14,8 +14,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::Fetched;
 use crate::record::Record;
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Fetcher, Partition, Waker};
+use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::wait::Waker;
 
 /// Bytes that are read at a time, and of one partition.
 const FETCH: usize = 8 << 20;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
-use crate::topic::{Deadlines, Timer};
+use crate::wait::{Deadlines, Timer};
 
 /// How long one look for what a cluster has said takes at most.
 const LOOK: Duration = Duration::from_millis(100);

@@ -21,8 +21,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::producer::{Delivery, PartitionCount, Step, Writer};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
-use crate::topic::{Deadlines, Outcome};
 use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
+use crate::wait::{Deadlines, Outcome};
 
 /// What it is called here and there, and the least that librdkafka takes.
 const SETTINGS: &[(&str, &str, u64)] = &[

@@ -15,10 +15,11 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-#[cfg(feature = "kafka")]
-use crate::topic::Outcome;
-use crate::topic::{OpenBatches, Waiter};
+use crate::topic::OpenBatches;
 use crate::types::{Durability, Timestamp};
+#[cfg(feature = "kafka")]
+use crate::wait::Outcome;
+use crate::wait::Waiter;
 
 /// The acknowledgement of one record.
 ///

@@ -7,7 +7,8 @@ use crate::config::Acks;
 use crate::error::{Error, Result};
 use crate::log::Appended;
 use crate::sync::{Arc, OnceLock};
-use crate::topic::{Partition, Waiter, Waiters};
+use crate::topic::Partition;
+use crate::wait::{Waiter, Waiters};
 
 /// A batch and what became of it; shared by the acknowledgements of its records.
 #[derive(Debug)]

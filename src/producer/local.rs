@@ -17,8 +17,8 @@ use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
-use crate::topic::Task;
 use crate::types::TopicPartition;
+use crate::wait::Task;
 
 /// Sends to a broker in this process.
 #[derive(Debug)]

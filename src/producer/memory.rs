@@ -10,7 +10,7 @@ use std::time::Instant;
 use crate::error::{Error, ErrorKind};
 use crate::record::BatchBuilder;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// The memory of a producer's batches.
 #[derive(Debug)]

@@ -24,8 +24,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::schedule::ScheduleAck;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::topic::{Deadlines, Outcome, check_topic_name};
+use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
+use crate::wait::{Deadlines, Outcome};
 
 /// Number of partitions of a topic; `None` if there is none.
 pub(crate) type PartitionCount = Result<Option<i32>>;

@@ -13,8 +13,8 @@ use super::transactional::SentIn;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::topic::{Ticket, Waiter};
 use crate::types::Timestamp;
+use crate::wait::{Ticket, Waiter};
 
 /// The future of [`send_async`](crate::Producer::send_async). It sends its record when it is polled and buffer memory is
 /// available.

@@ -17,8 +17,9 @@ use super::transactional::{SentIn, too_late};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::topic::{Waiter, no_partition};
+use crate::topic::no_partition;
 use crate::types::{Durability, Timestamp};
+use crate::wait::Waiter;
 
 /// Why a record is in no batch.
 pub(super) enum Unsent {

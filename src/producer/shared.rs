@@ -14,7 +14,7 @@ use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
-use crate::topic::{Agenda, Task};
+use crate::wait::{Agenda, Task};
 
 /// What the parts of a producer share.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::share::{ShareMember, Want};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, fence};
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// Hands out records one by one to any number of threads and tasks: clones share them. Made by
 /// [`ShareConsumer::into_deliveries`](super::ShareConsumer::into_deliveries). It starts no threads.

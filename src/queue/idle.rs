@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::sync::{Arc, Mutex};
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// The idle workers of a pool, the one that watches first.
 #[derive(Debug, Default)]

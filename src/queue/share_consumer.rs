@@ -13,8 +13,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
 use crate::share::{Acquired, Part, Round, ShareAck, ShareMember, SharePartition, Verdict, Want};
 use crate::sync::Arc;
-use crate::topic::{Waiter, Waker};
 use crate::types::{Offset, TopicPartition};
+use crate::wait::{Waiter, Waker};
 
 /// Reads records as a member of a share group: members take records of one partition side by side, and each record is acknowledged.
 /// Made by [`Broker::share_consumer`].

@@ -8,7 +8,7 @@ use super::id::ScheduledId;
 use crate::error::Result;
 use crate::group::Recorded;
 use crate::sync::Arc;
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// The acknowledgement of a record that is scheduled: [`wait`](ScheduleAck::wait) for it, `await` it, or drop it. The record
 /// waits for its time whatever becomes of this.

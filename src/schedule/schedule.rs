@@ -23,8 +23,9 @@ use crate::group::{Coordinator, Recorded};
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering, RwLock, Weak};
-use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Task, Timer, Topic, Topics};
+use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
+use crate::wait::{Task, Timer};
 
 /// Holds records back until their time has come.
 #[derive(Debug)]

@@ -6,8 +6,9 @@ use std::task::{Context, Poll};
 
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
 use crate::types::{Durability, Offset};
+use crate::wait::Waiter;
 
 /// A change of a share group's state that is in the log.
 #[derive(Clone, Debug)]

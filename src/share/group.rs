@@ -19,8 +19,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Coordinator, SharedTopic};
 use crate::log::OffsetSpec;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
-use crate::topic::{Partition, Timer, Topic, Topics, Waiters};
+use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
+use crate::wait::{Timer, Waiters};
 
 /// What the share groups of a broker use.
 #[derive(Debug)]

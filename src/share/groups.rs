@@ -16,8 +16,9 @@ use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Coordinator, GroupState};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{Partition, Timer, Topics, check_topic_name};
+use crate::topic::{Partition, Topics, check_topic_name};
 use crate::types::{Offset, TopicPartition};
+use crate::wait::Timer;
 
 /// All share groups. What must survive is in the log first and in memory second.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use super::share_partition::{Acquired, SharePartition, Want};
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
-use crate::topic::{Waiter, check_topic_name};
+use crate::topic::check_topic_name;
+use crate::wait::Waiter;
 
 /// A member, for any number of threads at the same time. Dropping it leaves the group.
 #[derive(Debug)]

@@ -16,8 +16,8 @@ use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{Consumer, Script};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::Waker;
 use crate::types::{Offset, TopicPartition};
+use crate::wait::Waker;
 
 /// The world of a [`Consumer`] under test: what there is to read, which partitions it has, and what happens while it polls.
 ///

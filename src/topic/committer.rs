@@ -1,12 +1,12 @@
 //! Syncs of several partitions at once, and the thread that goes on where sync follows sync.
 
-use super::panics::Panics;
 use super::partition::Partition;
 use crate::error::Result;
 use crate::log::{Log, Turn};
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::sys::Disk;
 use crate::types::Offset;
+use crate::wait::Panics;
 
 /// Most partitions that are synced at once.
 const TOGETHER_MAX: usize = 64;

@@ -3,15 +3,14 @@
 use std::borrow::Borrow;
 use std::time::Instant;
 
-use super::deadlines::Deadlines;
 use super::fetch_options::FetchOptions;
 use super::partition::Partition;
-use super::waiters::Waiter;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{FetchBudget, Fetched, Stop};
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::types::Offset;
+use crate::wait::{Deadlines, Waiter};
 
 /// What the fetches of a broker have in common.
 #[derive(Debug)]

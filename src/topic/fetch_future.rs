@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use super::deadlines::Ticket;
 use super::fetch::{Look, Parked};
 use super::fetch_options::FetchOptions;
 use super::partition::Partition;
@@ -13,6 +12,7 @@ use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::types::Offset;
+use crate::wait::Ticket;
 
 /// The future of [`Partition::fetch_async`]. It works with any runtime. Dropping it cancels the wait.
 #[derive(Debug)]

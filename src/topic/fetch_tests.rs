@@ -9,11 +9,11 @@ use super::fetch::{Look, Parked};
 use super::fetch_options::FetchOptions;
 use super::fetcher::Fetcher;
 use super::partition::Partition;
-use super::waiters::Waiter;
 use crate::broker::Broker;
 use crate::config::TopicConfig;
 use crate::record::BatchBuilder;
 use crate::types::{Compression, Durability, TopicPartition};
+use crate::wait::Waiter;
 
 fn with_partitions(count: i32) -> (tempfile::TempDir, Broker, Vec<Arc<Partition>>) {
     let dir = tempfile::tempdir().unwrap();

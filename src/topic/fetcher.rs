@@ -8,12 +8,11 @@ use super::fetch::{FetchLimits, Look, Parked};
 use super::fetch_future::Wait;
 use super::fetch_options::FetchOptions;
 use super::partition::Partition;
-use super::waiters::Waiter;
-use super::waker::Waker;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Fetched, ReadAhead};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
+use crate::wait::{Waiter, Waker};
 
 /// Reads several partitions together, within common limits and with one wait.
 ///

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use super::agenda::Agenda;
 use super::alarm::Alarm;
 use super::committer::Committer;
 use super::partition::Partition;
 use crate::sync::{Arc, Condvar, Mutex};
+use crate::wait::Agenda;
 
 /// The queue of the thread that syncs. Partitions put themselves in; the thread takes out what is due.
 #[derive(Debug)]

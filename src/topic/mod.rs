@@ -17,7 +17,6 @@
 //! become a topic with the default settings.
 
 mod administration;
-mod agenda;
 mod alarm;
 mod append_batch;
 mod backup;
@@ -25,7 +24,6 @@ mod clock_file;
 mod clock_watch;
 mod committer;
 mod compaction;
-mod deadlines;
 mod directory_hold;
 mod fetch;
 mod fetch_future;
@@ -37,22 +35,18 @@ mod fetch_tests;
 mod fetcher;
 mod file_names;
 mod flusher;
+mod internal;
 mod kafka_checkpoints;
 #[cfg(test)]
 mod lost_wakes_tests;
 mod near_names;
-mod on_demand;
 mod opening;
-#[cfg(feature = "kafka")]
-mod outcome;
-mod panics;
 mod partition;
 mod read_marks;
 mod read_only;
 mod report;
 mod room;
 mod small_file;
-mod timer;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod topic;
 mod topic_copy;
@@ -61,18 +55,12 @@ mod topic_map;
 mod topic_name;
 mod topic_place;
 mod topics;
-mod waiters;
-#[cfg(test)]
-mod waiters_tests;
-mod waker;
 mod without_file;
 
-pub(crate) use agenda::Agenda;
 pub(crate) use alarm::{Alarm, Pause};
 pub use append_batch::AppendedBatch;
 pub(crate) use compaction::Compaction;
 pub use compaction::{CompactionStats, FailedCompaction};
-pub(crate) use deadlines::{Deadlines, Ticket};
 pub(crate) use directory_hold::DirectoryHold;
 pub(crate) use fetch::{FetchLimits, Look, Parked};
 pub use fetch_future::FetchFuture;
@@ -84,15 +72,11 @@ pub(crate) use file_names::{
     TOPIC_FILE_EXTENSION, is_meta_properties, marks_data_directory, topic_of_file,
 };
 pub(crate) use flusher::Flusher;
-#[cfg(feature = "kafka")]
-pub(crate) use outcome::Outcome;
-pub(crate) use panics::Panics;
 pub(crate) use partition::OpenBatches;
 pub use partition::Partition;
 pub(crate) use read_marks::{ReadMark, Unread};
 pub use report::{CheckpointReport, RecoveryReport};
 pub(crate) use small_file::read_text;
-pub(crate) use timer::{Task, Timer};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, no_partition};
 pub(crate) use topic_copy::{count_partitions, read_topic_copy};
@@ -105,5 +89,3 @@ pub(crate) use topic_name::{
 pub(crate) use topic_place::{TopicPlace, is_leftover};
 pub use topics::MAX_PARTITIONS;
 pub(crate) use topics::Topics;
-pub(crate) use waiters::{Waiter, Waiters};
-pub use waker::Waker;

@@ -13,7 +13,6 @@ pub(crate) use self::syncs::OpenBatches;
 use super::fetch::FetchLimits;
 use super::flusher::{Flush, Flusher};
 use super::read_marks::ReadMarks;
-use super::waiters::Waiters;
 use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -21,6 +20,7 @@ use crate::log::{Appended, FetchBudget, Fetched, Log, LogCounts};
 use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, Weak};
 use crate::sys::Process;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
+use crate::wait::Waiters;
 
 /// A partition of a topic, for reading by offset without a consumer. [`Broker::partition`] returns one.
 ///
@@ -396,8 +396,8 @@ mod tests {
     use super::*;
     use crate::broker::Broker;
     use crate::record::BatchBuilder;
-    use crate::topic::Waiter;
     use crate::types::Compression;
+    use crate::wait::Waiter;
 
     /// Batches whose compression panics, say.
     #[derive(Debug)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::clock_watch::ClockWatch;
 use super::compaction::Compaction;
-use super::deadlines::Deadlines;
 use super::flusher::Flusher;
 use super::opening::Opening;
 use super::partition::Partition;
@@ -14,12 +13,12 @@ use super::topic::Topic;
 use super::topic_file::TopicFile;
 use super::topic_map::TopicMap;
 use super::topic_place::TopicPlace;
-use super::waiters::Waiters;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LeftBy, Log, Removed};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
+use crate::wait::{Deadlines, Waiters};
 
 /// Most partitions of one topic.
 pub const MAX_PARTITIONS: i32 = 10_000;

@@ -13,8 +13,9 @@ use crate::group::Coordinator;
 use crate::primitive::STRING_LEN_MAX;
 use crate::record::ProducerEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
-use crate::topic::{Task, Timer, Topics};
+use crate::topic::Topics;
 use crate::types::TopicPartition;
+use crate::wait::{Task, Timer};
 
 /// Time between two looks at idle ids, as in Kafka.
 pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);

@@ -9,8 +9,9 @@ use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoi
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerEpoch};
 use crate::sync::Arc;
-use crate::topic::{OFFSETS_TOPIC, Partition, Task};
+use crate::topic::{OFFSETS_TOPIC, Partition};
 use crate::types::{Durability, Offset, TopicPartition};
+use crate::wait::Task;
 
 /// Time after which the coordinator tries again to end a transaction.
 const RETRY_AFTER: Duration = Duration::from_secs(5);

@@ -24,7 +24,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::Coordinator;
 use crate::record::ProducerEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
-use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Timer, Topics};
+use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Topics};
+use crate::wait::Timer;
 
 impl TransactionCoordinator {
     /// Replays `__transaction_state`, if it is there, and ends or resumes each transaction. `is_backup` prevents resuming. One that cannot be ended, or whose state is

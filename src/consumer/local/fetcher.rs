@@ -8,8 +8,9 @@ use crate::config::ConsumerConfig;
 use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Look, Waiter};
+use crate::topic::{FetchOptions, Look};
 use crate::types::TopicPartition;
+use crate::wait::Waiter;
 
 /// Fills and empties the buffers of a consumer's partitions.
 ///

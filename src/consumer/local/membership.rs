@@ -24,8 +24,8 @@ use crate::consumer::group_metrics::GroupCounters;
 use crate::error::{Error, Result};
 use crate::group::{Member, MemberSettings, Recorded, Refusal};
 use crate::sync::Arc;
-use crate::topic::Waiter;
 use crate::types::TopicPartition;
+use crate::wait::Waiter;
 
 /// What a consumer is in its group.
 #[derive(Debug, Default)]

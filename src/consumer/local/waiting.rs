@@ -12,7 +12,7 @@ use crate::consumer::script::Script;
 #[cfg(feature = "simulation")]
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// What a consumer waits with, and what for.
 #[derive(Default)]

@@ -9,8 +9,8 @@ use crate::consumer::refusals::Why;
 use crate::consumer::telling::Tells;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
-use crate::topic::Outcome;
 use crate::types::TopicPartition;
+use crate::wait::Outcome;
 
 /// What will tell the outcome of a commit, if there was something to send.
 type Sent = Result<Option<Arc<Outcome<Result<()>>>>>;

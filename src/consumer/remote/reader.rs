@@ -4,8 +4,9 @@ use crate::client::{ClusterMember, OffsetAndMetadata};
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
-use crate::topic::{Deadlines, Outcome, TopicDescription};
+use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
+use crate::wait::{Deadlines, Outcome};
 
 /// Talks to the cluster. Nothing here waits for longer than the cluster's answer.
 pub(crate) trait Reader: Send + Sync {

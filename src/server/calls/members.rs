@@ -11,7 +11,7 @@ use crate::server::client::{Client, ID_LEN_MAX};
 use crate::server::protocol::{Answer, Call, Closing, ErrorCode, KafkaString, Refused, check_count, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// Most bytes of all that a member says of itself.
 pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;

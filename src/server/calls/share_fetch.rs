@@ -25,7 +25,8 @@ use crate::server::threads::Lane;
 use crate::share::ShareAck;
 use crate::share::remote::{Acknowledgement, Demand, PartitionKey as Key, Session, SessionRefusal, Taken};
 use crate::sync::Arc;
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
+use crate::wait::Waiter;
 
 /// The epochs of a session's first and last request.
 const OPENS: i32 = 0;

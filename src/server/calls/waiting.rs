@@ -6,7 +6,7 @@ use std::task::Poll;
 use crate::error::Result;
 use crate::group::Recorded;
 use crate::sync::Arc;
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// Waits until `waiter` is woken, if it was not since the last wait.
 pub(super) async fn woken(waiter: &Waiter) {

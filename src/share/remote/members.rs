@@ -17,7 +17,7 @@ use crate::config::ServerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::Task;
+use crate::wait::Task;
 
 /// The epochs by which a member comes and goes.
 const JOINS: i32 = 0;

@@ -15,7 +15,8 @@ use super::members::RemoteMembers;
 use super::taken::Taken;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
+use crate::wait::Waiter;
 
 /// A topic's id and a partition's number.
 pub(crate) type PartitionKey = (Uuid, i32);

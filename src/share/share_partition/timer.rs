@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{SharePartition, ShareState};
 use crate::share::in_flight::Micros;
 use crate::sync::Ordering;
-use crate::topic::Task;
+use crate::wait::Task;
 
 /// If the timer comes so much later than it should, the process did not run: nobody could work on the records.
 const PAUSE_MIN: Micros = 1_000_000;

@@ -19,10 +19,10 @@ mod parts;
 mod published;
 mod record;
 mod sync;
-mod topic;
 mod types;
+mod wait;
 #[expect(dead_code, reason = "what the broker uses and no scenario does")]
-#[path = "../../../src/topic/waiters.rs"]
+#[path = "../../../src/wait/waiters.rs"]
 mod waiters;
 mod waiting;
 

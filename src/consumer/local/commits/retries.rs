@@ -9,7 +9,7 @@ use crate::consumer::local::setup::Setup;
 use crate::consumer::local::waiting::Waiting;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
-use crate::topic::Waiter;
+use crate::wait::Waiter;
 
 /// When to try again: after `retry.backoff.ms`, then after twice that each time, until the time is up.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use crate::consumer::telling::Tells;
 use crate::error::{Error, ErrorKind, Result};
 #[cfg(feature = "simulation")]
 use crate::sync::Arc;
-use crate::topic::Waker;
+use crate::wait::Waker;
 
 /// What a look at the partitions has brought.
 enum Look {

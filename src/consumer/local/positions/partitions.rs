@@ -13,8 +13,9 @@ use std::task::{Wake, Waker};
 use super::partition_state::PartitionState;
 use crate::log::{Fetched, Stop};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{Parked, Partition, Waiter};
+use crate::topic::{Parked, Partition};
 use crate::types::TopicPartition;
+use crate::wait::Waiter;
 
 /// What a fetch found: by the partition's number, where anything can be read.
 pub(crate) type Found = Vec<(u64, Arc<Partition>, Fetched)>;

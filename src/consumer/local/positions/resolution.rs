@@ -11,8 +11,9 @@ use crate::consumer::local::setup::Setup;
 use crate::consumer::local::subscription::Subscription;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::topic::{Partition, Waiter};
+use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
+use crate::wait::Waiter;
 
 /// Time between two looks at whether a transaction has ended that has offsets of the group.
 pub(crate) const UNSTABLE_PAUSE: Duration = Duration::from_millis(10);

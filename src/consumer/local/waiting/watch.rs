@@ -6,7 +6,8 @@ use crate::broker::Engine;
 use crate::consumer::local::fetcher::Short;
 use crate::consumer::local::subscription::Subscription;
 use crate::sync::Arc;
-use crate::topic::{Parked, Partition, Ticket, Waiter};
+use crate::topic::{Parked, Partition};
+use crate::wait::{Ticket, Waiter};
 
 /// Has a consumer's waiter woken when another look may find more. Dropping it ends that.
 #[derive(Debug)]

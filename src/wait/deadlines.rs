@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::agenda::Agenda;
+use super::due_queue::Agenda;
 use super::timer::{Task, Timer};
 use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex, Weak};

@@ -3,8 +3,8 @@
 use super::waiters::Waiter;
 use crate::sync::Arc;
 
-/// Ends the call in which a [`Consumer`](crate::Consumer) or a [`Fetcher`](super::Fetcher) waits, from any thread or task. Made by
-/// [`Consumer::waker`](crate::Consumer::waker) and [`Fetcher::waker`](super::Fetcher::waker).
+/// Ends the call in which a [`Consumer`](crate::Consumer) or a [`Fetcher`](crate::fetch::Fetcher) waits, from any thread or task. Made by
+/// [`Consumer::waker`](crate::Consumer::waker) and [`Fetcher::waker`](crate::fetch::Fetcher::waker).
 #[derive(Clone, Debug)]
 pub struct Waker {
     waiter: Arc<Waiter>,

@@ -1,0 +1,27 @@
+//! Primitives for waiting, shared by threads and async tasks.
+//!
+//! - [`Waiter`] is one waiting thread or task. [`Waiters`] wakes each waiter when a counter reaches its target.
+//! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout.
+//!
+//! The module stores nothing on disk. No lock is held while a waker or a callback runs, because that is application code and may
+//! call back into the crate.
+
+mod deadlines;
+mod due_queue;
+#[cfg(feature = "kafka")]
+mod oneshot;
+mod panics;
+mod timer;
+mod waiters;
+#[cfg(test)]
+mod waiters_tests;
+mod waker;
+
+pub(crate) use deadlines::{Deadlines, Ticket};
+pub(crate) use due_queue::Agenda;
+#[cfg(feature = "kafka")]
+pub(crate) use oneshot::Outcome;
+pub(crate) use panics::Panics;
+pub(crate) use timer::{Task, Timer};
+pub(crate) use waiters::{Waiter, Waiters};
+pub use waker::Waker;
