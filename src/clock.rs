@@ -1,41 +1,43 @@
-//! The only place that asks the system for the time.
+//! The clock abstraction. No other module reads the system time.
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::types::Timestamp;
 
-/// Where the engine takes the time from. Layers below the broker get the time as an argument.
+/// The engine's source of time, which tests can replace. Layers below the broker receive the time as an argument.
 pub(crate) trait Clock: fmt::Debug + Send + Sync {
-    /// The wall clock, which may jump: for record timestamps.
+    /// Returns the wall-clock time, for record timestamps. It may jump.
     fn now(&self) -> Timestamp;
 
-    /// The wall clock, as time since 1970.
+    /// Returns the wall-clock time as a duration since the Unix epoch.
     fn since_epoch(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.now()).unwrap_or(0))
     }
 
-    /// Whether it is the system's: then what was read a moment ago tells something about now.
+    /// Returns whether this is the real system clock. Only then is a recently cached reading a good estimate of the
+    /// current time.
     fn is_system(&self) -> bool {
         false
     }
 
-    /// A clock that never goes back: for deadlines and durations.
+    /// Returns the monotonic time, for deadlines and durations.
     fn instant(&self) -> Instant;
 
-    /// Time since some moment, which nobody sets and which goes on while the machine sleeps.
+    /// Returns the time since an arbitrary origin, from a clock that cannot be set and that keeps running during
+    /// suspend.
     fn uptime(&self) -> Duration;
 
-    /// What tells the moment that [`uptime`](Clock::uptime) counts from from all others, if anything does: as long as it is the
-    /// same, two processes can compare what they read.
+    /// Returns an id for the origin of [`uptime`](Clock::uptime), if the system has one. Two processes can compare
+    /// their uptime readings if their ids are equal.
     fn boot(&self) -> Option<String>;
 }
 
-/// How long something takes that is only counted: nothing depends on what it says.
+/// Measures durations for statistics only. No behaviour depends on its readings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopwatch(Instant);
 
-#[expect(clippy::disallowed_methods, reason = "no test controls how long a device takes")]
+#[expect(clippy::disallowed_methods, reason = "only measures real device latency, which tests do not control")]
 impl Stopwatch {
     pub(crate) fn start() -> Self {
         Stopwatch(Instant::now())
@@ -50,7 +52,7 @@ impl Stopwatch {
 #[derive(Debug)]
 pub(crate) struct SystemClock;
 
-#[expect(clippy::disallowed_methods, reason = "this is the place that the ban leads to")]
+#[expect(clippy::disallowed_methods, reason = "this is the one implementation that may read the system clock")]
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
         Timestamp::try_from(self.since_epoch().as_millis()).unwrap_or(Timestamp::MAX)
@@ -80,7 +82,7 @@ impl Clock for SystemClock {
         Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
     }
 
-    /// It counts from the first call in this process: [`boot`](Clock::boot) says so.
+    /// Counts from the first call in this process, which is why [`boot`](Clock::boot) returns `None`.
     #[cfg(any(not(unix), thalweg_portable))]
     fn uptime(&self) -> Duration {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
@@ -94,7 +96,7 @@ impl Clock for SystemClock {
 
     #[cfg(all(unix, not(thalweg_portable)))]
     fn boot(&self) -> Option<String> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?; // other systems have no such name
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?; // exists only on Linux
         Some(id.trim().to_owned())
     }
 }

@@ -1,8 +1,8 @@
-//! One error type for the whole crate: what happened, where, and what a caller can act on.
+//! The crate's single error type, which carries a kind, a location and a source.
 //!
-//! Kinds carry Kafka's names, so that a wire server maps them to Kafka's codes one to one. They fall into three
-//! families: *yours* (a bad argument, a closed engine), *retry* ([`Error::is_retriable`]) and *storage* (the disk failed
-//! or holds what it should not; [`Error::is_storage`]).
+//! Kinds have Kafka's names, so that the server can map them to Kafka's error codes. There are three families: *usage*
+//! errors (an invalid argument, a closed broker), *retriable* errors ([`Error::is_retriable`]) and *storage* errors
+//! (the disk failed or holds corrupt data; [`Error::is_storage`]).
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -26,7 +26,7 @@ pub use record_error::RecordError;
 /// The result of every fallible call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An error of this crate, with its kind and the place where it occurred.
+/// An error of this crate, with its kind and the partition or file in which it occurred.
 ///
 /// It has the size of a pointer and is cheap to clone. All records of a failed batch share one error.
 #[derive(Clone)]
@@ -38,20 +38,20 @@ struct Inner {
     partition: Option<TopicPartition>,
     file: Option<PathBuf>,
     file_pos: Option<u64>,
-    /// What the file system had no more of, if that is why it refused something.
+    /// The file system resource that ran out, if that caused the error.
     lack: Option<Lack>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
 impl Error {
-    /// An error without a place.
+    /// Creates an error without a partition, file or source.
     pub(crate) fn new(mut kind: ErrorKind) -> Self {
         cut_texts(&mut kind);
         Error(Arc::new(Inner { kind, partition: None, file: None, file_pos: None, lack: None, source: None }))
     }
 
-    /// An operation that the system refused on `path`. A lack of room gets its own kind, because it can be retried, and says
-    /// what is missing.
+    /// Creates the error for a failed system call on `path`. Running out of space, inodes or quota becomes the
+    /// retriable kind `StorageFull`, and the message names the exhausted resource.
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
         let lack = Lack::of(path, &source);
         let kind = if lack.is_some() { ErrorKind::StorageFull } else { ErrorKind::Io { operation } };
@@ -92,7 +92,7 @@ impl Error {
         self.with(|inner| inner.source = Some(source.into()))
     }
 
-    /// Whether the system said that there is no such file.
+    /// Returns whether the source is an I/O error of kind `NotFound`.
     pub(crate) fn is_not_found(&self) -> bool {
         self.io_source().is_some_and(|source| source.kind() == io::ErrorKind::NotFound)
     }
@@ -214,9 +214,11 @@ impl Error {
     }
 }
 
-/// Whether an operation failed for want of something that comes back: handles, memory, a moment without a signal.
+/// Returns whether an I/O error is transient: the call was interrupted or would block, or memory or file handles ran
+/// out.
 fn is_passing(error: &io::Error) -> bool {
-    // `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`, or `ENFILE` and `EMFILE`. On Windows 23 is a damaged sector.
+    // Windows: `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`. Unix: `ENFILE` and `EMFILE`. The lists must
+    // be separate, because 23 means a bad sector on Windows.
     const NO_HANDLES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
     let passing = [io::ErrorKind::Interrupted, io::ErrorKind::WouldBlock, io::ErrorKind::OutOfMemory];
     passing.contains(&error.kind()) || error.raw_os_error().is_some_and(|code| NO_HANDLES.contains(&code))
@@ -262,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn display_says_what_where_and_why() {
+    fn display_includes_operation_location_and_source() {
         let error = Error::io("open", Path::new("/d/00.log"), io::Error::from(io::ErrorKind::PermissionDenied))
             .in_partition(&TopicPartition::new("t", 1))
             .at_file_pos(61);
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_retriable_and_a_refused_open_is_not() {
+    fn full_disk_is_retriable_but_permission_denied_is_not() {
         let full = Error::io("write", Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
         assert!(full.is_retriable() && full.is_storage());
         let denied = Error::io("write", Path::new("x"), io::Error::from(io::ErrorKind::PermissionDenied));
@@ -278,23 +280,23 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_is_retriable_and_no_fault_of_the_disk() {
+    fn store_full_is_retriable_and_not_a_storage_error() {
         let full = Error::new(ErrorKind::StoreFull { used: 95, limit: 100 });
         assert!(full.is_retriable() && !full.is_storage());
         assert_eq!(full.kafka_code(), 56);
         assert!(full.to_string().contains("95 of the 100 bytes of store.max.bytes"), "{full}");
     }
 
-    /// As a `main` prints it that returns it.
+    /// A `main` that returns an error prints the `Debug` form.
     #[test]
-    fn debug_says_it_once_in_words() {
+    fn debug_prints_readable_message_once() {
         let missing = Error::new(ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: None });
-        let error = Error::new(ErrorKind::Timeout { what: "nobody created it".to_owned() }).caused_by(missing);
-        assert_eq!(format!("{:?}", Err::<(), _>(error)), "Err(timed out: nobody created it: unknown topic t)");
+        let error = Error::new(ErrorKind::Timeout { what: "the topic was not created".to_owned() }).caused_by(missing);
+        assert_eq!(format!("{:?}", Err::<(), _>(error)), "Err(timed out: the topic was not created: unknown topic t)");
     }
 
     #[test]
-    fn one_word_wide() {
+    fn result_is_pointer_sized() {
         assert_eq!(size_of::<Result<()>>(), size_of::<usize>());
     }
 }

@@ -1,14 +1,14 @@
-//! Doors for the fuzzer to parts that take bytes. Not part of a normal build.
+//! Entry points for fuzzing the decoders. Not part of a normal build.
 
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::group::decode_offsets_record;
 use crate::record::{Batch, Batches, HEADER_LEN, Inflater, RecordIter, Rules, assign, seal, validate};
 use crate::types::Compression;
 
-/// Most bytes that a batch may be inflated to.
+/// Maximum decompressed size of a batch, in bytes.
 const INFLATED_MAX: usize = 1 << 20;
 
-/// Reads `bytes` as record batches, and hands them in as one of a client's.
+/// Decodes `bytes` as record batches, and also validates them as a batch submitted by a client.
 pub fn batch(bytes: &[u8]) {
     batches(bytes);
     for config in [
@@ -20,7 +20,7 @@ pub fn batch(bytes: &[u8]) {
     }
 }
 
-/// What a topic accepts of a client must be one batch that can be read.
+/// Checks that a client batch that passes validation is stored as exactly one readable batch.
 fn clients_batch(bytes: &[u8], config: &TopicConfig) {
     let mut bytes = bytes.to_vec();
     let rules = Rules { inflated_max: INFLATED_MAX, ..Rules::of(config, 1_700_000_000_000) };
@@ -29,7 +29,8 @@ fn clients_batch(bytes: &[u8], config: &TopicConfig) {
     if bytes.len() < HEADER_LEN {
         return;
     }
-    // What no client can get wrong by chance is put right, so that there is something left to look at.
+    // Fix the base offset, length and checksum, which random input would almost never get right, so that deeper checks
+    // run.
     assign(&mut bytes, 0, 0);
     let size = i32::try_from(bytes.len() - 12).unwrap_or(i32::MAX);
     if let Some(place) = bytes.get_mut(8..12) {
@@ -39,14 +40,15 @@ fn clients_batch(bytes: &[u8], config: &TopicConfig) {
     let Ok(rebuilt) = validate(&mut bytes, &rules, &mut inflater) else { return };
     let stored = rebuilt.unwrap_or(bytes);
     assert!(stored.len() <= rules.max_message_bytes);
-    let batch = Batch::first(&stored).ok().flatten().expect("it was accepted");
+    let batch = Batch::first(&stored).ok().flatten().expect("a validated batch has a valid header");
     assert_eq!((batch.size(), batch.verify_crc()), (stored.len(), Ok(())));
-    let area = batch.records_area(&mut inflater, INFLATED_MAX).expect("it was accepted");
+    let area = batch.records_area(&mut inflater, INFLATED_MAX).expect("a validated batch can be decompressed");
     assert_eq!(batch.check_records(area), Ok(()));
     assert!(RecordIter::new(batch, area).map(|record| record.offset()).eq(0..i64::from(batch.record_count())));
 }
 
-/// Reads `bytes` as record batches, down to the last header: whatever is accepted must be walked to its end.
+/// Decodes `bytes` as record batches, including all record headers. Every batch that passes the checks must iterate to
+/// its end.
 fn batches(bytes: &[u8]) {
     let mut inflater = Inflater::default();
     for batch in Batches::new(bytes) {
@@ -72,8 +74,8 @@ fn batches(bytes: &[u8]) {
     }
 }
 
-/// Reads the first part of `bytes` as the key and the rest as the value of a record of `__consumer_offsets`. The first
-/// byte is the length of the key; what is read must be written as something that reads as the same.
+/// Decodes `bytes` as a record of `__consumer_offsets`: one byte for the key length, then the key, then the value. A
+/// decoded record must survive being encoded and decoded again.
 pub fn offsets(bytes: &[u8]) {
     let Some((key_len, rest)) = bytes.split_first() else { return };
     let (key, value) = rest.split_at_checked(usize::from(*key_len)).unwrap_or((rest, &[]));
@@ -81,7 +83,7 @@ pub fn offsets(bytes: &[u8]) {
     decode_offsets_record(key, Some(value));
 }
 
-/// Reads `bytes` as a request of one of Kafka's clients, without its size.
+/// Decodes `bytes` as a Kafka protocol request without its size prefix.
 #[cfg(feature = "server")]
 pub fn request(bytes: &[u8]) {
     crate::server::decode_request(bytes);

@@ -119,7 +119,7 @@ pub mod typed;
 mod types;
 mod wait;
 
-// What most programs use.
+// The items that most programs use.
 pub use broker::{Broker, ReadOnlyBroker};
 #[doc(inline)]
 pub use config::{
@@ -137,7 +137,7 @@ pub use store::Store;
 pub use topic::MAX_PARTITIONS;
 pub use types::{NO_TIMESTAMP, Offset, RecordPart, Timestamp, TopicPartition};
 
-// The rest stands in the modules. Programs that name it here go on working.
+// These items are documented in their modules. The re-exports keep existing imports from the crate root working.
 #[doc(hidden)]
 pub use admin::{
     BrokerStats, CheckpointReport, Compacted, CompactionStats, Cut, DamagedFile, DumpOptions, FailedCompaction,
@@ -168,7 +168,7 @@ pub use producer::{
     TrySendError,
 };
 
-// Former names. They are types of their own because Rust ignores `deprecated` on a `use`.
+// Former names. They are type aliases because Rust ignores `deprecated` on a `use`.
 #[doc(hidden)]
 #[deprecated(note = "renamed to `thalweg::consumer::Waker`")]
 pub type ConsumerWaker = consumer::Waker;

@@ -1,4 +1,5 @@
-//! Kafka's primitive types as bytes, in both encodings. No record type is known here.
+//! Encoding and decoding of Kafka's primitive types, in the classic and flexible encodings. It is independent of any
+//! record type.
 //!
 //! | type | classic | flexible |
 //! |---|---|---|
@@ -10,49 +11,48 @@
 //! | null for the three above | length -1 | uvarint 0 |
 //! | end of a struct | nothing | uvarint count, then for each tag uvarint tag, uvarint size, bytes |
 //!
-//! uvarint: 7 bits per byte, low ones first, at most 5 bytes. Tags ascend; a string has at most 32767 bytes in either
-//! encoding, because Kafka's readers refuse longer ones.
+//! A uvarint has 7 bits per byte, least significant first, and at most 5 bytes. Tags are in ascending order. A string
+//! has at most 32767 bytes in either encoding, because Kafka's readers reject longer ones.
 //!
-//! Reading borrows and never allocates, so that an announced length costs nothing before it has been compared with the
-//! bytes that are there.
+//! Decoding borrows and never allocates, so a corrupt length prefix cannot cause a large allocation.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use uuid::Uuid;
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Malformed {
-    /// A value goes on beyond the last byte.
+    /// A value extends past the end of the input.
     UnexpectedEnd {
         /// Bytes that the value needs.
         needed: usize,
         /// Bytes that are left.
         left: usize,
     },
-    /// A length or count that the type cannot have: negative, too large, or null where null is not allowed.
+    /// A length or count is invalid for the type: negative, too large, or null where null is not allowed.
     BadLength {
         /// The length; -1 for null.
         len: i64,
     },
     /// A string is not UTF-8.
     NotUtf8,
-    /// A uvarint goes on after 5 bytes or does not fit into 32 bits.
+    /// A uvarint is longer than 5 bytes or does not fit into 32 bits.
     BadVarint,
     /// A tag is not larger than the one before it.
     TagOrder {
         /// The tag.
         tag: u32,
     },
-    /// A version that no format has.
+    /// A format version is invalid.
     BadVersion {
         /// The version, which is negative.
         version: i16,
     },
     /// The value is complete, and there are bytes after it.
     TrailingBytes {
-        /// Their number.
+        /// The number of trailing bytes.
         left: usize,
     },
 }
@@ -60,13 +60,15 @@ pub(crate) enum Malformed {
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Malformed::UnexpectedEnd { needed, left } => write!(f, "{needed} bytes needed where {left} are left"),
-            Malformed::BadLength { len } => write!(f, "a length or count of {len}"),
-            Malformed::NotUtf8 => f.write_str("a string that is not UTF-8"),
-            Malformed::BadVarint => f.write_str("a varint of more than 32 bits"),
-            Malformed::TagOrder { tag } => write!(f, "tag {tag} out of order"),
-            Malformed::BadVersion { version } => write!(f, "version {version}"),
-            Malformed::TrailingBytes { left } => write!(f, "{left} bytes after the end"),
+            Malformed::UnexpectedEnd { needed, left } => {
+                write!(f, "unexpected end of input: {needed} bytes needed, {left} left")
+            }
+            Malformed::BadLength { len } => write!(f, "invalid length or count {len}"),
+            Malformed::NotUtf8 => f.write_str("a string is not valid UTF-8"),
+            Malformed::BadVarint => f.write_str("a varint has more than 32 bits"),
+            Malformed::TagOrder { tag } => write!(f, "tag {tag} is out of order"),
+            Malformed::BadVersion { version } => write!(f, "invalid version {version}"),
+            Malformed::TrailingBytes { left } => write!(f, "{left} unexpected bytes after the end"),
         }
     }
 }
@@ -78,19 +80,19 @@ impl StdError for Malformed {}
 pub(crate) struct TooLong {
     /// Its length in bytes, or its count of elements.
     pub(crate) len: usize,
-    /// The largest possible one.
+    /// The maximum length.
     pub(crate) limit: usize,
 }
 
 impl fmt::Display for TooLong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a length of {} where {} is the limit", self.len, self.limit)
+        write!(f, "length {} exceeds the limit of {}", self.len, self.limit)
     }
 }
 
 impl StdError for TooLong {}
 
-/// Which of the two encodings strings, bytes, arrays and structs have.
+/// The encoding of strings, bytes, arrays and structs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     /// Fixed-width lengths, no tags.
@@ -99,7 +101,7 @@ pub(crate) enum Encoding {
     Flexible,
 }
 
-/// Takes values off the front of a slice. After an error, what it yields next has no meaning.
+/// Decodes values from the front of a slice. After an error, further results are meaningless.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     left: &'a [u8],
@@ -107,17 +109,17 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes` from their beginning, with the classic encoding.
+    /// Creates a reader for `bytes` with the classic encoding.
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Reader { left: bytes, encoding: Encoding::Classic }
     }
 
-    /// Switches the encoding of what follows: which one it is often depends on a version that has to be read first.
+    /// Sets the encoding of the following values. It often depends on a version field that must be read first.
     pub(crate) fn set_encoding(&mut self, encoding: Encoding) {
         self.encoding = encoding;
     }
 
-    /// Reads what a tagged field holds, which is always flexible.
+    /// Creates a reader for the contents of a tagged field, which always use the flexible encoding.
     pub(crate) fn tagged(bytes: &'a [u8]) -> Self {
         Reader { left: bytes, encoding: Encoding::Flexible }
     }
@@ -138,12 +140,12 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// An i32 for which Kafka writes -1 if there is none. Other negative numbers mean nothing, but are not ours to change.
+    /// Reads an i32 in which -1 means `None`. Other negative values are returned unchanged.
     pub(crate) fn optional_i32(&mut self) -> Result<Option<i32>, Malformed> {
         self.i32().map(|value| (value != NONE).then_some(value))
     }
 
-    /// As [`optional_i32`](Reader::optional_i32).
+    /// Like [`optional_i32`](Reader::optional_i32), for an i64.
     pub(crate) fn optional_i64(&mut self) -> Result<Option<i64>, Malformed> {
         self.i64().map(|value| (value != i64::from(NONE)).then_some(value))
     }
@@ -152,7 +154,7 @@ impl<'a> Reader<'a> {
         self.array().map(Uuid::from_bytes)
     }
 
-    /// A string that cannot be null.
+    /// Reads a non-nullable string.
     pub(crate) fn string(&mut self) -> Result<&'a str, Malformed> {
         self.nullable_string()?.ok_or(NULL)
     }
@@ -169,7 +171,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes that cannot be null.
+    /// Reads a non-nullable byte array.
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         self.nullable_bytes()?.ok_or(NULL)
     }
@@ -179,18 +181,19 @@ impl<'a> Reader<'a> {
         not_null(len)?.map(|len| self.take(len)).transpose()
     }
 
-    /// The count of an array that cannot be null; its elements follow. Nobody vouches for the count: read elements
-    /// until they are all there or one fails, and reserve nothing.
+    /// Reads the element count of a non-nullable array. The count is untrusted: do not preallocate for it, but read
+    /// elements until all are read or one fails.
     pub(crate) fn array_count(&mut self) -> Result<usize, Malformed> {
         self.nullable_array_count()?.ok_or(NULL)
     }
 
-    /// As [`array_count`](Reader::array_count), of one that can be null.
+    /// Like [`array_count`](Reader::array_count), for a nullable array.
     pub(crate) fn nullable_array_count(&mut self) -> Result<Option<usize>, Malformed> {
         not_null(self.long_len()?)
     }
 
-    /// The end of a struct: hands each tag with its bytes to `field`, which ignores the tags it does not know.
+    /// Reads the tagged fields at the end of a struct, and passes each tag with its bytes to `field`, which should
+    /// ignore unknown tags.
     pub(crate) fn end_of_struct(
         &mut self,
         mut field: impl FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
@@ -211,13 +214,13 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Number of bytes that are left.
+    /// Returns the number of unread bytes.
     #[cfg(feature = "server")]
     pub(crate) fn remaining(&self) -> usize {
         self.left.len()
     }
 
-    /// Refuses bytes that are left.
+    /// Fails if there are unread bytes.
     pub(crate) fn end(self) -> Result<(), Malformed> {
         match self.left.len() {
             0 => Ok(()),
@@ -225,7 +228,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Length of bytes or count of an array; -1 for null.
+    /// Reads the length of a byte array or the count of an array. Returns -1 for null.
     fn long_len(&mut self) -> Result<i64, Malformed> {
         match self.encoding {
             Encoding::Classic => self.i32().map(i64::from),
@@ -266,12 +269,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The bytes of a tagged field of type uuid.
+/// Returns the 16 bytes of a tagged field of type uuid.
 pub(crate) fn uuid_field(bytes: &[u8]) -> Result<[u8; 16], Malformed> {
     bytes.try_into().map_err(|_| Malformed::BadLength { len: bytes.len() as i64 })
 }
 
-/// -1 is null; no other negative length means anything.
+/// Converts a decoded length: -1 becomes `None`, and any other negative length is an error.
 fn not_null(len: i64) -> Result<Option<usize>, Malformed> {
     match len {
         -1 => Ok(None),
@@ -279,16 +282,17 @@ fn not_null(len: i64) -> Result<Option<usize>, Malformed> {
     }
 }
 
-/// Null where null is not allowed.
+/// The error for a null value in a non-nullable field.
 const NULL: Malformed = Malformed::BadLength { len: -1 };
 
 /// Kafka's sentinel for "none".
 const NONE: i32 = -1;
 
-/// The longest string, in bytes: an i16 in the classic encoding, and Kafka's check in the flexible one.
+/// Maximum string length in bytes. The classic encoding stores it in an i16, and Kafka enforces the same limit in the
+/// flexible one.
 pub(crate) const STRING_LEN_MAX: usize = i16::MAX as usize;
 
-/// Puts values at the end of a buffer.
+/// Encodes values at the end of a buffer.
 #[derive(Debug)]
 pub(crate) struct Writer<'v> {
     out: &'v mut Vec<u8>,
@@ -296,7 +300,7 @@ pub(crate) struct Writer<'v> {
 }
 
 impl<'v> Writer<'v> {
-    /// Appends to `out`.
+    /// Creates a writer that appends to `out`.
     pub(crate) fn new(out: &'v mut Vec<u8>, encoding: Encoding) -> Self {
         Writer { out, encoding }
     }
@@ -332,7 +336,7 @@ impl<'v> Writer<'v> {
     pub(crate) fn string(&mut self, value: &str) -> Result<(), TooLong> {
         let len = within(value.len(), STRING_LEN_MAX)?;
         match self.encoding {
-            // `within` has seen to it that the length fits.
+            // `checked_len` has verified that the length fits into an i16.
             Encoding::Classic => self.i16(len as i16),
             Encoding::Flexible => self.uvarint(len + 1),
         }
@@ -364,7 +368,7 @@ impl<'v> Writer<'v> {
         Ok(())
     }
 
-    /// The count of an array; its elements must follow.
+    /// Writes the element count of an array. The caller must write the elements next.
     pub(crate) fn array_count(&mut self, count: usize) -> Result<(), TooLong> {
         let count = within(count, i32::MAX as usize)?;
         match self.encoding {
@@ -374,8 +378,8 @@ impl<'v> Writer<'v> {
         Ok(())
     }
 
-    /// The end of a struct, with its tagged fields in ascending order of their tags. The classic encoding has no room
-    /// for tags and drops them.
+    /// Writes the tagged fields at the end of a struct. `tags` must be in ascending order. The classic encoding has no
+    /// tagged fields, so they are dropped.
     pub(crate) fn end_of_struct(&mut self, tags: &[(u32, &[u8])]) -> Result<(), TooLong> {
         if self.encoding == Encoding::Classic {
             return Ok(());
@@ -400,7 +404,7 @@ impl<'v> Writer<'v> {
     }
 }
 
-/// `len` if it does not exceed `limit`, which is at most `i32::MAX`.
+/// Returns `len` as a `u32`, or an error if it exceeds `limit`, which is at most `i32::MAX`.
 fn within(len: usize, limit: usize) -> Result<u32, TooLong> {
     match u32::try_from(len) {
         Ok(fitting) if len <= limit => Ok(fitting),
@@ -446,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn null_and_empty_differ() {
+    fn null_and_empty_values_are_encoded_differently() {
         assert_eq!(written(Encoding::Classic, |w| w.nullable_string(None)), [0xff, 0xff]);
         assert_eq!(written(Encoding::Classic, |w| w.nullable_string(Some(""))), [0, 0]);
         assert_eq!(written(Encoding::Flexible, |w| w.nullable_string(None)), [0]);
@@ -461,10 +465,10 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_cannot_be_are_refused() {
+    fn invalid_lengths_are_rejected() {
         assert_eq!(Reader::new(&[0x80, 0]).string(), Err(Malformed::BadLength { len: -32768 }));
         assert_eq!(Reader::new(&[0x80, 0, 0, 0]).bytes(), Err(Malformed::BadLength { len: i64::from(i32::MIN) }));
-        // 32768 bytes, one more than a string may have, although they are there.
+        // The input really contains 32768 bytes, which is one more than the limit for strings.
         let mut long = vec![0x81, 0x80, 0x02];
         long.resize(3 + 32768, b'x');
         assert_eq!(flexible(&long).string(), Err(Malformed::BadLength { len: 32768 }));
@@ -473,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_string_can_be_written_and_no_longer_one() {
+    fn string_length_limit_is_32767_bytes() {
         let longest = "x".repeat(32767);
         for encoding in [Encoding::Classic, Encoding::Flexible] {
             let bytes = written(encoding, |w| w.string(&longest));
@@ -487,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_ascend_and_unknown_ones_are_skipped() {
+    fn tagged_fields_must_ascend_and_are_dropped_in_classic_encoding() {
         let bytes = written(Encoding::Flexible, |w| w.end_of_struct(&[(0, b"ab"), (7, b""), (u32::MAX, b"c")]));
         let mut seen = Vec::new();
         let mut reader = flexible(&bytes);
@@ -506,19 +510,22 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_left_are_refused() {
+    fn trailing_bytes_are_rejected() {
         assert_eq!(Reader::new(&[1, 2]).end(), Err(Malformed::TrailingBytes { left: 2 }));
     }
 
     #[test]
-    fn errors_are_one_phrase() {
-        assert_eq!(Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(), "4 bytes needed where 1 are left");
-        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "a length of 9 where 8 is the limit");
+    fn error_messages_include_the_sizes() {
+        assert_eq!(
+            Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(),
+            "unexpected end of input: 4 bytes needed, 1 left"
+        );
+        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "length 9 exceeds the limit of 8");
     }
 
     proptest! {
         #[test]
-        fn values_make_the_round_trip(
+        fn encoded_values_decode_to_the_original(
             text in ".{0,300}",
             nullable in proptest::option::of(".{0,9}"),
             blob in proptest::collection::vec(any::<u8>(), 0..300),

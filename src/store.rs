@@ -1,4 +1,4 @@
-//! What a program needs of a broker or of a cluster.
+//! The operations that a local broker and a Kafka cluster have in common.
 
 use crate::broker::Broker;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
@@ -9,7 +9,7 @@ use crate::kafka::Cluster;
 use crate::producer::Producer;
 use crate::topic::TopicDescription;
 
-/// A [`Broker`], or a Kafka [`Cluster`](crate::manual::cluster): for programs that leave the choice to their settings.
+/// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time.
 ///
 /// ```
 /// use thalweg::{Broker, ProducerConfig, ProducerRecord, Result, Store, TopicConfig};
@@ -28,48 +28,48 @@ use crate::topic::TopicDescription;
 /// # }
 /// ```
 ///
-/// Each method is that of [`Broker`], errors included.
+/// Each method behaves like the [`Broker`] method of the same name.
 pub trait Store: Send + Sync {
-    /// As [`Broker::create_topic`].
+    /// Creates a topic.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::create_topic`].
     fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription>;
 
-    /// As [`Broker::topic`].
+    /// Describes a topic.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::topic`].
     fn topic(&self, name: &str) -> Result<TopicDescription>;
 
-    /// As [`Broker::delete_topic`].
+    /// Deletes a topic.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::delete_topic`].
     fn delete_topic(&self, name: &str) -> Result<()>;
 
-    /// As [`Broker::producer`].
+    /// Creates a producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::producer`].
     fn producer(&self, config: ProducerConfig) -> Result<Producer>;
 
-    /// As [`Broker::consumer`].
+    /// Creates a consumer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::consumer`].
     fn consumer(&self, config: ConsumerConfig) -> Result<Consumer>;
 
-    /// As [`Broker::close`]. Close producers and consumers first.
+    /// Closes the broker or the connection. Close producers and consumers first.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Broker::close`].
     fn close(self: Box<Self>) -> Result<()>;
 }
 

@@ -1,4 +1,4 @@
-//! Every atomic and lock of the crate comes from here, so that a model checker can put its own in their place.
+//! Re-exports of all atomics and locks that the crate uses, so that a model checker can substitute its own.
 
 pub(crate) use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering, compiler_fence, fence,

@@ -1,4 +1,4 @@
-//! The words that every layer shares: offsets, file positions, timestamps, partitions, durability.
+//! Basic types that every layer uses: offsets, file positions, timestamps, partitions and durability.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,22 +9,22 @@ mod zeros;
 pub use consumed_record::{ConsumedRecord, RecordPart};
 pub(crate) use zeros::resize_with_zeros;
 
-/// Number of a record within its partition, counted from 0 without gaps at the time of the append.
+/// The position of a record in its partition. Offsets are assigned from 0, without gaps, when records are appended.
 ///
-/// Numbers have the width and sign that Kafka gives them; a negative offset is never valid and every call that takes
-/// one refuses it.
+/// Offsets are signed 64-bit integers, as in Kafka. A negative offset is never valid, and every call rejects it.
 pub type Offset = i64;
 
-/// Milliseconds since the Unix epoch. `-1` ([`NO_TIMESTAMP`]) stands for "none" in records written by others.
+/// Milliseconds since the Unix epoch. In records written by other clients, `-1` ([`NO_TIMESTAMP`]) means that there is
+/// no timestamp.
 pub type Timestamp = i64;
 
 /// The timestamp of a record that has none.
 pub const NO_TIMESTAMP: Timestamp = -1;
 
-/// Number of bytes from the beginning of a segment file. A segment file stays below 2^31 bytes.
+/// A byte position in a segment file. Segment files are smaller than 2^31 bytes.
 pub(crate) type FilePos = u32;
 
-/// A partition of a topic: the unit of order, of storage and of assignment to a consumer.
+/// A partition of a topic: the unit of ordering, of storage and of assignment to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TopicPartition {
     topic: Arc<str>,
@@ -32,7 +32,7 @@ pub struct TopicPartition {
 }
 
 impl TopicPartition {
-    /// Names partition number `partition` (counted from 0) of `topic`. Whether it exists shows when it is used.
+    /// Identifies partition `partition` (counted from 0) of `topic`. It does not check that the partition exists.
     ///
     /// ```
     /// let orders = thalweg::TopicPartition::new("orders", 3);
@@ -42,12 +42,12 @@ impl TopicPartition {
         TopicPartition { topic: topic.into(), partition }
     }
 
-    /// The topic's name.
+    /// Returns the topic's name.
     pub fn topic(&self) -> &str {
         &self.topic
     }
 
-    /// The partition's number within its topic.
+    /// Returns the partition's number within its topic.
     pub fn partition(&self) -> i32 {
         self.partition
     }
@@ -60,22 +60,23 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// What an acknowledged record survives. Ordered: a larger value survives more.
+/// The failures that an acknowledged record survives. Values are ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 #[non_exhaustive]
 pub enum Durability {
-    /// Acknowledged once it is in the page cache: survives the end of the process, also by `kill -9`.
+    /// The record is acknowledged once it is in the page cache. It survives a process crash, including `kill -9`.
     Os,
-    /// As [`Os`](Durability::Os), and synced in the background within the topic's flush interval: a power cut loses at
-    /// most what that interval received.
+    /// Like [`Os`](Durability::Os), and the record is synced in the background within the topic's flush interval. A
+    /// power loss loses at most the records of that interval.
     Interval,
-    /// Acknowledged after a successful `fdatasync` that covers it: survives a crash of the system and a power cut.
+    /// The record is acknowledged after a successful `fdatasync` that covers it. It survives an OS crash and a power
+    /// loss.
     #[default]
     Fsync,
 }
 
 impl Durability {
-    /// The value's name in topic files and properties: `os`, `interval` or `fsync`.
+    /// Returns the name used in topic files and properties: `os`, `interval` or `fsync`.
     pub fn name(self) -> &'static str {
         match self {
             Durability::Os => "os",
@@ -84,7 +85,7 @@ impl Durability {
         }
     }
 
-    /// The inverse of [`name`](Durability::name).
+    /// Parses a name returned by [`name`](Durability::name).
     pub fn from_name(name: &str) -> Option<Self> {
         [Durability::Os, Durability::Interval, Durability::Fsync].into_iter().find(|mode| mode.name() == name)
     }
@@ -96,23 +97,23 @@ impl fmt::Display for Durability {
     }
 }
 
-/// What opening a log does about damage that no crash explains: a file that lost bytes, or holds others, below what had
-/// been synced. A torn end of what had not been synced is always cut off.
+/// How recovery handles corruption that a crash cannot explain: data that had been synced is missing or changed. A torn
+/// tail of unsynced data is always truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum OnCorruption {
-    /// Nothing is changed. What is whole can be read, the damaged range answers with an error that names it, and appends to
-    /// the partition are refused until the damage is repaired or one of the other values is set.
+    /// Leaves the files unchanged. Intact records stay readable, and reading the corrupt range returns an error that
+    /// names it. The partition rejects appends until it is repaired or another policy is set.
     #[default]
     Fail,
-    /// The log ends where the damage begins; what is behind is removed.
+    /// Truncates the log at the first corruption, and deletes everything after it.
     Truncate,
-    /// The log ends where the damage begins; what is behind is kept in side files that end in `.corrupt`.
+    /// Truncates the log at the first corruption, and saves everything after it in files that end in `.corrupt`.
     Quarantine,
 }
 
 impl OnCorruption {
-    /// The value's name in topic files and properties: `fail`, `truncate` or `quarantine`.
+    /// Returns the name used in topic files and properties: `fail`, `truncate` or `quarantine`.
     pub fn name(self) -> &'static str {
         match self {
             OnCorruption::Fail => "fail",
@@ -121,7 +122,7 @@ impl OnCorruption {
         }
     }
 
-    /// The inverse of [`name`](OnCorruption::name).
+    /// Parses a name returned by [`name`](OnCorruption::name).
     pub fn from_name(name: &str) -> Option<Self> {
         let all = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine];
         all.into_iter().find(|choice| choice.name() == name)
@@ -132,16 +133,16 @@ impl OnCorruption {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum ReadMode {
-    /// Through maps of the files: without a system call, and without a copy. A device that fails to give a page that is read
-    /// ends the process with a signal, and so does whoever cuts a file of the directory.
+    /// Reads through memory maps, without system calls or copies. The process is killed by a signal if the device fails
+    /// to read a page, or if another program truncates a file in the directory.
     #[default]
     Mmap,
-    /// By system calls that copy. Nothing is mapped, and a device that fails is an error.
+    /// Reads with system calls that copy the data. Nothing is mapped, and a device failure is returned as an error.
     Pread,
 }
 
 impl ReadMode {
-    /// The value's name in properties: `mmap` or `pread`.
+    /// Returns the name used in properties: `mmap` or `pread`.
     pub fn name(self) -> &'static str {
         match self {
             ReadMode::Mmap => "mmap",
@@ -149,7 +150,7 @@ impl ReadMode {
         }
     }
 
-    /// The inverse of [`name`](ReadMode::name).
+    /// Parses a name returned by [`name`](ReadMode::name).
     ///
     /// ```
     /// use thalweg::ReadMode;
@@ -168,8 +169,8 @@ impl fmt::Display for ReadMode {
 
 /// How the records of a batch are compressed: Kafka's `compression.type`.
 ///
-/// Every value can be named in any build. Reading or writing one needs the cargo feature of the same name; `gzip`,
-/// `lz4` and `snappy` are in the default build, `zstd` is not because it needs a C compiler.
+/// All variants exist in every build, but reading or writing a codec requires the cargo feature of the same name.
+/// `gzip`, `lz4` and `snappy` are enabled by default. `zstd` is not, because it needs a C compiler.
 ///
 /// ```
 /// use thalweg::Compression;
@@ -179,7 +180,7 @@ impl fmt::Display for ReadMode {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// RFC 1952: small and slow.
@@ -193,11 +194,11 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// All values, by their number.
+    /// All codecs, indexed by Kafka's codec id.
     pub(crate) const ALL: [Compression; 5] =
         [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-    /// Kafka's name of the value in configurations: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
+    /// Returns Kafka's name for the codec: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
     pub fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
@@ -208,12 +209,12 @@ impl Compression {
         }
     }
 
-    /// The inverse of [`name`](Compression::name).
+    /// Parses a name returned by [`name`](Compression::name).
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|compression| compression.name() == name)
     }
 
-    /// Whether this build can read and write it.
+    /// Returns whether this build can read and write the codec.
     pub fn is_supported(self) -> bool {
         match self {
             Compression::None => true,
@@ -224,7 +225,7 @@ impl Compression {
         }
     }
 
-    /// Kafka's number of the value, 0 to 4: the lowest three attribute bits.
+    /// Returns Kafka's codec id, 0 to 4, which is stored in the lowest three bits of a batch's attributes.
     pub(crate) fn id(self) -> u8 {
         match self {
             Compression::None => 0,
@@ -235,7 +236,7 @@ impl Compression {
         }
     }
 
-    /// The inverse of [`id`](Compression::id).
+    /// Returns the codec with the given [`id`](Compression::id).
     pub(crate) fn from_id(id: u8) -> Option<Self> {
         Self::ALL.get(usize::from(id)).copied()
     }
@@ -247,18 +248,18 @@ impl fmt::Display for Compression {
     }
 }
 
-/// Who sets the timestamp of a record.
+/// The source of a record's timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum TimestampType {
-    /// The producer: the time at which the record was made, or whatever else it says.
+    /// The producer sets the timestamp, usually to the time at which it created the record.
     #[default]
     CreateTime,
-    /// The log: the time at which the record was appended.
+    /// The log sets the timestamp to the time of the append.
     LogAppendTime,
 }
 
 impl TimestampType {
-    /// Kafka's name: `CreateTime` or `LogAppendTime`.
+    /// Returns Kafka's name: `CreateTime` or `LogAppendTime`.
     pub fn name(self) -> &'static str {
         match self {
             TimestampType::CreateTime => "CreateTime",
@@ -266,7 +267,7 @@ impl TimestampType {
         }
     }
 
-    /// The inverse of [`name`](TimestampType::name).
+    /// Parses a name returned by [`name`](TimestampType::name).
     pub fn from_name(name: &str) -> Option<Self> {
         [TimestampType::CreateTime, TimestampType::LogAppendTime].into_iter().find(|kind| kind.name() == name)
     }

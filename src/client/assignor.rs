@@ -1,4 +1,4 @@
-//! Sharing out the partitions of a group's topics.
+//! The trait for assigning partitions to the members of a consumer group.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,29 +6,29 @@ use std::fmt;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// What one member of a group wants, and what it has.
+/// The subscription of one group member, and the partitions that it currently owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberSubscription {
-    /// The id that the coordinator gave it.
+    /// The member id that the coordinator assigned.
     pub member_id: String,
     /// `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// The topics that it subscribes to, sorted.
+    /// The subscribed topics, sorted.
     pub topics: Vec<Arc<str>>,
-    /// The partitions that it still has: with a cooperative protocol those of its last assignment, else none.
+    /// The partitions that the member still owns: its last assignment under the cooperative protocol, otherwise none.
     pub owned_partitions: Vec<TopicPartition>,
-    /// The generation in which it got them.
+    /// The generation in which the member was assigned `owned_partitions`.
     pub generation: Option<i32>,
     /// `client.rack`.
     pub rack: Option<String>,
-    /// What [`user_data`](PartitionAssignor::user_data) returned there.
+    /// The value that [`user_data`](PartitionAssignor::user_data) returned on that member.
     pub user_data: Option<Vec<u8>>,
 }
 
 impl MemberSubscription {
-    /// A member that subscribes to `topics` and has nothing yet; the other fields can be set. Groups make their own; this one
-    /// is for tests of an assignor.
+    /// Creates a member that subscribes to `topics` and owns no partitions, for testing an assignor. The other fields
+    /// can be set afterwards.
     ///
     /// ```
     /// use thalweg::MemberSubscription;
@@ -52,24 +52,25 @@ impl MemberSubscription {
     }
 }
 
-/// How partitions pass from one member to another.
+/// How partitions move between members during a rebalance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RebalanceProtocol {
-    /// Everybody gives up everything, then takes what is assigned.
+    /// Every member revokes all its partitions, then receives its new assignment.
     Eager,
-    /// Members keep what stays theirs; what passes to another is given up first and assigned in a second round.
+    /// Members keep the partitions that do not move. A partition that moves is revoked first, and assigned in a second
+    /// rebalance.
     Cooperative,
 }
 
-/// Shares out partitions among the members of a group. The leader of the group runs it, on the thread that polls.
+/// Assigns partitions to the members of a group. The group leader runs it on its polling thread.
 ///
-/// The same inputs have to give the same result: nothing may depend on a clock, on chance or on the order of a hash map.
-/// Every member has to bring it along, since any of them may become the leader.
+/// It must be deterministic: the result must not depend on a clock, on randomness or on the order of a hash map. Every
+/// member must be configured with it, because any member may become the leader.
 ///
-/// [`RangeAssignor`](crate::RangeAssignor), [`RoundRobinAssignor`](crate::RoundRobinAssignor),
-/// [`StickyAssignor`](crate::StickyAssignor) and [`CooperativeStickyAssignor`](crate::CooperativeStickyAssignor) are
-/// there already.
+/// The built-in assignors are [`RangeAssignor`](crate::RangeAssignor),
+/// [`RoundRobinAssignor`](crate::RoundRobinAssignor), [`StickyAssignor`](crate::StickyAssignor) and
+/// [`CooperativeStickyAssignor`](crate::CooperativeStickyAssignor).
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -91,10 +92,10 @@ pub enum RebalanceProtocol {
 ///         members: &[MemberSubscription],
 ///     ) -> Vec<Vec<TopicPartition>> {
 ///         let mut assignment = vec![Vec::new(); members.len()];
-///         if let Some((place, active)) = members.iter().enumerate().min_by_key(|(_, member)| &member.member_id) {
+///         if let Some((index, active)) = members.iter().enumerate().min_by_key(|(_, member)| &member.member_id) {
 ///             for topic in &active.topics {
 ///                 let count = partition_counts.get(topic).copied().unwrap_or(0); // it may not exist yet
-///                 assignment[place].extend((0..count).map(|number| TopicPartition::new(topic.clone(), number)));
+///                 assignment[index].extend((0..count).map(|number| TopicPartition::new(topic.clone(), number)));
 ///             }
 ///         }
 ///         assignment
@@ -106,28 +107,28 @@ pub enum RebalanceProtocol {
 /// assert_eq!(assigned, [vec![], vec![TopicPartition::new("orders", 0), TopicPartition::new("orders", 1)]]);
 /// ```
 pub trait PartitionAssignor: fmt::Debug + Send + Sync {
-    /// The name by which members agree on it, as in `partition.assignment.strategy`. Two that share out differently need
-    /// different names.
+    /// Returns the name by which members agree on this assignor, as in `partition.assignment.strategy`. Assignors that
+    /// behave differently need different names.
     fn name(&self) -> &str;
 
-    /// The protocols that it works with.
+    /// Returns the rebalance protocols that this assignor supports.
     fn protocols(&self) -> &[RebalanceProtocol] {
         &[RebalanceProtocol::Eager]
     }
 
-    /// What the leader's assignor is to know of this member, beside its subscription: `last_assignment` is what it got last,
-    /// in `generation`; that is `None` for a member that never got any.
+    /// Returns extra data that this member sends to the leader's assignor with its subscription. `last_assignment` is
+    /// the member's previous assignment, received in `generation`, which is `None` if the member has never had one.
     fn user_data(&self, last_assignment: &[TopicPartition], generation: Option<i32>) -> Option<Vec<u8>> {
         let _ = (last_assignment, generation);
         None
     }
 
-    /// The partitions of each member, in the order of `members`. `partition_counts` has the topics that somebody subscribes
-    /// to, but for those that are not there.
+    /// Returns the partitions of each member, in the order of `members`. `partition_counts` contains every subscribed
+    /// topic that exists.
     ///
-    /// No partition may go to two members, nor to one that does not subscribe to its topic. With the cooperative protocol
-    /// none may go to a member while another has it among its
-    /// [`owned_partitions`](MemberSubscription::owned_partitions): it is left out, and assigned in the next round.
+    /// A partition must not be assigned to two members, or to a member that does not subscribe to its topic. Under the
+    /// cooperative protocol, a partition must not be assigned while it is among another member's
+    /// [`owned_partitions`](MemberSubscription::owned_partitions). Leave it out, and assign it in the next rebalance.
     fn assign(
         &self,
         partition_counts: &BTreeMap<Arc<str>, i32>,

@@ -1,24 +1,24 @@
-//! The application's part in every record that is polled and every offset that is committed.
+//! The hook for observing or changing polled records, and for observing offset commits.
 
 use std::fmt;
 
 use super::OffsetAndMetadata;
 use crate::types::{ConsumedRecord, TopicPartition};
 
-/// Sees all records before `poll` returns them, and can change them, and sees what was committed. Given to
-/// [`ConsumerConfig::interceptor`](crate::ConsumerConfig::interceptor), one or several, which are called in that order.
+/// Observes or changes records before `poll` returns them, and observes offset commits. Register interceptors with
+/// [`ConsumerConfig::interceptor`](crate::ConsumerConfig::interceptor). They are called in the order of registration.
 ///
-/// It is called by the thread that uses the consumer, from within its calls; it must not wait for that consumer. One that
-/// panics is passed over, with a warning in the log: what it was given goes on unchanged. It moves no position: a record that
-/// it takes away counts as returned. Records come again after a seek, and those from one on that a deserializer refuses.
-/// With interceptors each record is copied once for each of them.
+/// An interceptor runs on the consumer's thread, inside the consumer's calls, so it must not wait for that consumer. If
+/// it panics, a warning is logged and its input is passed on unchanged. It does not affect positions: a record that it
+/// removes counts as consumed. It sees records again after a seek, and also from a record that failed to deserialize
+/// onward. Each record is copied once per interceptor.
 ///
-/// Rule: Kafka's ConsumerInterceptors.
+/// Follows Kafka's `ConsumerInterceptors`.
 ///
 /// ```
 /// use thalweg::{ConsumedRecord, ConsumerConfig, ConsumerInterceptor};
 ///
-/// /// Keeps what belongs to one tenant.
+/// /// Keeps only the records of one tenant.
 /// #[derive(Debug)]
 /// struct Tenant(&'static str);
 ///
@@ -33,17 +33,18 @@ use crate::types::{ConsumedRecord, TopicPartition};
 /// let config = ConsumerConfig::new().interceptor(Tenant("acme"));
 /// ```
 pub trait ConsumerInterceptor: fmt::Debug + Send + Sync {
-    /// The records to return in place of `records`, which are those of a poll, partition by partition. The next interceptor
-    /// gets them. They may be fewer, more or others; by default they are left as they are.
+    /// Returns the records to use instead of `records`, which are the result of one poll, grouped by partition. The
+    /// next interceptor receives the result. Records may be removed, added or replaced. The default returns them
+    /// unchanged.
     fn on_consume(&self, records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
         records
     }
 
-    /// Told which offsets were committed, also automatically, once they are durable.
+    /// Called with the committed offsets once a commit is durable, including automatic commits.
     fn on_commit(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) {
         let _ = offsets;
     }
 
-    /// Told that a consumer is closed. It comes once for each consumer that was made with the configuration.
+    /// Called when a consumer closes, once for each consumer created with the configuration.
     fn close(&self) {}
 }

@@ -1,4 +1,4 @@
-//! What a consumer is in its group.
+//! A consumer's identity within its group.
 
 use std::any::Any;
 use std::hash::{Hash, Hasher};
@@ -6,24 +6,26 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use crate::sync::Arc;
 
-/// What a consumer is in its group: [`Consumer::group_metadata`](crate::Consumer::group_metadata). An application that keeps
-/// offsets with its results may keep the generation beside them: a consumer that shows an older one is one that the group has gone
-/// on without, and is to undo nothing.
+/// A consumer's identity within its group, returned by [`Consumer::group_metadata`](crate::Consumer::group_metadata).
+///
+/// An application that stores offsets with its results can store the generation too, as a fencing token. A consumer
+/// with an older generation has been removed from the group, and must not overwrite newer results.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ConsumerGroupMetadata {
     /// `group.id`.
     pub group_id: String,
-    /// The generation of the group that the consumer is a member of, or its epoch; `None` if it is not in.
+    /// The consumer's generation or member epoch, or `None` if it is not currently a member.
     pub generation_id: Option<i32>,
-    /// The id that the consumer has in the group; `None` if it is not in.
+    /// The consumer's member id, or `None` if it is not currently a member.
     pub member_id: Option<String>,
     /// `group.instance.id`.
     pub group_instance_id: Option<String>,
     pub(crate) of_cluster: ClusterMember,
 }
 
-/// The same as the client of a cluster has it, which takes no other for a transaction. It never changes, and is not compared.
+/// librdkafka's own copy of the group metadata, which its transactional API requires. It is immutable, and is ignored
+/// when comparing and hashing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterMember(pub(crate) Option<Arc<dyn Any + Send + Sync>>);
 

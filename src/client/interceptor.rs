@@ -1,4 +1,4 @@
-//! The application's part in every record that is sent and acknowledged.
+//! The hook for observing or changing sent records, and for observing their acknowledgements.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,14 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::{OwnedRecord, RecordMetadata};
 use crate::error::Result;
 
-/// Sees every record before it is sent, and can change it, and sees what became of it. Given to
-/// [`ProducerConfig::interceptor`](crate::ProducerConfig::interceptor), one or several, which are called in that order.
+/// Observes or changes every record before it is sent, and observes its result. Register interceptors with
+/// [`ProducerConfig::interceptor`](crate::ProducerConfig::interceptor). They are called in the order of registration.
 ///
-/// Both methods are called by the thread that sends or that completes a batch, by many threads at a time; they must be
-/// quick, and must not wait for the producer. One that panics is passed over, with a warning in the log: what it was given
-/// goes on unchanged. With interceptors each record is copied once more for each of them.
+/// Both methods run on the thread that sends the record or completes its batch, possibly on many threads concurrently.
+/// They must be quick, and must not wait for the producer. If an interceptor panics, a warning is logged and its input
+/// is passed on unchanged. Each record is copied once more per interceptor.
 ///
-/// Rule: Kafka's ProducerInterceptors.
+/// Follows Kafka's `ProducerInterceptors`.
 ///
 /// ```
 /// use thalweg::{OwnedRecord, ProducerConfig, ProducerInterceptor};
@@ -31,27 +31,28 @@ use crate::error::Result;
 /// let config = ProducerConfig::new().interceptor(Origin("billing"));
 /// ```
 pub trait ProducerInterceptor: fmt::Debug + Send + Sync {
-    /// The record to send in place of `record`, which may be for another topic or partition. The next interceptor gets
-    /// it. It comes before the partition is chosen; by default it is left as it is.
+    /// Returns the record to send instead of `record`, possibly for another topic or partition. The next interceptor
+    /// receives the result. It is called before the partition is chosen. The default returns the record unchanged.
     fn on_send(&self, record: OwnedRecord) -> OwnedRecord {
         record
     }
 
-    /// Told what became of a record, also of one that `send` refused, before the application is. `headers` are those that
-    /// it was sent with.
+    /// Called with the result of a record before the application sees it, even if `send` rejected the record. `headers`
+    /// are the headers that the record was sent with.
     fn on_acknowledgement(&self, outcome: &Result<RecordMetadata>, headers: &[(String, Option<Vec<u8>>)]) {
         let _ = (outcome, headers);
     }
 }
 
-/// Runs `work`, which calls `method` of the interceptor with this number; `None` if it panicked.
+/// Runs `work`, which calls `method` of the interceptor with index `number`. Logs a warning and returns `None` if it
+/// panics.
 pub(crate) fn call_interceptor<T>(number: usize, method: &str, work: impl FnOnce() -> T) -> Option<T> {
-    // Unwind safe: what a panic leaves half done is the interceptor's own, or the copy of the records that it was given.
+    // Unwind safety: a panic can leave only the interceptor's own state or its copy of the records inconsistent.
     let outcome = catch_unwind(AssertUnwindSafe(work)).ok();
     if outcome.is_none() {
         tracing::warn!(
             interceptor = number,
-            "interceptor {number}, counted from 0, panicked in {method} and is passed over"
+            "interceptor {number} (counted from 0) panicked in {method} and was skipped"
         );
     }
     outcome

@@ -1,18 +1,19 @@
-//! Where Kafka puts the records of a key.
+//! Kafka's mapping from a record's key to its partition.
 //!
-//! The hash is a fact about data on disk and about every other producer of the same topic; it never changes.
+//! The hash must never change, because existing data and every other producer of the same topic depend on it.
 
-/// The partition, of `partitions` (1 or more), for a record with this key. A key may be empty.
+/// Returns the partition for a record with this key, in a topic with `partitions` (1 or more) partitions. The key may
+/// be empty.
 ///
-/// Rule: Kafka's BuiltInPartitioner.partitionForKey. The sign bit is masked off, which is not the same as
-/// taking the absolute value.
+/// Follows Kafka's `BuiltInPartitioner.partitionForKey`. The sign bit is masked off, which is not the same as taking
+/// the absolute value.
 pub(crate) fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
     (murmur2(key) & i32::MAX) % partitions.max(1)
 }
 
-/// Kafka's hash of a key: 32-bit MurmurHash2 over little-endian words, with Kafka's seed.
+/// Returns Kafka's hash of a key: 32-bit MurmurHash2 over little-endian words, with Kafka's seed.
 ///
-/// Rule: Kafka's Utils.murmur2.
+/// Follows Kafka's `Utils.murmur2`.
 pub(crate) fn murmur2(key: &[u8]) -> i32 {
     // Kafka's lengths are of type i32; the cast wraps as Java's would.
     let mut hash = SEED ^ key.len() as u32;
@@ -30,7 +31,7 @@ pub(crate) fn murmur2(key: &[u8]) -> i32 {
     (hash ^ (hash >> 15)).cast_signed()
 }
 
-/// Where the hash starts.
+/// Kafka's seed for MurmurHash2.
 const SEED: u32 = 0x9747_b28c;
 
 /// The hash's multiplier.
@@ -41,9 +42,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_go_where_kafka_puts_them() {
+    fn key_hashes_and_partitions_match_kafka() {
         let all_bytes: Vec<u8> = (0..=255).collect();
-        // key, murmur2, masked, partition of 3, 10, 12, 50
+        // Columns: key, murmur2, masked hash, and the partition in topics with 3, 10, 12 and 50 partitions.
         let vectors: &[(&[u8], i32, i32, [i32; 4])] = &[
             (b"", 275646681, 275646681, [0, 1, 9, 31]),
             (b"a", -1563381124, 584102524, [1, 4, 4, 24]),
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_partitions_panics() {
+    fn partition_count_below_two_maps_to_partition_zero() {
         for partitions in [i32::MIN, -1, 0, 1] {
             assert_eq!(partition_for_key(b"key", partitions), 0);
         }

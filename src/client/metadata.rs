@@ -1,4 +1,4 @@
-//! What is known of a record that was acknowledged.
+//! The metadata of an acknowledged record.
 
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 

@@ -1,8 +1,8 @@
-//! What an application hands to producers and consumers and gets back: records, offsets, what is known of them afterwards,
-//! and the traits by which it takes part in sending, in polling and in sharing out partitions.
+//! Types that applications exchange with producers and consumers (records, offsets and metadata), and the traits for
+//! partitioners, interceptors and assignors.
 //!
-//! It is below the settings, because these hold a [`Partitioner`] and the like, which speak of records. Nothing here sends
-//! anything.
+//! This module is a layer below `config`, because settings hold trait objects such as a [`Partitioner`], which refer to
+//! records. It does no I/O.
 
 mod assignor;
 mod consumer_interceptor;

@@ -1,4 +1,4 @@
-//! What a commit says of a partition.
+//! The offset, leader epoch and metadata that are committed for a partition.
 
 use std::hash::{Hash, Hasher};
 
@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Offset, TopicPartition};
 
-/// A position to commit: the offset of the next record to read, and what the consumer wants to remember with it.
+/// A position to commit: the offset of the next record to read, with optional application metadata.
 ///
 /// ```
 /// use thalweg::OffsetAndMetadata;
@@ -18,60 +18,61 @@ use crate::types::{Offset, TopicPartition};
 /// assert_eq!(OffsetAndMetadata::from(42).metadata(), "");
 /// ```
 ///
-/// What the engine has said to go on with, such as [`next_offsets`](crate::ConsumerRecords::next_offsets), also knows the topic
-/// that it was found in: it is refused for a later topic of the same name.
+/// A value returned by this crate, for example by [`next_offsets`](crate::ConsumerRecords::next_offsets), also
+/// remembers its topic's id. It is rejected if the topic has since been deleted and recreated.
 #[derive(Clone, Debug)]
 pub struct OffsetAndMetadata {
     offset: Offset,
     leader_epoch: Option<i32>,
     metadata: String,
-    /// Where the offset was found, with the id of the topic, if that is known. No part of what is compared: an offset that
-    /// somebody has written down equals the one that was found.
-    found_in: Option<(TopicPartition, Uuid)>,
+    /// The partition and topic id that the offset was obtained from, if known. Comparisons ignore it, so that an offset
+    /// that the application stored and restored equals the original.
+    origin: Option<(TopicPartition, Uuid)>,
 }
 
 impl OffsetAndMetadata {
-    /// `offset` is that of the next record to read, one more than that of the last record that was processed. A
-    /// negative one is refused by the call that commits it.
+    /// Creates a position. `offset` is the next record to read, one more than the last processed record. Committing a
+    /// negative offset fails.
     pub fn new(offset: Offset) -> Self {
-        OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), found_in: None }
+        OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), origin: None }
     }
 
-    /// Remembers the leader epoch of the last record that was processed. Whoever [goes on](crate::Consumer::seek) from here
-    /// learns by it whether a crash has taken that record since. A negative one means none.
+    /// Sets the leader epoch of the last processed record. A consumer that [resumes](crate::Consumer::seek) from this
+    /// position uses it to detect that a crash has lost that record. A negative epoch means none.
     pub fn with_leader_epoch(mut self, leader_epoch: i32) -> Self {
         self.leader_epoch = (0 <= leader_epoch).then_some(leader_epoch);
         self
     }
 
-    /// Remembers a text with the offset, which comes back with it. The call that commits refuses one that is longer
-    /// than `offset.metadata.max.bytes`, 4096 by default.
+    /// Sets a string that is stored and returned with the offset. The commit fails if it is longer than
+    /// `offset.metadata.max.bytes`, which is 4096 by default.
     pub fn with_metadata(mut self, metadata: impl Into<String>) -> Self {
         self.metadata = metadata.into();
         self
     }
 
-    /// For whoever says where a group is to go on: the offset may come from another data directory.
+    /// Drops the topic id. Used when a group's offsets are set by an administrator, who may take them from another data
+    /// directory.
     pub(crate) fn found_anywhere(self) -> Self {
-        OffsetAndMetadata { found_in: None, ..self }
+        OffsetAndMetadata { origin: None, ..self }
     }
 
-    /// Remembers where the offset was found, in the topic with this id.
+    /// Records the partition and topic id that the offset was obtained from.
     pub(crate) fn found_in(mut self, partition: &TopicPartition, topic_id: Uuid) -> Self {
-        self.found_in = Some((partition.clone(), topic_id));
+        self.origin = Some((partition.clone(), topic_id));
         self
     }
 
-    /// Whether it is known where it was found.
+    /// Returns whether the topic id that the offset was obtained from is known.
     pub(crate) fn is_found(&self) -> bool {
-        self.found_in.is_some()
+        self.origin.is_some()
     }
 
-    /// Refuses an offset for `partition`, whose topic has this id now, if it was found in an earlier topic of that name. What
-    /// was found in a topic of another name the application may use as it likes: that one may be a copy.
+    /// Fails if the offset was obtained from an earlier topic with the same name as `partition`'s topic, whose current
+    /// id is `topic_id`. An offset from a topic with another name is accepted, because that topic may be a copy.
     pub(crate) fn check_topic(&self, partition: &TopicPartition, topic_id: Uuid) -> Result<()> {
-        match &self.found_in {
-            Some((found_in, id)) if *id != topic_id && found_in.topic() == partition.topic() => {
+        match &self.origin {
+            Some((origin, id)) if *id != topic_id && origin.topic() == partition.topic() => {
                 let topic = partition.topic().to_owned();
                 Err(Error::new(ErrorKind::InconsistentTopicId { topic }).in_partition(partition))
             }
@@ -79,17 +80,17 @@ impl OffsetAndMetadata {
         }
     }
 
-    /// The offset of the next record to read.
+    /// Returns the offset of the next record to read.
     pub fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// The leader epoch of the last record that was processed, if it was given.
+    /// Returns the leader epoch of the last processed record, if it was set.
     pub fn leader_epoch(&self) -> Option<i32> {
         self.leader_epoch
     }
 
-    /// The text that was remembered with the offset, empty if there was none.
+    /// Returns the metadata string, which is empty by default.
     pub fn metadata(&self) -> &str {
         &self.metadata
     }
@@ -120,14 +121,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_keeps_what_it_is_given() {
+    fn getters_return_configured_values() {
         let position = OffsetAndMetadata::new(7).with_leader_epoch(3).with_metadata("here");
         assert_eq!((position.offset(), position.leader_epoch(), position.metadata()), (7, Some(3), "here"));
         assert_eq!(OffsetAndMetadata::from(7).with_leader_epoch(-1), OffsetAndMetadata::new(7));
     }
 
     #[test]
-    fn the_topic_is_known_and_not_compared() {
+    fn origin_topic_id_is_checked_but_not_compared() {
         let (old, new) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let partition = TopicPartition::new("t", 0);
         let found = OffsetAndMetadata::new(7).found_in(&partition, old);

@@ -1,9 +1,9 @@
-//! A record that owns what it is made of.
+//! An owned version of [`ProducerRecord`].
 
 use super::ProducerRecord;
 use crate::types::{Durability, Timestamp};
 
-/// A [`ProducerRecord`] that owns its parts, for interceptors to change and for applications to keep.
+/// A [`ProducerRecord`] that owns its data, so that interceptors can change it and applications can store it.
 ///
 /// ```
 /// use thalweg::{OwnedRecord, ProducerRecord};
@@ -15,11 +15,11 @@ use crate::types::{Durability, Timestamp};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OwnedRecord {
-    /// The topic it is for.
+    /// The destination topic.
     pub topic: String,
-    /// The partition, counted from 0, if it names one.
+    /// The partition, counted from 0, if one was set.
     pub partition: Option<i32>,
-    /// Milliseconds since the epoch; without it the time of `send`.
+    /// Milliseconds since the Unix epoch. `None` means the time of `send`.
     pub timestamp: Option<Timestamp>,
     /// The key, if it has one.
     pub key: Option<Vec<u8>>,
@@ -27,12 +27,12 @@ pub struct OwnedRecord {
     pub value: Option<Vec<u8>>,
     /// Names and values of the headers, in their order. Names may repeat.
     pub headers: Vec<(String, Option<Vec<u8>>)>,
-    /// What it is to survive, where that is more than its topic promises.
+    /// The requested durability. It applies only if it is higher than the topic's.
     pub durability: Durability,
 }
 
 impl OwnedRecord {
-    /// The record, borrowed for `send`.
+    /// Returns a borrowed view of the record, for `send`.
     pub fn as_record(&self) -> ProducerRecord<'_> {
         ProducerRecord {
             topic: &self.topic,
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_on_the_way_there_and_back() {
+    fn conversion_round_trip_preserves_all_fields() {
         let full = ProducerRecord::new("t", "v")
             .key("k")
             .partition(3)

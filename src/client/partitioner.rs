@@ -1,20 +1,20 @@
-//! The application's own choice of partitions.
+//! The trait for custom partitioners.
 
 use std::fmt;
 
 use super::ProducerRecord;
 
-/// Chooses the partitions of records that name none, in place of the built-in rules. Given to
+/// Chooses the partition for records that do not specify one, replacing the built-in partitioner. Set it with
 /// [`ProducerConfig::partitioner`](crate::ProducerConfig::partitioner).
 ///
-/// It is asked once for each record, by the thread that sends it, and by many threads at a time. A record that names its
-/// partition never gets here. With a partitioner, `partitioner.ignore.keys` and
-/// `partitioner.adaptive.partitioning.enable` mean nothing.
+/// It is called once per record on the sending thread, possibly on many threads concurrently. It is not called for
+/// records with an explicit partition. With a custom partitioner, `partitioner.ignore.keys` and
+/// `partitioner.adaptive.partitioning.enable` have no effect.
 ///
 /// ```
 /// use thalweg::{Partitioner, ProducerConfig, ProducerRecord};
 ///
-/// /// Partition 0 is kept for what is urgent.
+/// /// Reserves partition 0 for urgent records.
 /// #[derive(Debug)]
 /// struct UrgentFirst;
 ///
@@ -31,9 +31,11 @@ use super::ProducerRecord;
 /// let config = ProducerConfig::new().partitioner(UrgentFirst);
 /// ```
 pub trait Partitioner: fmt::Debug + Send + Sync {
-    /// The partition for this record, counted from 0; `partitions`, 1 or more, is how many its topic has.
+    /// Returns the partition for this record, counted from 0. `partitions` is the topic's partition count, which is at
+    /// least 1.
     ///
-    /// A negative number makes `send` fail with [`IllegalArgument`](crate::ErrorKind::IllegalArgument); one that the topic
-    /// does not have, the record with [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
+    /// A negative result makes `send` fail with [`IllegalArgument`](crate::ErrorKind::IllegalArgument). A partition
+    /// that does not exist fails the record with
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
     fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32;
 }

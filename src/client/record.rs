@@ -124,7 +124,7 @@ impl<'a> ProducerRecord<'a> {
     }
 }
 
-/// What the record has. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+/// Getters. They have the prefix `get_` because the setters use the plain names, as in `std::process::Command`.
 ///
 /// ```
 /// use thalweg::ProducerRecord;

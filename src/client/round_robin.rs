@@ -1,14 +1,14 @@
-//! One partition after the other.
+//! The round-robin partitioner.
 
 use std::collections::HashMap;
 
 use super::{Partitioner, ProducerRecord};
 use crate::sync::{AtomicU32, Ordering, RwLock};
 
-/// Kafka's `RoundRobinPartitioner`: the records of a topic go to its partitions in turn, whatever their keys are.
+/// Kafka's `RoundRobinPartitioner`: cycles through the partitions of each topic, ignoring keys.
 ///
-/// Every partition gets the same number of records. Batches fill more slowly than with the built-in rule, which stays with
-/// a partition until it has got a batch.
+/// Every partition gets the same number of records. Batches fill more slowly than with the built-in sticky partitioner,
+/// which stays on one partition until it has filled a batch.
 ///
 /// ```
 /// use thalweg::{ProducerConfig, RoundRobinPartitioner};
@@ -19,18 +19,18 @@ use crate::sync::{AtomicU32, Ordering, RwLock};
 /// ```
 #[derive(Debug, Default)]
 pub struct RoundRobinPartitioner {
-    /// Records that each topic has got, modulo 2^32. The lock is written to once for each topic.
+    /// Number of records sent to each topic, modulo 2^32. The write lock is taken only for a topic's first record.
     counts: RwLock<HashMap<Box<str>, AtomicU32>>,
 }
 
 impl RoundRobinPartitioner {
-    /// Begins with partition 0 of each topic.
+    /// Creates a partitioner that starts with partition 0 of each topic.
     pub fn new() -> Self {
         RoundRobinPartitioner::default()
     }
 
     fn next(&self, topic: &str) -> u32 {
-        // Relaxed: the count is all that threads share.
+        // `Relaxed` is enough, because the counter does not guard any other data.
         let step = |count: &AtomicU32| count.fetch_add(1, Ordering::Relaxed);
         if let Some(count) = self.counts.read().get(topic) {
             return step(count);
@@ -39,7 +39,7 @@ impl RoundRobinPartitioner {
     }
 }
 
-/// Rule: RoundRobinPartitioner.partition, whose count is masked as hashes are, so that it never is negative.
+/// Follows Kafka's `RoundRobinPartitioner.partition`, which masks off the counter's sign bit.
 impl Partitioner for RoundRobinPartitioner {
     fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32 {
         (self.next(record.get_topic()).cast_signed() & i32::MAX) % partitions.max(1)
@@ -51,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_take_turns_in_each_topic_of_its_own() {
+    fn each_topic_cycles_through_partitions_independently() {
         let partitioner = RoundRobinPartitioner::new();
         let next = |topic| partitioner.partition(&ProducerRecord::new(topic, "v").key("same"), 3);
         assert_eq!([next("a"), next("a"), next("b"), next("a"), next("a"), next("b")], [0, 1, 0, 2, 0, 1]);
     }
 
     #[test]
-    fn a_count_that_overflows_stays_in_range() {
+    fn counter_overflow_yields_valid_partition() {
         let partitioner = RoundRobinPartitioner::new();
         let record = ProducerRecord::new("t", "v");
         for (count, expected) in [(i32::MAX as u32, i32::MAX % 10), (1 << 31, 0), (u32::MAX, i32::MAX % 10), (0, 0)] {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_share_the_turns() {
+    fn concurrent_threads_spread_records_evenly() {
         let partitioner = RoundRobinPartitioner::new();
         let record = ProducerRecord::new("t", "v");
         let counts = [const { AtomicU32::new(0) }; 4];

@@ -1,17 +1,20 @@
-//! Topics by a pattern for their names.
+//! Regular expressions for pattern subscriptions.
 
 use regex::Regex;
 
-/// A regular expression that stands for the topics whose whole name it matches.
+/// A regular expression that must match a whole topic name.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicPattern(Regex);
 
 impl TopicPattern {
+    /// Compiles `pattern`.
+    ///
     /// # Errors
     ///
-    /// What is wrong with the pattern, in one phrase.
+    /// A short description of the syntax error.
     pub(crate) fn new(pattern: &str) -> Result<Self, String> {
-        // By itself first: only what is complete keeps its meaning in the brackets.
+        // Compile the bare pattern first, because an unbalanced one such as `a)|(?:b` would become valid inside the
+        // group.
         let whole = Regex::new(pattern).and_then(|_| Regex::new(&format!(r"\A(?:{pattern})\z")));
         whole.map(TopicPattern).map_err(|error| {
             let text = error.to_string();
@@ -20,14 +23,14 @@ impl TopicPattern {
         })
     }
 
-    /// Whether compiling a pattern takes more than a moment.
+    /// Returns whether the pattern is large enough to be slow to compile.
     #[cfg(feature = "server")]
     pub(crate) fn is_large(pattern: &str) -> bool {
         let compile = || regex::RegexBuilder::new(pattern).size_limit(512 << 10).build();
         4096 < pattern.len() || matches!(compile(), Err(regex::Error::CompiledTooBig(_)))
     }
 
-    /// What tells it from others.
+    /// Returns the source of the anchored expression, which identifies the pattern.
     pub(crate) fn as_str(&self) -> &str {
         self.0.as_str()
     }
@@ -42,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_name_has_to_match() {
+    fn pattern_must_match_whole_topic_name() {
         for (pattern, matching, others) in [
             ("orders", &["orders"][..], &["orders2", "my-orders", "Orders"][..]),
             ("a|b", &["a", "b"], &["ab", "ax", "xb"]),
@@ -57,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused_with_the_reason() {
+    fn invalid_pattern_is_rejected_with_reason() {
         assert_eq!(TopicPattern::new("a(").unwrap_err(), "unclosed group");
         assert_eq!(TopicPattern::new("a)|(?:b").unwrap_err(), "unopened group");
     }

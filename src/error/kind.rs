@@ -1,4 +1,4 @@
-//! What can happen, with what a caller needs to act on it.
+//! The kinds of error and their data.
 
 use std::path::PathBuf;
 
@@ -327,8 +327,8 @@ pub enum ErrorKind {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The file system is out of space or inodes, or a quota is exhausted. The message says which. The log is intact, and you can
-    /// repeat the call once there is room.
+    /// The file system is out of space or inodes, or a quota is exhausted. The message says which. The log is intact,
+    /// and you can repeat the call after freeing space.
     StorageFull,
     /// The store has reached `store.max.bytes`. The record was not stored. You can repeat the call after records have been
     /// deleted.

@@ -1,18 +1,18 @@
-//! No error repeats a name of a megabyte that was passed by mistake, in whatever log or answer it ends up.
+//! Shortening of long strings in errors, so that a huge name passed by mistake does not end up in logs or responses.
 
 use std::borrow::Cow;
 
 use super::ErrorKind;
 use crate::types::TopicPartition;
 
-/// Longest text that an error keeps as it is, in bytes. No name of a topic is as long.
+/// Length in bytes of the longest string that an error stores unchanged. Every valid topic name is shorter.
 const LEN_MAX: usize = 600;
 
-/// What is left of a longer one at each end, in characters: together more than a name of a topic may have, so that such a name
-/// stays one that is too long.
+/// Number of characters kept at each end of a shortened string. Together they exceed the maximum length of a topic
+/// name, so a name that was too long is still too long after shortening.
 const KEPT: usize = 150;
 
-/// The text, or its ends and how long it is.
+/// Returns `text` unchanged if it is short. Otherwise replaces its middle with a note of its total length.
 pub(super) fn cut(text: &str) -> Cow<'_, str> {
     if text.len() <= LEN_MAX {
         return Cow::Borrowed(text);
@@ -23,14 +23,14 @@ pub(super) fn cut(text: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{first}... ({} bytes) ...{last}", text.len()))
 }
 
-/// [`cut`] in the place of a partition's topic.
+/// Applies [`cut`] to the topic name of `partition`, in place.
 pub(super) fn cut_partition(partition: &mut TopicPartition) {
     if let Cow::Owned(topic) = cut(partition.topic()) {
         *partition = TopicPartition::new(topic, partition.partition());
     }
 }
 
-/// [`cut`] for all that callers have given.
+/// Applies [`cut`] to the caller-supplied strings in `kind`.
 pub(super) fn cut_texts(kind: &mut ErrorKind) {
     for text in texts(kind).into_iter().flatten() {
         if let Cow::Owned(shorter) = cut(text) {
@@ -77,7 +77,7 @@ mod tests {
     use crate::error::Error;
 
     #[test]
-    fn long_texts_are_cut_in_the_middle() {
+    fn long_text_is_shortened_in_the_middle() {
         let whole = "é".repeat(300);
         assert_eq!(cut(&whole), whole);
         let long = format!("first{}last", "é".repeat(1 << 19));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn no_error_repeats_a_megabyte() {
+    fn errors_shorten_megabyte_long_names() {
         let long = || "n".repeat(1 << 20);
         let of_partition = TopicPartition::new(long(), 3);
         for error in [

@@ -1,17 +1,17 @@
-//! What is wrong with single records of a batch that was refused as a whole.
+//! Errors of individual records in a batch that was rejected as a whole.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use super::Error;
 
-/// A record for which a batch was refused. Rule: `ProduceResponse.RecordError`.
+/// A record that caused its batch to be rejected, like Kafka's `ProduceResponse.RecordError`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordError {
-    /// The record, counted from 0 within its batch.
+    /// The record's index in its batch, counted from 0.
     pub index: usize,
-    /// Why it is refused.
+    /// Why the record was rejected.
     pub reason: &'static str,
 }
 
@@ -21,7 +21,7 @@ impl fmt::Display for RecordError {
     }
 }
 
-/// The records of one batch, by their place in it.
+/// The invalid records of one batch, ordered by index.
 #[derive(Debug)]
 struct RecordErrors(Vec<RecordError>);
 
@@ -43,8 +43,8 @@ impl Error {
         self.caused_by(RecordErrors(errors.collect()))
     }
 
-    /// The records for which [`append_batch`](crate::Partition::append_batch) has refused their batch, by their place in
-    /// it: the first hundred. Empty if it was refused for something else, and for other calls.
+    /// Returns the records that caused [`append_batch`](crate::Partition::append_batch) to reject their batch: at most
+    /// the first hundred, ordered by index. The slice is empty for any other error.
     pub fn record_errors(&self) -> &[RecordError] {
         let source = self.0.source.as_deref().map(|source| source as &dyn StdError);
         source.and_then(|source| source.downcast_ref::<RecordErrors>()).map_or(&[], |errors| &errors.0)
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_record_is_named_and_all_are_listed() {
+    fn message_names_first_invalid_record_and_accessor_lists_all() {
         let error = |count: usize| {
             let error = Error::new(ErrorKind::InvalidRecord { reason: "why" });
             error.of_records((3..3 + count).map(|index| (index, "no key")))
         };
-        assert_eq!(error(1).to_string(), "the topic refuses the record: why: record 3: no key");
-        assert_eq!(error(3).to_string(), "the topic refuses the record: why: record 3: no key, and 2 others");
+        assert_eq!(error(1).to_string(), "the topic rejected the record: why: record 3: no key");
+        assert_eq!(error(3).to_string(), "the topic rejected the record: why: record 3: no key, and 2 others");
         assert_eq!(error(3).clone().record_errors()[2], RecordError { index: 5, reason: "no key" });
         assert_eq!(Error::new(ErrorKind::Closed).record_errors(), []);
     }

@@ -1,11 +1,11 @@
-//! A record that was read, and owns what it is made of.
+//! An owned version of a consumed record.
 
 use std::fmt;
 
 use super::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-/// A record that a consumer has read and that owns its parts, for interceptors to change and for applications to keep.
-/// [`ProducerRecord::forward`](crate::ProducerRecord::forward) makes one to be sent of it.
+/// A consumed record that owns its data, so that interceptors can change it and applications can store it. Use
+/// [`ProducerRecord::forward`](crate::ProducerRecord::forward) to send it to another topic.
 ///
 /// ```
 /// use thalweg::{ConsumedRecord, TopicPartition};
@@ -17,9 +17,9 @@ use super::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumedRecord {
-    /// Where it was read.
+    /// The partition that the record was read from.
     pub partition: TopicPartition,
-    /// Its number within the partition.
+    /// The record's offset.
     pub offset: Offset,
     /// Milliseconds since the epoch; [`NO_TIMESTAMP`], which is -1, if it has none.
     pub timestamp: Timestamp,
@@ -32,13 +32,13 @@ pub struct ConsumedRecord {
 }
 
 impl ConsumedRecord {
-    /// A record that has only its place.
+    /// Creates a record without a timestamp, key, value or headers.
     pub fn new(partition: TopicPartition, offset: Offset) -> Self {
         ConsumedRecord { partition, offset, timestamp: NO_TIMESTAMP, key: None, value: None, headers: Vec::new() }
     }
 }
 
-/// Says how long keys and values are, not what is in them: it is a part of errors, and these end up in logs.
+/// Prints only the lengths of the key and value, because the record is part of errors, and errors end up in logs.
 impl fmt::Debug for ConsumedRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let len = |part: &Option<Vec<u8>>| part.as_ref().map(Vec::len);
@@ -62,7 +62,7 @@ pub enum RecordPart {
     Value,
 }
 
-/// `key` or `value`.
+/// Prints `key` or `value`.
 impl fmt::Display for RecordPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn debug_does_not_show_what_is_in_a_record() {
+    fn debug_hides_key_value_and_header_contents() {
         let record = ConsumedRecord {
             key: Some(b"secret".to_vec()),
             headers: vec![("secret".to_owned(), None)],

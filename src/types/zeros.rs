@@ -1,8 +1,8 @@
-//! Buffers that grow by zeros.
+//! Zero-filling of buffers that is also fast in debug builds.
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// As `bytes.resize(len, 0)`, which writes byte by byte in a debug build, and then takes longer than what the buffer is for.
+/// Like `bytes.resize(len, 0)`, but fast in debug builds too, where `resize` writes byte by byte.
 pub(crate) fn resize_with_zeros(bytes: &mut Vec<u8>, len: usize) {
     if !cfg!(debug_assertions) {
         return bytes.resize(len, 0);
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_does_what_resize_does() {
+    fn resize_with_zeros_matches_vec_resize() {
         for (from, to) in [(0, 0), (5, 0), (5, 3), (5, 5), (5, 6), (0, 4096), (5, 4102), (5000, 20_000)] {
             let (mut ours, mut theirs) = (vec![7; from], vec![7; from]);
             resize_with_zeros(&mut ours, to);
