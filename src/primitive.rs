@@ -57,18 +57,19 @@ pub(crate) enum Malformed {
     },
 }
 
+/// Writes a noun phrase, which callers embed in a sentence. `dump` prints it too.
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Malformed::UnexpectedEnd { needed, left } => {
-                write!(f, "unexpected end of input: {needed} bytes needed, {left} left")
+                write!(f, "{needed} bytes needed where {left} are left")
             }
-            Malformed::BadLength { len } => write!(f, "invalid length or count {len}"),
-            Malformed::NotUtf8 => f.write_str("a string is not valid UTF-8"),
-            Malformed::BadVarint => f.write_str("a varint has more than 32 bits"),
-            Malformed::TagOrder { tag } => write!(f, "tag {tag} is out of order"),
-            Malformed::BadVersion { version } => write!(f, "invalid version {version}"),
-            Malformed::TrailingBytes { left } => write!(f, "{left} unexpected bytes after the end"),
+            Malformed::BadLength { len } => write!(f, "a length or count of {len}"),
+            Malformed::NotUtf8 => f.write_str("a string that is not UTF-8"),
+            Malformed::BadVarint => f.write_str("a varint of more than 32 bits"),
+            Malformed::TagOrder { tag } => write!(f, "tag {tag} out of order"),
+            Malformed::BadVersion { version } => write!(f, "version {version}"),
+            Malformed::TrailingBytes { left } => write!(f, "{left} bytes after the end"),
         }
     }
 }
@@ -86,7 +87,7 @@ pub(crate) struct TooLong {
 
 impl fmt::Display for TooLong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "length {} exceeds the limit of {}", self.len, self.limit)
+        write!(f, "a length of {} where {} is the limit", self.len, self.limit)
     }
 }
 
@@ -516,11 +517,8 @@ mod tests {
 
     #[test]
     fn error_messages_include_the_sizes() {
-        assert_eq!(
-            Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(),
-            "unexpected end of input: 4 bytes needed, 1 left"
-        );
-        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "length 9 exceeds the limit of 8");
+        assert_eq!(Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(), "4 bytes needed where 1 are left");
+        assert_eq!(TooLong { len: 9, limit: 8 }.to_string(), "a length of 9 where 8 is the limit");
     }
 
     proptest! {

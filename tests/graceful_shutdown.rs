@@ -58,7 +58,7 @@ fn an_error_ends_it_in_order() {
     let broker = Broker::open(dir.path()).unwrap();
     let (status, complaint) = Example::start(dir.path()).end();
     assert_eq!(status.code(), Some(1));
-    assert!(complaint.starts_with("graceful_shutdown: start: ") && complaint.contains("open already"), "{complaint}");
+    assert!(complaint.starts_with("graceful_shutdown: start: ") && complaint.contains("already open"), "{complaint}");
     broker.close().unwrap();
 }
 

@@ -112,7 +112,7 @@ fn a_locked_directory_names_the_process_and_keeps_its_records() {
     bench.run_ok::<&str>(&[]);
     let broker = bench.broker();
     let pid = format!("process {}", std::process::id());
-    assert_complains(&bench.run::<&str>(&[]), 1, &["open already", &pid]);
+    assert_complains(&bench.run::<&str>(&[]), 1, &["already open", &pid]);
     broker.close().unwrap();
     bench.assert_log_is(&[BUNDLED]);
     bench.run_ok::<&str>(&[]);
@@ -197,7 +197,7 @@ fn numbers_of_partitions() {
     assert!(bench.run_ok(&["--partitions", "1"]).contains(", 1 partition, created"));
     let kept = bench.run_ok(&["--partitions", "7"]);
     assert!(kept.contains(", 1 partition, was there; not changed to 7"), "{kept}");
-    assert_complains(&bench.run(&["--partitions", "0"]), 1, &["0 is not a number of partitions"]);
+    assert_complains(&bench.run(&["--partitions", "0"]), 1, &["invalid partition count 0"]);
     bench.assert_log_is(&[BUNDLED, BUNDLED]);
 }
 

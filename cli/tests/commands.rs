@@ -225,7 +225,7 @@ fn queues_are_seen_while_an_application_works_on_them() {
     let peeked = dir.text(&["queue", "peek", "mails", "-n", "1"], b"");
     assert!(peeked.lines().count() == 1 && peeked.starts_with("1\t") && peeked.contains("to: bob"), "{peeked}");
     let (code, text) = dir.complaint(&["queue", "redrive", "mails", "--execute"]);
-    assert!(code == 1 && text.contains("is open already, by process"), "{text}");
+    assert!(code == 1 && text.contains("is already open in process"), "{text}");
     drop(queue);
     broker.close().unwrap();
     assert!(dir.text(&["queue", "redrive", "mails", "--reason", "other"], b"").starts_with("0 dead letters would"));

@@ -427,7 +427,7 @@ mod tests {
             ),
         ] {
             let error = BrokerConfig::from_properties([(key, "1")]).unwrap_err().to_string();
-            assert_eq!(error, format!("{key} is not a setting here: {expected}"));
+            assert_eq!(error, format!("unknown setting {key}: {expected}"));
         }
     }
 

@@ -234,13 +234,13 @@ fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
         ("Durability", "durability"),
         ("message.timestamp.before.max", "message.timestamp.before.max.ms"),
     ] {
-        assert_eq!(refusal(unknown, "1"), format!("{unknown} is not a setting here: the nearest is {near}"));
+        assert_eq!(refusal(unknown, "1"), format!("unknown setting {unknown}: the nearest is {near}"));
     }
     for unlike in ["", "node.id", "log.flush.interval.ms", "schema.registry.url"] {
         let error = refusal(unlike, "1");
-        let expected = "is not a setting here: TopicConfig::to_properties lists those of topics";
-        assert!(error.starts_with(&format!("{unlike} {expected}")), "{error}");
+        let expected = "TopicConfig::to_properties lists those of topics";
+        assert!(error.starts_with(&format!("unknown setting {unlike}: {expected}")), "{error}");
     }
     let error = refusal("store.max.bytes", "1");
-    assert_eq!(error, "store.max.bytes is not a setting here: it is one of brokers, for BrokerConfig");
+    assert_eq!(error, "unknown setting store.max.bytes: it is one of brokers, for BrokerConfig");
 }

@@ -131,7 +131,7 @@ fn a_commit_of_lost_partitions_is_refused() {
     assert_eq!(polled(&mut consumer), 1);
     broker.remove_group_members("g", None).unwrap();
     assert_eq!(polled(&mut consumer), 1, "it is a member again");
-    let lost = "group g refused the commit: the partitions are lost, and others may have them";
+    let lost = "group g rejected the offset commit: the partitions are lost, and others may have them";
     assert_eq!(std::mem::take(&mut *told.lock().unwrap()), [lost; 2]);
     assert_eq!(committed(broker, &[tp(0)]), [None]);
     consumer.close().unwrap();

@@ -115,7 +115,7 @@ fn what_cannot_be_serialized_is_not_sent_and_harms_no_other() {
     ] {
         let error = typed.send(record).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Serialization { .. }), "{error}");
-        let expected = format!("not serialized: the {origin} of a record for topic t: bad is refused");
+        let expected = format!("serialization failed: the {origin} of a record for topic t: bad is refused");
         assert_eq!(error.to_string(), expected);
         assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "bad is refused");
         assert!(!error.is_retriable());

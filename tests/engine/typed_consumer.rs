@@ -137,7 +137,7 @@ fn a_record_that_cannot_be_read_comes_after_those_before_it_and_again_until_it_i
         assert_eq!(refused(&mut consumer), (RecordPart::Value, 4, b"panic".to_vec()));
     }
     let panicked = poll(&mut consumer).unwrap_err();
-    let expected = "the value of the record at offset 4 cannot be deserialized (to go on, seek to 5), partition t-0: \
+    let expected = "the value of the record at offset 4 cannot be deserialized (to skip it, seek to 5), partition t-0: \
                     the deserializer panicked: on purpose, at byte 0";
     assert_eq!(panicked.to_string(), expected);
     assert!(!panicked.is_retriable() && !format!("{panicked:?}").contains("[112, "), "{panicked:?}");
