@@ -5,7 +5,8 @@ use std::fmt;
 use rdkafka::config::ClientConfig;
 use uuid::Uuid;
 
-use super::link::{Admin, Failure};
+use super::admin::{Admin};
+use super::failure::{Failure};
 use super::reader::KafkaReader;
 use super::threads::{Alarms, Worker};
 use super::writer::KafkaWriter;
@@ -105,7 +106,7 @@ impl Cluster {
     /// [`Cluster`](ErrorKind::Cluster) if nobody answers, or refuses.
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
-        super::config::check_addresses(&properties)?;
+        super::admin::check_addresses(&properties)?;
         let admin = Admin::connect(&properties).map_err(Failure::into_error)?;
         admin.topics().map_err(Failure::into_error)?;
         Ok(Cluster(Arc::new(Connection {

@@ -3,20 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::admin::{FIXED, check_addresses};
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
-
-/// Settings of librdkafka on which exactly-once delivery rests, with their values. It sees to `acks` and `enable.idempotence` itself.
-pub(super) const FIXED: [(&str, &str); 5] = [
-    ("auto.offset.reset", "error"),
-    ("enable.auto.commit", "false"),
-    ("enable.partition.eof", "true"),
-    ("group.id", "thalweg-mirror"),
-    ("isolation.level", "read_committed"),
-];
 
 type Rename = dyn Fn(&str) -> String + Send + Sync;
 
@@ -169,19 +161,6 @@ impl MirrorConfig {
         }
         self.pattern().map(drop)
     }
-}
-
-/// Refuses what can be no `bootstrap.servers`.
-pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
-    let is_address = |address: &str| {
-        let port = address.trim().rsplit_once(':').filter(|(host, _)| !host.is_empty());
-        port.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| 0 < port))
-    };
-    let mut servers = properties.iter().filter(|(key, _)| key == "bootstrap.servers");
-    if servers.all(|(_, value)| value.split(',').all(is_address)) {
-        return Ok(());
-    }
-    Err(Error::illegal_argument("the address of a cluster is HOST:PORT, or several of them with commas in between"))
 }
 
 impl fmt::Debug for MirrorConfig {

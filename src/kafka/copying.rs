@@ -10,13 +10,14 @@ use std::time::Duration;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Message};
-use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
+use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::corruption::is_unreadable;
 use super::headers::headers_of;
-use super::link::{ANSWER_MAX, Admin, CATCH_UP, Failure, Outcome, cluster_error};
+use super::admin::{ANSWER_MAX, Admin, CATCH_UP};
+use super::failure::{Failure, Outcome, cluster_error};
 use super::threads::ask_until;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
@@ -207,7 +208,7 @@ impl<'a> Copying<'a> {
         let mut all = TopicPartitionList::new();
         for name in partitions {
             let next = self.copies.get(name).map_or(0, |copy| copy.next);
-            all.add_partition_offset(name.topic(), name.partition(), At::Offset(next)).map_err(failed)?;
+            all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::Offset(next)).map_err(failed)?;
         }
         self.cluster.reader.assign(&all).map_err(failed)
     }
@@ -221,7 +222,7 @@ impl<'a> Copying<'a> {
         let (cluster, mut all) = (&self.cluster, TopicPartitionList::new());
         let failed = |error: KafkaError| cluster.failed("ask for the ends of the partitions", &error);
         for name in self.copies.keys() {
-            all.add_partition_offset(name.topic(), name.partition(), At::End).map_err(failed)?;
+            all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::End).map_err(failed)?;
         }
         let ends = cluster.reader.offsets_for_times(all, ANSWER_MAX).map_err(failed)?.to_topic_map();
         let positions = cluster.reader.position().map_err(failed)?.to_topic_map(); // behind markers, unlike `next`

@@ -5,9 +5,10 @@
 
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
+use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
-use super::link::{ANSWER_MAX, Admin, Failure, Outcome, cluster_error};
+use super::admin::{ANSWER_MAX, Admin};
+use super::failure::{Failure, Outcome, cluster_error};
 use crate::error::{Error, ErrorKind};
 use crate::types::{Offset, TopicPartition};
 
@@ -33,7 +34,7 @@ impl Admin {
     pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Option<Error>> {
         let failed = |error: KafkaError| self.failed("check a batch", &error);
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(partition.topic(), partition.partition(), At::Offset(offset)).map_err(failed)?;
+        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
         self.reader.assign(&list).map_err(failed)?;
         let found = match self.reader.poll(ANSWER_MAX) {
             None => Err(Failure::Passing(cluster_error("no response while it checks a batch", true))),

@@ -6,12 +6,14 @@
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
-use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
+use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::copying::Copying;
-use super::link::{ANSWER_MAX, Admin, Failure, Link, Outcome, cluster_error, reading};
+use super::admin::{ANSWER_MAX, Admin, reading};
+use super::failure::{Failure, Outcome, cluster_error};
+use super::link::{Link};
 use super::source::{Part, Source};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
@@ -52,13 +54,13 @@ pub(super) fn to_cluster(
             };
             let number = offset.partition.partition();
             let at = if is_compacted(engine, &offset.partition) {
-                At::Beginning
+                KafkaOffset::Beginning
             } else {
                 let left =
                     left_here(&part.partition, committed.offset(), part.handed_over).map_err(Failure::Lasting)?;
                 finished.extend(left.is_empty().then_some(part));
                 let at = offset_from_end(cluster, &part.target, number, &left)?;
-                At::Offset(at.ok_or_else(|| differs(name, &offset.partition))?)
+                KafkaOffset::Offset(at.ok_or_else(|| differs(name, &offset.partition))?)
             };
             places.add_partition_offset(&part.target, number, at).map_err(refused)?;
         }
@@ -67,9 +69,9 @@ pub(super) fn to_cluster(
         }
         let committer: BaseConsumer = reading(&config.properties).set("group.id", name).create().map_err(refused)?;
         for mut place in places.elements() {
-            if place.offset() == At::Beginning {
+            if place.offset() == KafkaOffset::Beginning {
                 let ends = committer.fetch_watermarks(place.topic(), place.partition(), ANSWER_MAX).map_err(refused)?;
-                place.set_offset(At::Offset(ends.0)).map_err(refused)?;
+                place.set_offset(KafkaOffset::Offset(ends.0)).map_err(refused)?;
             }
         }
         let mut asked = TopicPartitionList::new();
@@ -153,7 +155,7 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
         for (there, here, next) in copying.places() {
             let Some(known) = committed.find_partition(there.topic(), there.partition()) else { continue };
             known.error().map_err(failed)?;
-            let At::Offset(at) = known.offset() else { continue };
+            let KafkaOffset::Offset(at) = known.offset() else { continue };
             let place = if is_compacted(engine, here.name()) {
                 here.log_start().map_err(Failure::Lasting)?
             } else {
@@ -236,7 +238,7 @@ fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> O
 fn left_there(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome<Vec<(Offset, u32)>> {
     let failed = |error: KafkaError| cluster.failed("read a partition", &error);
     let mut wanted = TopicPartitionList::new();
-    wanted.add_partition_offset(partition.topic(), partition.partition(), At::Offset(from)).map_err(failed)?;
+    wanted.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(from)).map_err(failed)?;
     cluster.reader.assign(&wanted).map_err(failed)?;
     let mut found = Vec::new();
     loop {

@@ -9,11 +9,13 @@
 //! is aborted by that, reads how far it has come, and goes on there. Only when the cluster refuses records as such does the same
 //! session take its transaction back, and send fewer of them.
 
+mod admin;
 mod backlog;
 mod cluster;
 mod config;
 mod copying;
 mod corruption;
+mod failure;
 #[allow(unsafe_code, reason = "one call of librdkafka, with the proof beside it")]
 mod flush;
 mod groups;

@@ -12,13 +12,14 @@ use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, RebalanceProtocol};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Headers, Message};
-use rdkafka::topic_partition_list::{Offset as At, TopicPartitionList};
+use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
 use super::cluster::{Connection, NoSchemas};
 use super::corruption::is_unreadable;
-use super::link::{ANSWER_MAX, Failure, cluster_error, wrong};
+use super::admin::{ANSWER_MAX};
+use super::failure::{Failure, cluster_error, wrong};
 use super::refusal::{general_error, group_error, is_moving};
 use super::threads::{Worker, ask_until};
 use crate::client::{ClusterMember, OffsetAndMetadata};
@@ -222,7 +223,7 @@ fn list_at<'a>(partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)
     let mut all = TopicPartitionList::new();
     for (name, offset) in partitions {
         check_topic_name(name.topic())?;
-        let added = all.add_partition_offset(name.topic(), name.partition(), At::from_raw(*offset));
+        let added = all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::from_raw(*offset));
         added.map_err(|error| general_error("read", &error))?;
     }
     Ok(all)
@@ -387,7 +388,7 @@ impl Reader for KafkaReader {
         let answer = |name: &TopicPartition| {
             let part = found.find_partition(name.topic(), name.partition())?;
             match part.offset() {
-                At::Offset(offset) => Some(OffsetAndMetadata::new(offset).with_metadata(part.metadata())),
+                KafkaOffset::Offset(offset) => Some(OffsetAndMetadata::new(offset).with_metadata(part.metadata())),
                 _ => None,
             }
         };
@@ -435,7 +436,7 @@ impl Reader for KafkaReader {
                     Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }))
                 }
                 Err(error) => Err(self.failed("look for offsets", &error).in_partition(name)),
-                Ok(()) => Ok(if let At::Offset(offset) = part.offset() { Some(offset) } else { None }),
+                Ok(()) => Ok(if let KafkaOffset::Offset(offset) = part.offset() { Some(offset) } else { None }),
             }
         };
         times.iter().map(answer).collect()
@@ -510,7 +511,7 @@ pub(super) fn list_to_commit(offsets: &[(TopicPartition, OffsetAndMetadata)]) ->
         }
         if let Some(mut part) = all.find_partition(name.topic(), name.partition()) {
             part.set_metadata(offset.metadata());
-            let _ = part.set_offset(At::Offset(offset.offset())); // it is not negative
+            let _ = part.set_offset(KafkaOffset::Offset(offset.offset())); // it is not negative
         }
     }
     Ok(all)

@@ -2,7 +2,7 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::link::{Failure, cluster_error};
+use super::failure::{Failure, cluster_error};
 use crate::error::{Error, ErrorKind};
 use crate::producer::Step;
 use crate::types::TopicPartition;
@@ -115,5 +115,5 @@ pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) ->
 
 /// The error of another request.
 pub(super) fn general_error(what: &str, error: &KafkaError) -> Error {
-    super::link::judge(what, error, None).into_error()
+    super::failure::judge(what, error, None).into_error()
 }

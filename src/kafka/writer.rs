@@ -10,7 +10,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, Pur
 
 use super::cluster::{Connection, NoSchemas};
 use super::flush::flush;
-use super::link::{Failure, wrong};
+use super::failure::{Failure, wrong};
 use super::reader::list_to_commit;
 use super::refusal::{record_error, transaction_error};
 use super::threads::keep_looking;
