@@ -14,7 +14,7 @@ use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::failure::{Failure, Outcome, cluster_error, judge, wrong};
-use super::refusal::is_moving;
+use super::error_mapping::is_moving;
 use super::threads::ask_until;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};

@@ -1,36 +1,22 @@
-//! A Kafka cluster beside the data directory. Needs the feature `kafka`.
+//! Clients for a Kafka cluster, and replication to and from one. Requires the feature `kafka`.
 //!
-//! A [`Mirror`] hands the records of local topics over to a cluster, each once, or keeps topics of a cluster as local copies:
-//! [`Broker::mirror`](crate::Broker::mirror).
-//! [`manual::cluster`](crate::manual::cluster) explains it.
+//! - A [`Cluster`] creates producers and consumers that work on a Kafka cluster instead of a data directory.
+//! - A [`Mirror`] replicates local topics to a cluster exactly once, or keeps local copies of a cluster's topics. Create one with
+//!   [`Broker::mirror`](crate::Broker::mirror).
 //!
-//! How that is exact: records go out in transactions, and each transaction also writes how far the mirror has come into a topic of
-//! its own on the cluster. Whatever fails, a new session begins as after a crash: it fences the former one, whose open transaction
-//! is aborted by that, reads how far it has come, and goes on there. Only when the cluster refuses records as such does the same
-//! session take its transaction back, and send fewer of them.
+//! [`manual::cluster`](crate::manual::cluster) explains both.
 
 mod admin;
-mod backlog;
-mod cluster;
-mod config;
-mod copying;
+mod client;
 mod corruption;
+mod error_mapping;
 mod failure;
-#[allow(unsafe_code, reason = "one call of librdkafka, with the proof beside it")]
+#[allow(unsafe_code, reason = "one FFI call into librdkafka, with a SAFETY comment")]
 mod flush;
-mod groups;
-#[allow(unsafe_code, reason = "two calls of librdkafka, with the proof beside them")]
+#[allow(unsafe_code, reason = "two FFI calls into librdkafka, with SAFETY comments")]
 mod headers;
-mod link;
 mod mirror;
-mod reader;
-mod refusal;
-mod refused;
-mod source;
-mod space;
 mod threads;
-mod writer;
 
-pub use cluster::{Cluster, ClusterConfig};
-pub use config::MirrorConfig;
-pub use mirror::{Mirror, MirrorStats};
+pub use client::{Cluster, ClusterConfig};
+pub use mirror::{Mirror, MirrorConfig, MirrorStats};

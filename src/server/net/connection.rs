@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::frames::Frames;
 use super::memory::{FREE, Memory, Portion};
 use super::socket::{self, Socket};
-use crate::server::calls::{self, Login, Underway};
+use crate::server::handlers::{self, Login, Underway};
 use crate::server::client::Client;
 use crate::server::protocol::{Answer, Api, Call, Closing};
 use crate::sync::Arc;
@@ -52,7 +52,7 @@ impl<'m, S: Socket> Connection<'m, S> {
             while self.begin_next().await? {
                 since = Instant::now();
             }
-            if is_over && (self.underway.is_empty() || calls::waits_for_others(self.api)) {
+            if is_over && (self.underway.is_empty() || handlers::waits_for_others(self.api)) {
                 return Ok(());
             }
             let (reads, was_within_request) = (self.reads(), self.frames.is_within_request());
@@ -128,10 +128,10 @@ impl<'m, S: Socket> Connection<'m, S> {
             self.frames.pop();
             Box::pin(self.log_in(&call, body)).await?;
         } else {
-            let underway = calls::begin(&self.client, call, &mut frame[at..]).await?;
+            let underway = handlers::begin(&self.client, call, &mut frame[at..]).await?;
             let portion = self.frames.pop();
             self.underway
-                .push_back((underway, if calls::waits_for_others(self.api) { Portion::default() } else { portion }));
+                .push_back((underway, if handlers::waits_for_others(self.api) { Portion::default() } else { portion }));
         }
         Ok(true)
     }

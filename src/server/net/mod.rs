@@ -5,7 +5,7 @@ mod frames;
 mod listener;
 mod memory;
 mod network;
-mod places;
+mod connection_limits;
 mod socket;
 
 pub(super) use listener::Listener;

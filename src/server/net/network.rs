@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::Connection;
 use super::listener::{Listener, Security};
 use super::memory::Memory;
-use super::places::{Place, Places};
+use super::connection_limits::{Place, Places};
 use crate::error::Error;
 use crate::server::access::{ANONYMOUS, Chain, explain, principal_of};
-use crate::server::calls::Login;
+use crate::server::handlers::Login;
 use crate::server::client::{Address, Client, Node};
 use crate::server::protocol::Closing;
-use crate::server::seldom::Seldom;
+use crate::server::log_rate_limiter::Seldom;
 use crate::sync::Arc;
 
 /// Time after an error of the system at which a connection is accepted again.

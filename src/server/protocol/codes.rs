@@ -6,7 +6,7 @@ use super::messages::{ErrorCode, KafkaString, text};
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
 use crate::primitive::{Malformed, TooLong};
-use crate::server::seldom::Seldom;
+use crate::server::log_rate_limiter::Seldom;
 
 /// Most characters of a message: it can repeat what the client has sent.
 const MESSAGE_MAX: usize = 1000;

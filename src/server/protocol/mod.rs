@@ -1,13 +1,13 @@
 //! Requests and answers as bytes. A library encodes the messages; own code has the headers, and the two that carry records.
 
-mod answer;
-mod call;
+mod response;
+mod request_header;
 mod codes;
 mod messages;
 mod produce_request;
 
-pub(super) use answer::{Answer, Writing};
-pub(super) use call::{Call, THINGS_MAX, check_count, distinct};
+pub(super) use response::{Answer, Writing};
+pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};
 pub(super) use codes::{Closing, Refused};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
 pub(super) use produce_request::ProduceRequest;

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::call::{Call, check_count};
+use super::request_header::{Call, check_count};
 use super::codes::Closing;
 use crate::primitive::Reader;
 

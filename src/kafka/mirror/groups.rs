@@ -10,10 +10,10 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
-use super::copying::Copying;
-use super::admin::{ANSWER_MAX, Admin, reading};
-use super::failure::{Failure, Outcome, cluster_error};
-use super::link::{Link};
+use super::inbound::Copying;
+use crate::kafka::admin::{ANSWER_MAX, Admin, reading};
+use crate::kafka::failure::{Failure, Outcome, cluster_error};
+use super::session::{Link};
 use super::source::{Part, Source};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;

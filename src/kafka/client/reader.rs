@@ -17,11 +17,11 @@ use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
 use super::cluster::{Connection, NoSchemas};
-use super::corruption::is_unreadable;
-use super::admin::{ANSWER_MAX};
-use super::failure::{Failure, cluster_error, wrong};
-use super::refusal::{general_error, group_error, is_moving};
-use super::threads::{Worker, ask_until};
+use crate::kafka::corruption::is_unreadable;
+use crate::kafka::admin::{ANSWER_MAX};
+use crate::kafka::failure::{Failure, cluster_error, wrong};
+use crate::kafka::error_mapping::{general_error, group_error, is_moving};
+use crate::kafka::threads::{Worker, ask_until};
 use crate::client::{ClusterMember, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};

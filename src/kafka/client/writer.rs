@@ -9,11 +9,11 @@ use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 
 use super::cluster::{Connection, NoSchemas};
-use super::flush::flush;
-use super::failure::{Failure, wrong};
+use crate::kafka::flush::flush;
+use crate::kafka::failure::{Failure, wrong};
 use super::reader::list_to_commit;
-use super::refusal::{record_error, transaction_error};
-use super::threads::keep_looking;
+use crate::kafka::error_mapping::{record_error, transaction_error};
+use crate::kafka::threads::keep_looking;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;

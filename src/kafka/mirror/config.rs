@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::admin::{FIXED, check_addresses};
+use crate::kafka::admin::{FIXED, check_addresses};
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};

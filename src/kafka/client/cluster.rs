@@ -5,10 +5,10 @@ use std::fmt;
 use rdkafka::config::ClientConfig;
 use uuid::Uuid;
 
-use super::admin::{Admin};
-use super::failure::{Failure};
+use crate::kafka::admin::{Admin};
+use crate::kafka::failure::{Failure};
 use super::reader::KafkaReader;
-use super::threads::{Alarms, Worker};
+use crate::kafka::threads::{Alarms, Worker};
 use super::writer::KafkaWriter;
 #[cfg(doc)]
 use crate::broker::Broker;
@@ -106,7 +106,7 @@ impl Cluster {
     /// [`Cluster`](ErrorKind::Cluster) if nobody answers, or refuses.
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
-        super::admin::check_addresses(&properties)?;
+        crate::kafka::admin::check_addresses(&properties)?;
         let admin = Admin::connect(&properties).map_err(Failure::into_error)?;
         admin.topics().map_err(Failure::into_error)?;
         Ok(Cluster(Arc::new(Connection {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::backlog::{Backlog, time_at};
 use super::config::MirrorConfig;
-use super::copying::is_copy_of;
-use super::admin::{Admin};
-use super::failure::{Failure, Outcome, cluster_error};
-use super::refused::BATCH_BYTES;
+use super::inbound::is_copy_of;
+use crate::kafka::admin::{Admin};
+use crate::kafka::failure::{Failure, Outcome, cluster_error};
+use super::rejected::BATCH_BYTES;
 use crate::broker::Engine;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::backlog::{Backlog, time_at};
 use super::config::MirrorConfig;
-use super::copying::Copying;
+use super::inbound::Copying;
 use super::groups;
-use super::failure::{Failure, Fault, Outcome, Refused, cluster_error, is_silence};
-use super::link::{Link};
-use super::refused::{Refusals, put_aside};
+use crate::kafka::failure::{Failure, Fault, Outcome, Refused, cluster_error, is_silence};
+use super::session::{Link};
+use super::rejected::{Refusals, put_aside};
 use super::source::{Mark, Source, WAIT};
-use super::space;
+use super::retention;
 use crate::broker::{Broker, Engine, MirrorCounts};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Fetched;
@@ -331,7 +331,7 @@ impl Mirror {
     fn follow_topics(&self) -> Outcome<()> {
         if self.holds() {
             // A topic can be deleted meanwhile, and a full disk gets room only if the mirror goes on.
-            let held = space::hold(&self.engine, &self.config);
+            let held = retention::hold(&self.engine, &self.config);
             held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }
         let mut backlog = self.backlog.lock();
@@ -342,7 +342,7 @@ impl Mirror {
 
     fn free(&self, source: &Source) -> Result<()> {
         if self.holds() {
-            let holders = space::free(&self.engine, source, self.backlog.lock().group())?;
+            let holders = retention::free(&self.engine, source, self.backlog.lock().group())?;
             self.note(|stats| stats.held_by = holders);
         }
         Ok(())

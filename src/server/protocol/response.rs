@@ -5,7 +5,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::call::Call;
+use super::request_header::Call;
 use super::codes::Closing;
 use super::messages::{Api, ResponseBody};
 use crate::log::{Fetched, InFile};
