@@ -5,6 +5,7 @@
 mod released;
 
 use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -304,4 +305,41 @@ fn an_interrupt_ends_it_in_order() {
     drop(stdin); // which was open all the time
     assert!(dir.text(&["log", "verify"], b"").starts_with("closed in order"));
     assert_eq!(dir.text(&["consume", "t"], b""), "1\n2\n");
+}
+
+#[test]
+fn the_commands_check_connects_to_the_address_that_clients_are_told() {
+    let check = |advertised: &str| {
+        let arguments = ["serve", "--temporary", "--check", "--listen", "127.0.0.1:0", "--advertise", advertised];
+        let output = Command::new(env!("CARGO_BIN_EXE_thalweg")).args(arguments).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (succeeds, text) = check("127.0.0.1:0");
+    assert!(succeeds && text.contains("can be reached"), "{text}");
+    // The client's end of a connection keeps a port at which nobody listens.
+    let server = thalweg::testing::server().unwrap();
+    let connection = TcpStream::connect(server.bootstrap_servers()).unwrap();
+    let (succeeds, text) = check(&connection.local_addr().unwrap().to_string());
+    assert!(!succeeds && text.contains("see --advertise"), "{text}");
+}
+
+#[test]
+fn the_command_says_what_is_wrong_with_its_arguments() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = dir.path().join("rules");
+    std::fs::write(&rules, "deny * read topic secret.*\n").unwrap();
+    for (arguments, expected) in [
+        (&["--json"][..], "{\"reached\":\"127.0.0.1:"),
+        (&["-X", "num.partition=3"], "num.partitions"),
+        (&["-X", "max.connections="], "max.connections cannot be empty"),
+        (&["--client-ca", "ca.pem"], "--certificate"),
+        (&["-d", "elsewhere"], "ignores elsewhere"),
+        (&["--acl", rules.to_str().unwrap()], "no regular expression"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        command.args(["serve", "--temporary", "--check", "--listen", "127.0.0.1:0"]);
+        let output = command.args(arguments).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(expected) && !text.contains('\u{1b}'), "{text}");
+    }
 }

@@ -13,8 +13,8 @@ use rdkafka::metadata::{Metadata, MetadataTopic};
 use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
-use super::failure::{Failure, Outcome, cluster_error, judge, wrong};
 use super::error_mapping::is_moving;
+use super::failure::{Failure, Outcome, cluster_error, judge, wrong};
 use super::threads::ask_until;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
@@ -208,7 +208,8 @@ impl Admin {
     pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Timestamp> {
         let failed = |error: KafkaError| self.failed("read a record", &error);
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
+        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
+            .map_err(failed)?;
         self.reader.assign(&list).map_err(failed)?;
         let found = match self.reader.poll(ANSWER_MAX) {
             Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),

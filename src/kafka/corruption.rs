@@ -34,7 +34,8 @@ impl Admin {
     pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Option<Error>> {
         let failed = |error: KafkaError| self.failed("check a batch", &error);
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
+        list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
+            .map_err(failed)?;
         self.reader.assign(&list).map_err(failed)?;
         let found = match self.reader.poll(ANSWER_MAX) {
             None => Err(Failure::Passing(cluster_error("no response while it checks a batch", true))),

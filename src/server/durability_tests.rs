@@ -1,4 +1,4 @@
-//! What a client is told while the disk is slow. The other tests of the server are in `cli/tests/server`.
+//! What a client is told while the disk is slow. The other tests of the server are in `tests/server`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -7,13 +7,13 @@
 // has the sockets. Each connection is a task. The server stores nothing: all that survives is the broker's.
 
 mod access;
-mod handlers;
 mod client;
 #[cfg(test)]
 mod durability_tests;
+mod handlers;
+mod log_rate_limiter;
 mod net;
 mod protocol;
-mod log_rate_limiter;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod server;
 mod threads;

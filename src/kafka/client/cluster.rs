@@ -5,16 +5,16 @@ use std::fmt;
 use rdkafka::config::ClientConfig;
 use uuid::Uuid;
 
-use crate::kafka::admin::{Admin};
-use crate::kafka::failure::{Failure};
 use super::reader::KafkaReader;
-use crate::kafka::threads::{Alarms, Worker};
 use super::writer::KafkaWriter;
 #[cfg(doc)]
 use crate::broker::Broker;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::admin::Admin;
+use crate::kafka::failure::Failure;
+use crate::kafka::threads::{Alarms, Worker};
 use crate::producer::Producer;
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::kafka::admin::{FIXED, check_addresses};
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::admin::{FIXED, check_addresses};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
 

@@ -11,14 +11,14 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::inbound::Copying;
-use crate::kafka::admin::{ANSWER_MAX, Admin, reading};
-use crate::kafka::failure::{Failure, Outcome, cluster_error};
-use super::session::{Link};
+use super::session::Link;
 use super::source::{Part, Source};
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::config::IsolationLevel;
 use crate::error::Result;
+use crate::kafka::admin::{ANSWER_MAX, Admin, reading};
+use crate::kafka::failure::{Failure, Outcome, cluster_error};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 

@@ -14,16 +14,16 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
-use crate::kafka::corruption::is_unreadable;
-use crate::kafka::headers::headers_of;
-use crate::kafka::admin::{ANSWER_MAX, Admin, CATCH_UP};
-use crate::kafka::failure::{Failure, Outcome, cluster_error};
-use crate::kafka::threads::ask_until;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::admin::{ANSWER_MAX, Admin, CATCH_UP};
+use crate::kafka::corruption::is_unreadable;
+use crate::kafka::failure::{Failure, Outcome, cluster_error};
+use crate::kafka::headers::headers_of;
+use crate::kafka::threads::ask_until;
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
@@ -229,7 +229,8 @@ impl<'a> Copying<'a> {
         let (mut count, mut oldest) = (0, None);
         for (name, copy) in &mut self.copies {
             let key = (name.topic().to_owned(), name.partition());
-            let offset = |list: &HashMap<_, KafkaOffset>| list.get(&key).and_then(|at| at.to_raw()).filter(|at| 0 <= *at);
+            let offset =
+                |list: &HashMap<_, KafkaOffset>| list.get(&key).and_then(|at| at.to_raw()).filter(|at| 0 <= *at);
             copy.end = offset(&ends).unwrap_or(Offset::MAX);
             let place = offset(&positions).unwrap_or(0).max(copy.next);
             let left = offset(&ends).map_or(0, |end| (end - place).max(0).unsigned_abs());

@@ -11,15 +11,15 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, PurgeConfig};
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use uuid::Uuid;
 
-use crate::kafka::admin::{ANSWER_MAX, Admin, Reports};
 use super::backlog::OWN_PREFIX;
 use super::config::MirrorConfig;
 use super::inbound::PLACE;
+use crate::clock::{Clock, SystemClock};
+use crate::config::{CleanupPolicy, TopicConfig};
+use crate::kafka::admin::{ANSWER_MAX, Admin, Reports};
 use crate::kafka::failure::{Failure, Fault, Outcome, Refused, SILENCE, TAKEN_OVER, cluster_error, judge, wrong};
 use crate::kafka::flush::flush;
 use crate::kafka::threads::ask_until;
-use crate::clock::{Clock, SystemClock};
-use crate::config::{CleanupPolicy, TopicConfig};
 use crate::record::Record;
 use crate::types::NO_TIMESTAMP;
 

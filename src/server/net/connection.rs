@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::frames::Frames;
 use super::memory::{FREE, Memory, Portion};
 use super::socket::{self, Socket};
-use crate::server::handlers::{self, Login, Underway};
 use crate::server::client::Client;
+use crate::server::handlers::{self, Login, Underway};
 use crate::server::protocol::{Answer, Api, Call, Closing};
 use crate::sync::Arc;
 

@@ -9,15 +9,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::Connection;
+use super::connection_limits::{Place, Places};
 use super::listener::{Listener, Security};
 use super::memory::Memory;
-use super::connection_limits::{Place, Places};
 use crate::error::Error;
 use crate::server::access::{ANONYMOUS, Chain, explain, principal_of};
-use crate::server::handlers::Login;
 use crate::server::client::{Address, Client, Node};
-use crate::server::protocol::Closing;
+use crate::server::handlers::Login;
 use crate::server::log_rate_limiter::Seldom;
+use crate::server::protocol::Closing;
 use crate::sync::Arc;
 
 /// Time after an error of the system at which a connection is accepted again.

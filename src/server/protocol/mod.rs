@@ -1,16 +1,16 @@
 //! Requests and answers as bytes. A library encodes the messages; own code has the headers, and the two that carry records.
 
-mod response;
-mod request_header;
 mod codes;
 mod messages;
 mod produce_request;
+mod request_header;
+mod response;
 
-pub(super) use response::{Answer, Writing};
-pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};
 pub(super) use codes::{Closing, Refused};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
 pub(super) use produce_request::ProduceRequest;
+pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};
+pub(super) use response::{Answer, Writing};
 
 /// Decodes a request. Where the server has its own decoder, the library has to find the same. For the fuzzer.
 #[cfg(feature = "_fuzzing")]

@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use super::request_header::{Call, check_count};
 use super::codes::Closing;
+use super::request_header::{Call, check_count};
 use crate::primitive::Reader;
 
 #[derive(Debug)]

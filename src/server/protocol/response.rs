@@ -5,9 +5,9 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::request_header::Call;
 use super::codes::Closing;
 use super::messages::{Api, ResponseBody};
+use super::request_header::Call;
 use crate::log::{Fetched, InFile};
 use crate::primitive::{Encoding, Writer};
 

@@ -566,7 +566,7 @@ fn a_copy_is_handed_on_but_not_back() {
 
 /// The exit code of `thalweg mirror --once`, its output and its errors.
 fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
-    let output = crate::command(dir.path(), arguments).output().unwrap();
+    let output = super::command(dir.path(), arguments).output().unwrap();
     let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     (output.status.code().unwrap(), out, errors)
 }

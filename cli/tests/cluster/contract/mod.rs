@@ -1,22 +1,20 @@
 //! What a program may count on, whether its producers and consumers come from a broker in its own process or from a Kafka cluster:
 //! each test of `promises` runs on both. Needs what `tests/kafka/README.md` says for the second.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 #![expect(clippy::print_stdout, reason = "a test says when it is skipped, and where it is")]
 
-#[path = "../kafka/mod.rs"]
-mod kafka;
+mod checks;
 mod on_server;
-mod promises;
 mod store;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kafka::Kafka;
-use promises::PROMISES;
+use checks::PROMISES;
 use store::Store;
 use thalweg::Broker;
 use thalweg::kafka::Cluster;
+
+use crate::kafka::Kafka;
 
 #[test]
 fn a_broker_in_this_process_keeps_them() {

@@ -30,7 +30,7 @@ fn setting(wire: &mut Wire, group: &str, key: &str) -> String {
 fn stored_settings_of_share_groups_still_apply() {
     for name in ["closed", "killed"] {
         let dir = tempfile::tempdir().unwrap();
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/thalweg-3c85d3d");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d");
         copy(&fixtures.join(name).join("data"), dir.path());
         let broker = Broker::open(dir.path()).unwrap();
         let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();

@@ -12,7 +12,7 @@ use thalweg::{
     RecordPart, TopicPartition, typed,
 };
 
-use crate::store::{Store, group};
+use super::store::{Store, group};
 
 /// What is promised, and what tries it.
 type Promise = (&'static str, fn(&Store));

@@ -7,8 +7,8 @@ use thalweg::kafka::Cluster;
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, Consumer, ConsumerConfig, TopicConfig, TopicPartition};
 
+use super::store::group;
 use crate::kafka::relay::{Lost, Relay};
-use crate::store::group;
 
 #[test]
 fn a_topic_whose_settings_cannot_be_read_is_listed_with_defaults() {

@@ -1,18 +1,15 @@
 //! `thalweg mirror`, and the library's mirror behind it, with a real Kafka on loopback: see `tests/kafka/README.md`.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-
-mod kafka;
-#[path = "mirror/on_server.rs"]
 mod on_server;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use kafka::{Kafka, Seen};
 use thalweg::kafka::{Cluster, Mirror, MirrorConfig};
 use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+
+use crate::kafka::{Kafka, Seen};
 
 fn mirror(data: &Path, kafka: &str, arguments: &[&str]) -> Command {
     command(data, &[&["--to", kafka], arguments].concat())

@@ -558,7 +558,7 @@ fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
     let server = with_records(6);
     let jobs = local(server.broker(), ShareConsumerConfig::new());
     let held = jobs.take(PATIENCE).unwrap().unwrap();
-    let kafka = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kafka");
+    let kafka = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka");
     let mut java = std::process::Command::new(kafka.join("run.sh"));
     let output = java.arg(kafka.join("RemoteShares.java")).arg(server.bootstrap_servers()).output().unwrap();
     let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
