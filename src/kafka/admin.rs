@@ -23,13 +23,14 @@ use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-/// How long one question to the cluster may take. Who waits for longer asks again.
+/// Timeout of a single request to the cluster. Callers that need to wait longer repeat the request.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// For how long an answer is asked for again that a broker gives while it is behind the others.
+/// How long to retry a request whose response may come from a broker with stale metadata.
 pub(super) const CATCH_UP: Duration = Duration::from_secs(2);
 
-/// Settings of librdkafka on which exactly-once delivery rests, with their values. It sees to `acks` and `enable.idempotence` itself.
+/// librdkafka settings that exactly-once delivery depends on, with their required values. librdkafka itself enforces
+/// `acks` and `enable.idempotence`.
 pub(super) const FIXED: [(&str, &str); 5] = [
     ("auto.offset.reset", "error"),
     ("enable.auto.commit", "false"),
@@ -38,26 +39,28 @@ pub(super) const FIXED: [(&str, &str); 5] = [
     ("isolation.level", "read_committed"),
 ];
 
-/// Asks a cluster, and has it make topics. A producer would have them made by looking for them.
+/// A client for metadata, topic administration and single reads. It does not use a producer, whose metadata requests
+/// would auto-create topics.
 pub(super) struct Admin {
     pub(super) reader: BaseConsumer<Reports>,
     admin: AdminClient<DefaultClientContext>,
 }
 
-/// What librdkafka says in between.
+/// A librdkafka client context that collects the errors which arrive through callbacks.
 #[derive(Default)]
 pub(super) struct Reports {
-    /// The number of each record that failed, why, and whether it has a key.
+    /// For each failed record: its index in the transaction, the error code, and whether it has a key.
     pub(super) refused: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
-    /// The last thing that went wrong with a connection, until something works.
+    /// The most recent connection error. It is cleared by a successful metadata request or a new transaction.
     pub(super) said: Mutex<Option<String>>,
-    /// Lines of the log. Each ends a poll as if there were nothing more.
+    /// Number of log lines received. A poll that handles a log line returns `None`, even if more events are queued.
     lines: AtomicU64,
 }
 
 impl ClientContext for Reports {
-    /// `[thrd:host:1/bootstrap]: host:1/bootstrap: Connect to ipv4#127.0.0.1:1 failed: Connection refused (after 0ms in state ..)`:
-    /// what went wrong with a connection is told here in full.
+    /// Extracts connection errors from librdkafka's log, which has their full text. An example of such a line:
+    ///
+    /// `[thrd:host:1/bootstrap]: host:1/bootstrap: Connect to ipv4#127.0.0.1:1 failed: Connection refused (after 0ms in state ..)`
     fn log(&self, level: RDKafkaLogLevel, kind: &str, text: &str) {
         tracing::debug!(?level, "librdkafka: {text}");
         self.lines.fetch_add(1, Ordering::Relaxed);
@@ -93,17 +96,17 @@ impl Reports {
     }
 }
 
-/// The settings of a client that reads what is committed.
+/// Returns the librdkafka configuration for a `read_committed` consumer.
 pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
-    client.set("fetch.wait.max.ms", "10"); // who asks wants to know what is there
+    client.set("fetch.wait.max.ms", "10"); // return available records without waiting for more
     client.set("check.crcs", "true"); // off by default in librdkafka
     properties.iter().for_each(|(key, value)| _ = client.set(key, value));
-    FIXED.iter().for_each(|(key, value)| _ = client.set(*key, *value)); // the others may be meant for an application's clients
+    FIXED.iter().for_each(|(key, value)| _ = client.set(*key, *value)); // applied last: `properties` may be meant for other clients
     client
 }
 
-/// Refuses what can be no `bootstrap.servers`.
+/// Fails unless `bootstrap.servers` is a comma-separated list of `HOST:PORT`.
 pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
     let is_address = |address: &str| {
         let port = address.trim().rsplit_once(':').filter(|(host, _)| !host.is_empty());
@@ -113,7 +116,7 @@ pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
     if servers.all(|(_, value)| value.split(',').all(is_address)) {
         return Ok(());
     }
-    Err(Error::illegal_argument("the address of a cluster is HOST:PORT, or several of them with commas in between"))
+    Err(Error::illegal_argument("invalid bootstrap.servers: expected HOST:PORT, or a comma-separated list of them"))
 }
 
 impl Admin {
@@ -123,8 +126,9 @@ impl Admin {
         Ok(Admin { reader, admin: client.create().map_err(wrong)? })
     }
 
+    /// Classifies `error`, adding the latest connection error to its message. `what` completes "could not ...".
     pub(super) fn failed(&self, what: &str, error: &KafkaError) -> Failure {
-        // What was said comes with polls, and the last word counts.
+        // Connection errors are delivered by polling. Drain the queue to get the most recent one.
         let lines = || self.reader.context().lines.load(Ordering::Relaxed);
         loop {
             let before = lines();
@@ -135,54 +139,55 @@ impl Admin {
         judge(what, error, self.reader.context().said())
     }
 
-    /// Asks for one topic, or for all.
+    /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
     fn metadata(&self, topic: Option<&str>) -> Outcome<Metadata> {
         let found = self.reader.fetch_metadata(topic, ANSWER_MAX).map_err(|error| self.failed("connect", &error))?;
         *self.reader.context().said.lock() = None;
         Ok(found)
     }
 
-    /// Ends an assignment of the reader, with what is still on its way.
+    /// Unassigns all partitions from the consumer and discards the records that it has already fetched.
     pub(super) fn leave(&self) -> Outcome<()> {
         let left = self.reader.assign(&TopicPartitionList::new());
-        left.map_err(|error| self.failed("end reading", &error))?;
+        left.map_err(|error| self.failed("unassign partitions", &error))?;
         while self.reader.poll(Duration::ZERO).is_some() {}
         Ok(())
     }
 
-    /// The number of partitions of a topic, if it is there.
+    /// Returns the partition count of a topic, or `None` if the topic does not exist.
     pub(super) fn partitions(&self, name: &str) -> Outcome<Option<i32>> {
         if check_topic_name(name).is_err() {
-            return Ok(None); // the binding panics of some
+            return Ok(None); // the rdkafka crate panics on some invalid names
         }
         let found = self.metadata(Some(name))?;
         let topic = found.topics().iter().find(|topic| topic.name() == name && topic.error().is_none());
         Ok(topic.map(|topic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX)))
     }
 
-    /// All topics, with their numbers of partitions.
+    /// Returns the name and partition count of every topic.
     pub(super) fn topics(&self) -> Outcome<Vec<(String, i32)>> {
         let found = self.metadata(None)?;
         let count = |topic: &MetadataTopic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX);
         Ok(found.topics().iter().map(|topic| (topic.name().to_owned(), count(topic))).collect())
     }
 
-    /// The start and the end of a partition.
+    /// Returns the low and high watermarks of a partition.
     pub(super) fn ends(&self, topic: &str, partition: i32) -> Outcome<(Offset, Offset)> {
         let ends = ask_until(
             ANSWER_MAX,
             |left| self.reader.fetch_watermarks(topic, partition, left),
             |ends| !ends.as_ref().is_err_and(is_moving),
         );
-        ends.map_err(|error| self.failed("look for the end of a topic", &error))
+        ends.map_err(|error| self.failed("fetch the watermarks of a partition", &error))
     }
 
-    /// The settings of a topic that it would have here, too.
+    /// Returns those settings of a cluster topic that also apply to local topics.
     pub(super) fn topic_config(&self, name: &str) -> Outcome<TopicConfig> {
         Self::config_of(&self.settings(name)?)
     }
 
-    /// The same at once, with defaults if the cluster does not tell them. `None` if the topic is gone.
+    /// Returns a topic's settings without retrying, or the defaults if the cluster does not disclose them. Returns
+    /// `None` if the topic no longer exists.
     pub(super) fn topic_config_or_default(&self, name: &str) -> Outcome<Option<TopicConfig>> {
         match self.describe(name) {
             Ok(known) if !known.is_empty() => Self::config_of(&known).map(Some),
@@ -204,7 +209,8 @@ impl Admin {
         TopicConfig::from_properties(settings).map_err(Failure::Lasting)
     }
 
-    /// The time of the record at an offset, or behind it. Nobody else reads meanwhile.
+    /// Returns the timestamp of the first record at or after `offset`. The caller must have exclusive use of the
+    /// consumer.
     pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Timestamp> {
         let failed = |error: KafkaError| self.failed("read a record", &error);
         let mut list = TopicPartitionList::new();
@@ -215,20 +221,21 @@ impl Admin {
             Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(NO_TIMESTAMP),
             Some(Err(error)) => Err(failed(error)),
-            None => Err(Failure::Passing(cluster_error("no answer while it reads a record", true))),
+            None => Err(Failure::Passing(cluster_error("timed out while reading a record", true))),
         };
         self.leave()?;
         found
     }
 
-    /// Whether the record at an offset has the time, key and value of `record`. `None` if there is none. Nobody else reads meanwhile.
+    /// Returns whether the cluster's record at `offset` has the timestamp, key and value of `record`, or `None` if
+    /// there is no record at that offset. The caller must have exclusive use of the consumer.
     pub(super) fn has(&self, there: &TopicPartition, offset: Offset, record: &Record<'_>) -> Outcome<Option<bool>> {
         let failed = |error: KafkaError| self.failed("compare a record", &error);
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition_offset(there.topic(), there.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
         self.reader.assign(&wanted).map_err(failed)?;
         let is_same = match self.reader.poll(ANSWER_MAX) {
-            None => return Err(Failure::Passing(cluster_error("no answer while it compares a record", true))),
+            None => return Err(Failure::Passing(cluster_error("timed out while reading a record for comparison", true))),
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
                 let found = found.map_err(failed)?;
@@ -241,7 +248,7 @@ impl Admin {
         Ok(is_same)
     }
 
-    /// The number of partitions that a topic has on the cluster, where it is made if it is not there.
+    /// Creates a topic on the cluster unless it exists, and returns its partition count there.
     pub(super) fn ensure_topic(&self, name: &str, partitions: i32, config: &TopicConfig) -> Outcome<i32> {
         if let Some(there) = self.partitions(name)? {
             return Ok(there);
@@ -253,9 +260,10 @@ impl Admin {
         }
     }
 
-    /// Makes a topic. False if there is one.
+    /// Creates a topic. Returns `false` if it already exists.
     pub(super) fn create(&self, name: &str, partitions: i32, config: &TopicConfig) -> Outcome<bool> {
-        // Not what a cluster may not know. Records keep their times: a shorter retention there would delete them on arrival.
+        // Pass only settings that every cluster knows. Retention is among them because records keep their timestamps:
+        // with a shorter default retention, the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
         let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
@@ -273,11 +281,12 @@ impl Admin {
                 self.wait_for_topic(name);
                 Ok(false)
             }
-            Some(Err((_, code))) => Err(judge(&format!("create topic {name} there"), &KafkaError::AdminOp(code), None)),
+            Some(Err((_, code))) => Err(judge(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None)),
         }
     }
 
-    /// The controller answers for a new topic before the brokers know it. It is made all the same if they take too long.
+    /// Waits until a new topic appears in the metadata, because the controller confirms the creation before the brokers
+    /// learn of it. A timeout is not an error: the topic has been created regardless.
     fn wait_for_topic(&self, name: &str) {
         let _ = ask_until(ANSWER_MAX, |_| self.partitions(name), |found| !matches!(found, Ok(None)));
     }
@@ -291,18 +300,20 @@ impl Admin {
         }
     }
 
-    /// The settings of a topic.
+    /// Returns all settings of a topic, retrying briefly while the response is empty.
     pub(super) fn settings(&self, name: &str) -> Outcome<HashMap<String, String>> {
         let found = ask_until(CATCH_UP, |_| self.describe(name), |found| !found.as_ref().is_ok_and(HashMap::is_empty))?;
         if found.is_empty() {
             let text =
-                format!("could not read the settings of topic {name}: it is gone, or DescribeConfigs is not allowed");
+                format!("could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
+                 is missing");
             return Err(Failure::Passing(cluster_error(text, true)));
         }
         Ok(found)
     }
 
-    /// Empty if the cluster refuses: the binding drops that error.
+    /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
+    /// that error.
     fn describe(&self, name: &str) -> Outcome<HashMap<String, String>> {
         let (topic, options) = (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(ANSWER_MAX)));
         let described = pollster::block_on(self.admin.describe_configs([&topic], &options));

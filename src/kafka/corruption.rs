@@ -1,7 +1,8 @@
-//! Batches of a cluster that cannot be read.
+//! Detection of corrupt or unreadable batches on a cluster.
 //!
-//! librdkafka reports such a batch once and may then continue after it. Its Rust binding drops the partition from the report. A reader
-//! that gets one must therefore discard what follows, and can find the partition by reading each one alone.
+//! librdkafka reports such a batch once and may then continue after it. The rdkafka crate drops the partition from the
+//! report. A reader that gets this error must therefore discard the records that follow. It can identify the partition
+//! by reading each partition separately.
 
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -12,7 +13,7 @@ use super::failure::{Failure, Outcome, cluster_error};
 use crate::error::{Error, ErrorKind};
 use crate::types::{Offset, TopicPartition};
 
-/// Whether a poll has met a batch that the client or the broker cannot read.
+/// Returns whether `error` reports a batch that the client or the broker cannot read.
 pub(super) fn is_unreadable(error: &KafkaError) -> bool {
     reason(error).is_some()
 }
@@ -22,15 +23,15 @@ fn reason(error: &KafkaError) -> Option<&'static str> {
     match code {
         RDKafkaErrorCode::BadMessage => Some("the cluster sent a batch with a wrong checksum or structure"),
         RDKafkaErrorCode::BadCompression => Some("the cluster sent a batch that cannot be decompressed"),
-        RDKafkaErrorCode::NotImplemented => Some("the cluster sent a batch in a format or codec that this build lacks"),
-        RDKafkaErrorCode::InvalidMessage => Some("the cluster reports that its batch is corrupt"),
+        RDKafkaErrorCode::NotImplemented => Some("the cluster sent a batch in a format or codec that this build does not support"),
+        RDKafkaErrorCode::InvalidMessage => Some("the cluster reports that the stored batch is corrupt"),
         _ => None,
     }
 }
 
 impl Admin {
-    /// Reads a partition at `offset`, and returns the error of its next batch if that is unreadable. The caller must have exclusive
-    /// use of the reader, with nothing assigned.
+    /// Reads a partition at `offset`, and returns an error for the next batch if that batch is unreadable. The caller
+    /// must have exclusive use of the consumer, with nothing assigned.
     pub(super) fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Outcome<Option<Error>> {
         let failed = |error: KafkaError| self.failed("check a batch", &error);
         let mut list = TopicPartitionList::new();
@@ -38,7 +39,7 @@ impl Admin {
             .map_err(failed)?;
         self.reader.assign(&list).map_err(failed)?;
         let found = match self.reader.poll(ANSWER_MAX) {
-            None => Err(Failure::Passing(cluster_error("no response while it checks a batch", true))),
+            None => Err(Failure::Passing(cluster_error("timed out while checking a batch for corruption", true))),
             Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
             Some(Err(error)) => match reason(&error).map(str::to_owned) {
                 Some(reason) => {

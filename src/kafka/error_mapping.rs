@@ -1,4 +1,4 @@
-//! What an answer of the cluster is called here.
+//! Conversion of librdkafka's errors into this crate's error kinds.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
@@ -8,16 +8,16 @@ use crate::producer::Step;
 use crate::types::TopicPartition;
 
 impl Failure {
-    /// The error, whether another try can help or not.
+    /// Returns the underlying error, whether the failure is transient or permanent.
     pub(super) fn into_error(self) -> Error {
         match self {
             Failure::Passing(error) | Failure::Lasting(error) => error,
-            Failure::Refused(_) => cluster_error("it refused a record", false),
+            Failure::Refused(_) => cluster_error("a record was rejected", false),
         }
     }
 }
 
-/// The error of a group's request.
+/// Converts the error of a consumer group request. `operation` completes "could not ...".
 pub(super) fn group_error(what: &str, group: &str, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         AssignmentLost, Fenced, FencedInstanceId, FencedMemberEpoch, GroupMaxSizeReached, IllegalGeneration,
@@ -43,7 +43,7 @@ pub(super) fn group_error(what: &str, group: &str, error: &KafkaError) -> Error 
     Error::new(kind).caused_by(error.clone())
 }
 
-/// The error of what became of a record.
+/// Converts the error of a record that could not be enqueued or delivered.
 pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         InvalidMessageSize, InvalidRecord, InvalidTimestamp, MessageSizeTooLarge, MessageTimedOut, PurgeInflight,
@@ -52,14 +52,14 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
     let kind = match error.rdkafka_error_code() {
         Some(MessageSizeTooLarge | InvalidMessageSize) => ErrorKind::RecordTooLarge { size, limit },
         Some(InvalidRecord) => {
-            ErrorKind::InvalidRecord { reason: "the cluster does not take it; a compacted topic needs keys" }
+            ErrorKind::InvalidRecord { reason: "the cluster rejected the record; check that it has a key if the topic is compacted" }
         }
         Some(InvalidTimestamp) => {
-            let reason = "the cluster refuses its time: is a clock off?";
+            let reason = "the cluster rejected the timestamp; check the clocks of both machines";
             ErrorKind::InvalidTimestamp { timestamp: -1, reason }
         }
         Some(MessageTimedOut) => {
-            ErrorKind::Timeout { what: "the cluster did not confirm the record within delivery.timeout.ms".to_owned() }
+            ErrorKind::Timeout { what: "the cluster did not acknowledge the record within delivery.timeout.ms".to_owned() }
         }
         Some(PurgeQueue | PurgeInflight) => ErrorKind::Closed,
         Some(UnknownTopic | UnknownPartition | UnknownTopicOrPartition) => ErrorKind::UnknownTopicOrPartition {
@@ -71,7 +71,8 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
     Error::new(kind).in_partition(partition).caused_by(error.clone())
 }
 
-/// Whether a partition or a group is between two brokers, or so new that none serves it yet. Kafka's own client asks again then.
+/// Returns whether `error` means that a partition's leader or a group's coordinator is changing or not elected yet.
+/// Kafka's Java client retries these errors.
 pub(super) fn is_moving(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{
         CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedLeaderEpoch, LeaderNotAvailable, NotCoordinator,
@@ -90,7 +91,7 @@ pub(super) fn is_moving(error: &KafkaError) -> bool {
     error.rdkafka_error_code().is_some_and(|code| moving.contains(&code))
 }
 
-/// The error of a step of a transaction.
+/// Converts the error of a transactional operation.
 pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) -> Error {
     use RDKafkaErrorCode::{
         Conflict, Fenced, FencedInstanceId, IllegalGeneration, InvalidTransactionTimeout, OperationTimedOut,
@@ -102,18 +103,18 @@ pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) ->
         (Some(UnknownMemberId | IllegalGeneration | FencedInstanceId), Step::SendOffsets(_, group)) => {
             return group_error("commit", &group.group_id, error);
         }
-        _ if is_abortable => ErrorKind::TransactionAbortable { reason: "the cluster has refused a part of it" },
+        _ if is_abortable => ErrorKind::TransactionAbortable { reason: "the cluster rejected part of the transaction" },
         (Some(InvalidTransactionTimeout), _) => ErrorKind::InvalidTransactionTimeout,
-        (Some(State | Conflict), _) => return Error::illegal_state(format!("the call is out of order: {error}")),
+        (Some(State | Conflict), _) => return Error::illegal_state(format!("this call is not valid in the current transaction state: {error}")),
         (Some(OperationTimedOut), _) => {
-            ErrorKind::Timeout { what: "the cluster did not answer within max.block.ms; call again".to_owned() }
+            ErrorKind::Timeout { what: "the cluster did not respond within max.block.ms; retry the call".to_owned() }
         }
-        _ => return general_error("go on with the transaction", error),
+        _ => return general_error("continue the transaction", error),
     };
     Error::new(kind).caused_by(error.clone())
 }
 
-/// The error of another request.
+/// Converts the error of any other request. `operation` completes "could not ...".
 pub(super) fn general_error(what: &str, error: &KafkaError) -> Error {
     super::failure::judge(what, error, None).into_error()
 }

@@ -5,28 +5,29 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use super::corruption::is_unreadable;
 use crate::error::{Error, ErrorKind};
 
-/// Why something did not work.
+/// A failed cluster operation, classified by how the mirror should react.
 pub(super) enum Failure {
-    /// Something that may be over in a moment, or the mirror's own end.
+    /// A failure that a retry may fix, or an interruption because the mirror is stopping.
     Passing(Error),
-    /// Another try would end the same.
+    /// A failure that a retry would repeat.
     Lasting(Error),
-    /// These records were refused as such, or are among those that were. Without any, the transaction has to be sent once more.
+    /// The cluster rejected these records, or the batches that contain them. An empty list means that the transaction
+    /// must simply be sent again.
     Refused(Vec<Refused>),
 }
 
-/// A record that was refused.
+/// A record that the cluster or librdkafka rejected.
 pub(super) struct Refused {
-    /// Its number in the transaction.
+    /// The record's index in the transaction.
     pub(super) number: usize,
     pub(super) why: String,
     pub(super) fault: Fault,
 }
 
-/// What was wrong with a record, as far as that changes what is done.
+/// The causes of a rejection that the mirror handles differently.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It was called invalid, and has no key.
+    /// The cluster reported the record as invalid, and the record has no key.
     NoKey,
     Time,
     Other,
@@ -38,23 +39,25 @@ pub(super) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Er
     Error::new(ErrorKind::Cluster { reason: reason.into(), is_retriable })
 }
 
-/// Why a transaction was given up of which the cluster has said nothing.
-pub(super) const SILENCE: &str = "no answer";
+/// The error text for a transaction that was abandoned before the cluster reported any error.
+pub(super) const SILENCE: &str = "no response from the cluster";
 
-pub(super) const TAKEN_OVER: &str = "another mirror with the same id has taken over";
+pub(super) const TAKEN_OVER: &str = "fenced by another mirror with the same id, which has taken over";
 
 pub(super) fn is_silence(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Cluster { reason, .. } if reason == SILENCE)
 }
 
-/// Whether a connection has failed because the cluster refuses the login. librdkafka has the same error code, and the word
-/// "authentication", for a connection that breaks before or during a login.
+/// Returns whether a connection error means that the cluster rejected the credentials or the SASL mechanism. This
+/// inspects the text, because librdkafka uses the same error code, and the word "authentication", for a connection that
+/// breaks before or during a login.
 fn is_login_refused(said: &str) -> bool {
     let is_answer = said.contains("SASL authentication error: ") && !said.contains("SaslAuthenticateRequest failed");
     is_answer || said.contains("SASL SCRAM authentication failed") || said.contains("Unsupported SASL mechanism")
 }
 
-/// What a failed call means, with what the connections have said. What the cluster refuses for good it refuses again.
+/// Classifies a failed call as transient or permanent, taking the latest connection error into account. `operation`
+/// completes "could not ..." in the message.
 pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Failure {
     use RDKafkaErrorCode::{
         ClusterAuthorizationFailed, GroupAuthorizationFailed, InvalidConfig, InvalidPartitions,
@@ -86,9 +89,9 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
     let is_lasting = is_fatal || is_refused || code.is_some_and(|code| lasting.contains(&code));
     let text = match (code, said) {
         (Some(RDKafkaErrorCode::Fenced), _) => TAKEN_OVER.to_owned(),
-        // That is all that librdkafka tells of a cluster which closes the connection.
+        // librdkafka reports nothing more specific when the cluster closes the connection.
         (_, Some(said)) if said.ends_with("brokers are down") => {
-            format!("could not {what}: {said}, or they want TLS or a SASL login: check security.protocol")
+            format!("could not {what}: {said}, or they require TLS or a SASL login: check security.protocol")
         }
         (_, Some(said)) => format!("could not {what}: {said}"),
         (_, None) => format!("could not {what}: {error}"),
@@ -97,36 +100,38 @@ pub(super) fn judge(what: &str, error: &KafkaError, said: Option<String>) -> Fai
     if is_lasting { Failure::Lasting(error) } else { Failure::Passing(error) }
 }
 
-/// The error of settings with which no client can be made.
+/// Converts the error from creating a librdkafka client, which means that the configuration is invalid.
 pub(super) fn wrong(error: KafkaError) -> Failure {
     const NEEDS_SSL: &str = "the feature kafka-ssl, or the feature ssl of the thalweg command";
     let text = match &error {
         KafkaError::ClientConfig(_, said, key, _) if said.contains("OpenSSL not available") => {
-            format!("{key} asks for OpenSSL, which needs {NEEDS_SSL}")
+            format!("{key} requires OpenSSL, which needs {NEEDS_SSL}")
         }
         KafkaError::ClientConfig(_, said, key, _) => without_value(key, said),
         KafkaError::ClientCreation(said) if said.starts_with("No provider for SASL mechanism") => {
             format!(
-                "this build lacks the sasl.mechanism, which is GSSAPI unless set. It has PLAIN; SCRAM needs {NEEDS_SSL}"
+                "this build does not support the sasl.mechanism (default GSSAPI): use PLAIN, or SCRAM, which \
+                 needs {NEEDS_SSL}"
             )
         }
         error => error.to_string(),
     };
-    Failure::Lasting(Error::illegal_argument(format!("the settings of the cluster's client: {text}")))
+    Failure::Lasting(Error::illegal_argument(format!("invalid cluster client settings: {text}")))
 }
 
-/// Why librdkafka refuses a setting. The value can be a password, so only those parts are kept that never have it.
+/// Explains why librdkafka rejected a setting. The value may be a password, so only the parts of librdkafka's message
+/// that never contain it are used.
 fn without_value(key: &str, said: &str) -> String {
     if said.starts_with("No such configuration property") {
         return format!("librdkafka has no setting {key}");
     }
     let is_unsupported = said.starts_with("Unsupported value") || said.contains("not supported in this build");
     match said.rsplit_once(" is outside allowed range ") {
-        _ if is_unsupported => format!("this build of librdkafka does not support {key}, or its value"),
+        _ if is_unsupported => format!("this build of librdkafka does not support {key} or its value"),
         Some((_, range)) if said.starts_with("Configuration property") => {
-            format!("{key} has the range {}", range.trim())
+            format!("{key} must be in the range {}", range.trim())
         }
-        _ => format!("librdkafka does not take the value of {key}"),
+        _ => format!("librdkafka rejected the value of {key}"),
     }
 }
 
@@ -135,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refused_login_lasts() {
+    fn only_rejected_login_is_a_permanent_authentication_failure() {
         let error = KafkaError::MessageConsumption(RDKafkaErrorCode::Authentication);
         let lasts = |said: &str| matches!(judge("connect", &error, Some(said.to_owned())), Failure::Lasting(_));
         assert!(lasts("h:1: SASL authentication error: Authentication failed: Invalid username or password"));

@@ -1,4 +1,4 @@
-//! Ending the lingering of a producer's batches: the binding's own flush does so for no longer than a moment.
+//! A direct call of `rd_kafka_flush`, because the rdkafka crate's `flush` suspends `linger.ms` only briefly.
 
 use std::ffi::c_int;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use rdkafka::bindings::rd_kafka_flush;
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext};
 
-/// Has all that a producer holds sent at once, for up to `time`, and waits as long for the cluster's answers. Somebody else has to
-/// poll meanwhile.
+/// Sends all queued records without lingering, and waits up to `time` for their delivery. Another thread must poll the
+/// producer meanwhile.
 pub(super) fn flush<C: ProducerContext + 'static>(producer: &BaseProducer<C>, time: Duration) {
     let time = c_int::try_from(time.as_millis()).unwrap_or(c_int::MAX);
-    // SAFETY: the client lives as long as `producer`, and any thread may call this.
-    let _ = unsafe { rd_kafka_flush(producer.client().native_ptr(), time) }; // who waits looks at each record
+    // SAFETY: the native client lives as long as `producer`, and `rd_kafka_flush` may be called from any thread.
+    let _ = unsafe { rd_kafka_flush(producer.client().native_ptr(), time) }; // callers check each delivery report
 }

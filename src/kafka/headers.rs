@@ -1,4 +1,4 @@
-//! The headers of a message, whatever their names: the binding panics on a name that is not UTF-8.
+//! Access to message headers with arbitrary names. The rdkafka crate panics on a name that is not UTF-8.
 
 use std::ffi::CStr;
 use std::{ptr, slice};
@@ -6,7 +6,7 @@ use std::{ptr, slice};
 use rdkafka::bindings::{rd_kafka_header_get_all, rd_kafka_message_headers};
 use rdkafka::message::BorrowedMessage;
 
-/// Copies of the headers. Bytes of a name that are not UTF-8 become U+FFFD, as in Kafka's own client.
+/// Returns copies of a message's headers. Invalid UTF-8 in a name becomes U+FFFD, as in Kafka's Java client.
 pub(super) fn headers_of(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>>)> {
     let (mut all, mut found) = (ptr::null_mut(), Vec::new());
     // SAFETY: the message is alive while it is borrowed, and owns the list that `all` then points to.
@@ -14,7 +14,7 @@ pub(super) fn headers_of(message: &BorrowedMessage<'_>) -> Vec<(String, Option<V
         return found;
     }
     let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);
-    // SAFETY: the list lives as long as the message. An index behind its end is answered with an error.
+    // SAFETY: the list lives as long as the message. An index past the end of the list returns an error.
     while unsafe { rd_kafka_header_get_all(all, found.len(), &raw mut name, &raw mut value, &raw mut len) } as i32 == 0
     {
         // SAFETY: after a success the name ends with a NUL, and the value is null or has `len` bytes. Both belong to the list.

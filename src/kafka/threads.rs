@@ -1,4 +1,4 @@
-//! The threads that talk to a cluster, and nowhere else.
+//! The background threads of cluster clients. No other file of this module spawns threads.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -9,18 +9,19 @@ use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::wait::{Deadlines, Timer};
 
-/// How long one look for what a cluster has said takes at most.
+/// Timeout of each poll on a polling thread, and the longest backoff between retries.
 const LOOK: Duration = Duration::from_millis(100);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// A thread that does one thing after the other. It ends when this is dropped and all is done, and nobody waits for that.
+/// A thread that runs tasks in order. After this handle is dropped, the thread finishes the queued tasks and exits; it
+/// is not joined.
 #[derive(Debug)]
 pub(super) struct Worker(Arc<Line>);
 
 #[derive(Default)]
 struct Line {
-    /// What is to do, and whether there will be more.
+    /// The queued tasks, and whether the worker's handle has been dropped.
     state: Mutex<(VecDeque<Work>, bool)>,
     changed: Condvar,
 }
@@ -69,7 +70,7 @@ impl Drop for Worker {
     }
 }
 
-/// A thread that wakes tasks in time.
+/// A thread that wakes async tasks at their deadlines.
 #[derive(Debug)]
 pub(super) struct Alarms {
     timer: Arc<Timer>,
@@ -93,7 +94,7 @@ impl Drop for Alarms {
     }
 }
 
-/// Has `look` called again and again until `is_over`: it waits for as long as it is told.
+/// Spawns a thread that calls `poll` repeatedly until `stop` is set. The argument of `poll` is its timeout.
 pub(super) fn keep_looking(
     name: &str,
     is_over: &Arc<AtomicBool>,
@@ -107,7 +108,8 @@ pub(super) fn keep_looking(
     })
 }
 
-/// Asks until the answer `is_final`, or `time` is over. `ask` hears how much is left of it.
+/// Repeats `request` with exponential backoff until its result satisfies `is_final` or `time` has elapsed, and returns
+/// the last result. `request` receives the remaining time.
 pub(super) fn ask_until<T>(time: Duration, ask: impl Fn(Duration) -> T, is_final: impl Fn(&T) -> bool) -> T {
     let (end, mut pause) = (SystemClock.instant() + time, Duration::from_millis(5));
     let left = || end.saturating_duration_since(SystemClock.instant());
@@ -123,5 +125,5 @@ pub(super) fn ask_until<T>(time: Duration, ask: impl Fn(Duration) -> T, is_final
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
     let spawned = thread::Builder::new().name(name.to_owned()).spawn(run);
-    spawned.map(drop).map_err(|error| Error::illegal_state("the system has no thread for the cluster").caused_by(error))
+    spawned.map(drop).map_err(|error| Error::illegal_state("could not spawn a thread for the cluster client").caused_by(error))
 }

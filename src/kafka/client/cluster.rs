@@ -1,4 +1,4 @@
-//! A cluster in the place of a broker.
+//! The handle of a Kafka cluster, which creates producers and consumers as a `Broker` does.
 
 use std::fmt;
 
@@ -20,8 +20,9 @@ use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name};
 
-/// A Kafka cluster, which gives the same [`Producer`] and [`Consumer`] as a [`Broker`]: a program that outgrows its machine goes on
-/// with other settings. The [manual](crate::manual::cluster) says where they differ.
+/// A connection to a Kafka cluster. It creates the same [`Producer`] and [`Consumer`] types as a [`Broker`], so a
+/// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) lists the
+/// differences.
 ///
 /// ```no_run
 /// use thalweg::kafka::Cluster;
@@ -37,11 +38,11 @@ use crate::topic::{TopicDescription, check_topic_name};
 /// # }
 /// ```
 ///
-/// Clones are the same connection. What was made from it goes on when it is dropped.
+/// Clones share one connection. Producers and consumers keep working after the `Cluster` is dropped.
 #[derive(Clone, Debug)]
 pub struct Cluster(Arc<Connection>);
 
-/// Where a cluster is, and how to talk to it.
+/// The address of a Kafka cluster and the client settings for connecting to it.
 ///
 /// ```
 /// use thalweg::kafka::ClusterConfig;
@@ -52,11 +53,11 @@ pub struct Cluster(Arc<Connection>);
 #[derive(Clone)]
 pub struct ClusterConfig(Vec<(String, String)>);
 
-/// What everything that was made from a cluster shares.
+/// The state shared by a `Cluster` and all of its producers and consumers.
 pub(super) struct Connection {
     properties: Vec<(String, String)>,
     pub(super) admin: Arc<Admin>,
-    /// Held by whoever reads records with the admin's client.
+    /// Held while a thread reads records through the admin client's consumer, which needs exclusive use.
     pub(super) reading: Mutex<()>,
     pub(super) questions: Worker,
     pub(super) alarms: Alarms,
@@ -64,20 +65,20 @@ pub(super) struct Connection {
 }
 
 impl fmt::Debug for Connection {
-    /// Without properties, which can have passwords in them.
+    /// Omits the properties, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection").field("closed", &self.closed).finish_non_exhaustive()
     }
 }
 
 impl ClusterConfig {
-    /// The cluster with these `bootstrap.servers`: `HOST:PORT`, or several with commas in between.
+    /// Creates the configuration for a cluster with these `bootstrap.servers`: a comma-separated list of `HOST:PORT`.
     pub fn new(bootstrap_servers: impl Into<String>) -> Self {
         ClusterConfig(vec![("bootstrap.servers".to_owned(), bootstrap_servers.into())])
     }
 
-    /// A setting of librdkafka, for all producers and consumers: `security.protocol`, `sasl.username` and the like. It comes before
-    /// what their own configurations say.
+    /// Sets a librdkafka property for all producers and consumers, such as `security.protocol` or `sasl.username`. It
+    /// overrides the corresponding setting of their own configurations.
     pub fn property(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.push((key.into(), value.into()));
         self
@@ -85,7 +86,7 @@ impl ClusterConfig {
 }
 
 impl fmt::Debug for ClusterConfig {
-    /// Without properties, which can have passwords in them.
+    /// Omits the properties, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterConfig").finish_non_exhaustive()
     }
@@ -98,12 +99,12 @@ impl<T: Into<String>> From<T> for ClusterConfig {
 }
 
 impl Cluster {
-    /// Connects, and fails if that does not work within 10 seconds.
+    /// Connects to the cluster, with a timeout of 10 seconds.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for an address or a setting that can never be right,
-    /// [`Cluster`](ErrorKind::Cluster) if nobody answers, or refuses.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if an address or a setting is invalid.
+    /// [`Cluster`](ErrorKind::Cluster) if no broker responds, or the cluster rejects the connection.
     pub fn connect(config: impl Into<ClusterConfig>) -> Result<Self> {
         let ClusterConfig(properties) = config.into();
         crate::kafka::admin::check_addresses(&properties)?;
@@ -119,11 +120,11 @@ impl Cluster {
         })))
     }
 
-    /// As [`Broker::producer`].
+    /// Creates a producer that sends to the cluster. See [`Broker::producer`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as for [`Broker::producer`].
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         config.check()?;
         self.0.check_open()?;
@@ -131,11 +132,12 @@ impl Cluster {
         Ok(Producer::remote(config, Box::new(writer)))
     }
 
-    /// As [`Broker::consumer`].
+    /// Creates a consumer that reads from the cluster. See [`Broker::consumer`].
     ///
     /// # Errors
     ///
-    /// As there, and [`IllegalArgument`](ErrorKind::IllegalArgument) for an assignor that the cluster's client does not have.
+    /// The same as for [`Broker::consumer`], and [`IllegalArgument`](ErrorKind::IllegalArgument) if librdkafka supports
+    /// none of the configured assignors.
     pub fn consumer(&self, config: ConsumerConfig) -> Result<Consumer> {
         config.check()?;
         self.0.check_open()?;
@@ -144,13 +146,16 @@ impl Cluster {
         Ok(Consumer::remote(config, Arc::new(reader), waiter))
     }
 
-    /// As [`Broker::create_topic`]. The cluster gets `cleanup.policy`, `max.message.bytes`, `message.timestamp.type`, `retention.ms`
-    /// and `retention.bytes`; all other settings are dropped. It decides on the number of replicas. The call waits for up to 10
-    /// seconds until a broker shows the topic.
+    /// Creates a topic on the cluster, with the cluster's default replication factor. See [`Broker::create_topic`].
+    ///
+    /// Only `cleanup.policy`, `max.message.bytes`, `message.timestamp.type`, `retention.ms` and `retention.bytes` are
+    /// passed on; all other settings are dropped. The call waits up to 10 seconds for the topic to appear in a broker's
+    /// metadata.
     ///
     /// # Errors
     ///
-    /// [`TopicAlreadyExists`](ErrorKind::TopicAlreadyExists), [`InvalidTopic`](ErrorKind::InvalidTopic), and what the cluster refuses.
+    /// [`TopicAlreadyExists`](ErrorKind::TopicAlreadyExists), [`InvalidTopic`](ErrorKind::InvalidTopic), or
+    /// [`Cluster`](ErrorKind::Cluster) if the request fails.
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.0.check_open()?;
         check_topic_name(name)?;
@@ -160,11 +165,12 @@ impl Cluster {
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))
     }
 
-    /// As [`Broker::topic`]. Its id is not known.
+    /// Describes a topic, like [`Broker::topic`]. The topic id is not available and is all zeros.
     ///
     /// # Errors
     ///
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and why the cluster does not answer.
+    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), or [`Cluster`](ErrorKind::Cluster) if the
+    /// request fails.
     pub fn topic(&self, name: &str) -> Result<TopicDescription> {
         self.0.check_open()?;
         let Some(partitions) = self.0.admin.partitions(name).map_err(Failure::into_error)? else {
@@ -174,22 +180,22 @@ impl Cluster {
         Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
     }
 
-    /// As [`Broker::delete_topic`]. The cluster takes a moment.
+    /// Deletes a topic, like [`Broker::delete_topic`]. The topic may remain visible for a short time.
     ///
     /// # Errors
     ///
-    /// As [`topic`](Cluster::topic).
+    /// The same as for [`topic`](Cluster::topic).
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.topic(name)?;
         self.0.admin.delete(name).map_err(Failure::into_error)
     }
 
-    /// Ends what was made from it: producers take no more records, and consumers return [`Closed`](ErrorKind::Closed). Close them
-    /// first, as with a broker.
+    /// Closes the connection. Its producers then accept no more records, and its consumers return
+    /// [`Closed`](ErrorKind::Closed). Close them first, as with a broker.
     ///
     /// # Errors
     ///
-    /// None so far.
+    /// Currently never fails.
     pub fn close(self) -> Result<()> {
         self.0.closed.store(true, Ordering::Release);
         Ok(())
@@ -201,8 +207,10 @@ impl Connection {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
-    /// The settings of a client: those of `own` that librdkafka has, by the name that they have there and with the least that it
-    /// takes, and behind them the cluster's.
+    /// Builds the librdkafka configuration of a producer or consumer.
+    ///
+    /// Each entry of `names` is a thalweg key, its librdkafka key, and the minimum value that librdkafka accepts. These
+    /// settings are copied from `own`, and the cluster's properties then override them.
     pub(super) fn client(&self, own: &[(&'static str, String)], names: &[(&str, &str, u64)]) -> ClientConfig {
         let mut client = ClientConfig::new();
         for (key, name, least) in names {
@@ -217,16 +225,17 @@ impl Connection {
     }
 }
 
-/// Schemas are kept in the data directory of a broker, and a cluster has none.
+/// The schema store of a cluster, which is always empty: only a broker's data directory stores schemas.
 #[derive(Debug)]
 pub(super) struct NoSchemas;
 
 impl Schemas for NoSchemas {
     fn find(&self, _: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
-        Err("a Kafka cluster keeps no schemas: give the deserializer the schema".into())
+        Err("schemas are not stored on a Kafka cluster: pass the writer's schema to the deserializer".into())
     }
 
-    /// Records name their schema all the same, and a deserializer that was given it finds it by that.
+    /// Stores nothing. Records still carry their schema's fingerprint, so a deserializer that was given the schema can
+    /// find it.
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {
         Ok(())
     }

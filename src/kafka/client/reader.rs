@@ -1,7 +1,8 @@
-//! What a consumer needs of the cluster.
+//! The consumer backend for a Kafka cluster, built on librdkafka.
 //!
-//! A rebalance waits for its answer: partitions that come are answered by reading, those that go by giving them back. Nothing else
-//! may look like an answer, so positions are moved by seeking.
+//! librdkafka suspends a rebalance until this module acknowledges it: an assignment by assigning the partitions, a
+//! revocation by unassigning them. Any other assign call would count as that acknowledgement, so positions are changed
+//! by seeking.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +34,8 @@ use crate::topic::{TopicDescription, check_topic_name};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Outcome, Waiter};
 
-/// What it is called here and there, and the least that librdkafka takes.
+/// Consumer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
+/// accepts.
 const SETTINGS: &[(&str, &str, u64)] = &[
     ("check.crcs", "check.crcs", 0),
     ("client.id", "client.id", 0),
@@ -54,28 +56,29 @@ const SETTINGS: &[(&str, &str, u64)] = &[
     ("session.timeout.ms", "session.timeout.ms", 1),
 ];
 
-/// Time between two looks at whether the partitions are given back.
+/// Poll timeout while waiting for partitions to be revoked.
 const STEP: Duration = Duration::from_millis(10);
 
 pub(super) struct KafkaReader {
     client: Arc<BaseConsumer<Events>>,
     connection: Arc<Connection>,
-    /// Commits, one after the other, whether the application polls or not.
+    /// Runs offset commits in order, whether or not the application polls.
     commits: Worker,
     group: Arc<str>,
 }
 
-/// What the client says while it is polled.
+/// The librdkafka consumer context, which queues the rebalance events that arrive during a poll.
 #[derive(Default)]
 struct Events {
-    /// Partitions, and whether they come, until the application polls.
+    /// Rebalance events that the application has not seen yet: the partitions, and `true` if assigned or `false` if
+    /// revoked.
     waiting: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
-    /// The rebalance that waits for an answer: whether partitions come.
+    /// The rebalance that awaits acknowledgement, if any: `true` for an assignment, `false` for a revocation.
     asked: Mutex<Option<bool>>,
-    /// Whether the application has subscribed. If not, rebalances are answered at once: librdkafka puts the end of a subscription
-    /// off while a rebalance is under way, and reads nothing while one waits.
+    /// Whether the application is subscribed. If not, rebalances are acknowledged immediately, because librdkafka
+    /// defers an unsubscribe during a rebalance and fetches nothing while one is pending.
     is_member: AtomicBool,
-    /// Reports, behind each of which there may be something else to take.
+    /// Number of log and error callbacks so far. A poll that runs one returns `None`, even if more events are queued.
     reports: AtomicU64,
 }
 
@@ -97,7 +100,7 @@ impl ConsumerContext for Events {
         *self.asked.lock() = Some(comes);
         if !self.is_member.load(Ordering::Acquire) {
             self.refuse(client);
-            return self.waiting.lock().push_back((Vec::new(), true)); // partitions that were assigned by hand have to be read anew
+            return self.waiting.lock().push_back((Vec::new(), true)); // makes the consumer restore its manual assignment
         }
         let names = list.elements().iter().map(|part| TopicPartition::new(part.topic(), part.partition())).collect();
         self.waiting.lock().push_back((names, comes));
@@ -105,7 +108,7 @@ impl ConsumerContext for Events {
 }
 
 impl Events {
-    /// Answers a rebalance that waits, for somebody who wants no partitions.
+    /// Acknowledges the pending rebalance, if any, without taking any partitions.
     fn refuse(&self, client: &BaseConsumer<Self>) {
         let Some(comes) = self.asked.lock().take() else { return };
         let _ = match (client.rebalance_protocol(), comes) {
@@ -124,14 +127,14 @@ impl KafkaReader {
         let mut client = connection.client(&config.to_properties(), SETTINGS);
         if config.get_group_protocol() == GroupProtocol::Classic {
             client.set("partition.assignment.strategy", assignors(config)?);
-            let time = config.get_max_poll_interval().max(config.get_session_timeout()); // librdkafka takes no less
+            let time = config.get_max_poll_interval().max(config.get_session_timeout()); // librdkafka's minimum
             client.set("max.poll.interval.ms", time.as_millis().to_string());
         }
-        // Where to read and what to commit is decided on this side.
+        // thalweg's consumer manages positions and commits itself, so librdkafka must not.
         client.set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
         client.set("auto.offset.reset", "error");
         if config.get_group_id().is_none() {
-            client.set("group.id", "thalweg"); // it never joins, nor commits
+            client.set("group.id", "thalweg"); // a placeholder: this consumer never joins or commits
         }
         let made = BaseConsumer::from_config_and_context(&client, Events::default());
         let mut client = made.map_err(|error| wrong(error).into_error())?;
@@ -153,16 +156,17 @@ impl KafkaReader {
         self.client.assignment().unwrap_or_default()
     }
 
-    /// Polls until the client has nothing more to give back, and says so by `is_done`.
+    /// Polls until `is_done` reports that all partitions are revoked, or the request timeout expires.
     fn settle(&self, is_done: impl Fn() -> bool) {
         let until = SystemClock.instant() + ANSWER_MAX;
         while !is_done() && SystemClock.instant() < until {
-            let _ = self.client.poll(STEP); // which answers rebalances
+            let _ = self.client.poll(STEP); // runs the rebalance callback
         }
-        let _ = self.client.poll(STEP); // a member without partitions is asked for them, too, before it leaves
+        let _ = self.client.poll(STEP); // a leaving member gets a revocation even if it has no partitions
     }
 
-    /// What a report of the client means for a poll: most tell of what it tries again by itself, which is `None`.
+    /// Converts an error from librdkafka into the result of a poll. Returns `None` for the many errors that librdkafka
+    /// retries by itself.
     fn judge(&self, error: &KafkaError) -> Option<Taken> {
         use RDKafkaErrorCode::{
             AutoOffsetReset, GroupAuthorizationFailed, GroupMaxSizeReached, InconsistentGroupProtocol,
@@ -188,28 +192,31 @@ impl KafkaReader {
                 | UnsupportedAssignor,
             ) => Some(Taken::Failed(self.failed("read", error))),
             _ => {
-                tracing::debug!("the cluster's client goes on: {error}");
+                tracing::debug!("librdkafka will retry after a consumer error: {error}");
                 None
             }
         }
     }
 }
 
-/// Those of the consumer's assignors that librdkafka has, and that speak one protocol.
+/// Returns the configured assignors that librdkafka supports, comma-separated. Eager and cooperative assignors cannot
+/// be mixed, so eager ones win.
 fn assignors(config: &ConsumerConfig) -> Result<String> {
     let all = config.get_partition_assignment_strategy();
     let is_known =
         |strategy: &&AssignmentStrategy| ["range", "roundrobin", "cooperative-sticky"].contains(&strategy.name());
     let known: Vec<_> = all.iter().filter(is_known).map(AssignmentStrategy::name).collect();
     if known.is_empty() && !all.is_empty() {
-        let text = "partition.assignment.strategy: a cluster's client has range, roundrobin and cooperative-sticky";
+        let text = "unsupported partition.assignment.strategy: a cluster consumer supports range, roundrobin and \
+         cooperative-sticky";
         return Err(Error::illegal_argument(text));
     }
     let eager: Vec<_> = known.iter().copied().filter(|name| *name != "cooperative-sticky").collect();
     Ok(if eager.is_empty() { known.join(",") } else { eager.join(",") })
 }
 
-/// The partitions, for librdkafka, which cannot have every text as a name.
+/// Converts partitions to a librdkafka list. Topic names are validated first, because librdkafka cannot represent every
+/// string.
 fn list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Result<TopicPartitionList> {
     let mut all = TopicPartitionList::new();
     for name in partitions {
@@ -229,7 +236,8 @@ fn list_at<'a>(partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)
     Ok(all)
 }
 
-/// Shows a message. Its headers cannot be read if one has a name that is no text, of which the binding panics.
+/// Passes a message to the `record` callback. The headers are `None` if a header name is not UTF-8, which makes the
+/// rdkafka crate panic.
 fn show(message: &BorrowedMessage<'_>, record: &mut dyn FnMut(Received<'_>)) {
     let headers = catch_unwind(AssertUnwindSafe(|| {
         let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
@@ -270,10 +278,10 @@ impl Reader for KafkaReader {
             _ if self.is_cooperative() => self.client.incremental_unassign(&left),
             _ => self.client.unassign(),
         };
-        done.map_err(|error| self.failed("end reading", &error))
+        done.map_err(|error| self.failed("unassign partitions", &error))
     }
 
-    /// The client leaves the group when it is dropped, unless the member is static.
+    /// Stops accepting partitions. librdkafka leaves the group when the client is dropped, unless the member is static.
     fn end(&self) {
         let events = self.client.context();
         events.is_member.store(false, Ordering::Release);
@@ -301,7 +309,7 @@ impl Reader for KafkaReader {
         let is_asked = self.client.context().asked.lock().take_if(|comes| *comes).is_some();
         let is_cooperative = self.is_cooperative();
         let done = if !is_by_group && is_cooperative {
-            // Of a group that it was in before.
+            // The client is still in cooperative mode from an earlier subscription.
             self.client
                 .incremental_unassign(&assigned)
                 .and_then(|()| self.client.incremental_assign(&list_at(all).unwrap_or_default()))
@@ -321,7 +329,7 @@ impl Reader for KafkaReader {
         if sought.is_ok_and(|sought| sought.elements().iter().all(|part| part.error().is_ok())) {
             return Ok(());
         }
-        // One that has stopped at an offset which it does not have can only be begun anew.
+        // A partition that stopped at an out-of-range offset cannot seek. It must be assigned again.
         let begun = match is_cooperative {
             true => self.client.incremental_unassign(&list).and_then(|()| self.client.incremental_assign(&list)),
             false => self.client.assign(&list_at(all)?),
@@ -337,7 +345,7 @@ impl Reader for KafkaReader {
             true => self.client.incremental_unassign(&list(partitions.iter().filter(is_there))?),
             false => self.client.unassign(),
         };
-        done.map_err(|error| self.failed("give partitions back", &error))
+        done.map_err(|error| self.failed("revoke partitions", &error))
     }
 
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()> {
@@ -376,13 +384,13 @@ impl Reader for KafkaReader {
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
         let wanted = list(partitions)?;
         let found = ask_until(ANSWER_MAX, |left| self.client.committed_offsets(wanted.clone(), left), is_final);
-        let found = found.map_err(|error| self.failed("read what is committed", &error))?;
+        let found = found.map_err(|error| self.failed("fetch committed offsets", &error))?;
         for part in found.elements() {
             if let Err(error) = part.error()
                 && !error.rdkafka_error_code().is_some_and(is_missing)
             {
                 let name = TopicPartition::new(part.topic(), part.partition());
-                return Err(self.failed("read what is committed", &error).in_partition(&name));
+                return Err(self.failed("fetch committed offsets", &error).in_partition(&name));
             }
         }
         let answer = |name: &TopicPartition| {
@@ -392,9 +400,9 @@ impl Reader for KafkaReader {
                 _ => None,
             }
         };
-        // The binding panics of metadata that are no text.
+        // The rdkafka crate panics on metadata that is not UTF-8.
         let answers = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(answer).collect()));
-        answers.map_err(|_| cluster_error("the metadata of a committed offset are no text: commit it again", false))
+        answers.map_err(|_| cluster_error("the metadata of a committed offset is not valid UTF-8: commit the offset again", false))
     }
 
     fn member(&self) -> ClusterMember {
@@ -415,7 +423,7 @@ impl Reader for KafkaReader {
             } else {
                 Err(Error::new(ErrorKind::CommitFailed { group: group.as_ref().to_owned() }))
             };
-            drop(client); // the last one it may be, which leaves the group
+            drop(client); // if this is the last reference, the client leaves the group here
             done.settle(committed);
         });
         Ok(outcome)
@@ -427,7 +435,7 @@ impl Reader for KafkaReader {
         }
         let wanted = list_at(times)?;
         let found = ask_until(ANSWER_MAX, |left| self.client.offsets_for_times(wanted.clone(), left), is_final);
-        let found = found.map_err(|error| self.failed("look for offsets", &error))?;
+        let found = found.map_err(|error| self.failed("list offsets", &error))?;
         let answer = |(name, _): &(TopicPartition, Timestamp)| {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
             match part.error() {
@@ -435,7 +443,7 @@ impl Reader for KafkaReader {
                     let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
                     Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }))
                 }
-                Err(error) => Err(self.failed("look for offsets", &error).in_partition(name)),
+                Err(error) => Err(self.failed("list offsets", &error).in_partition(name)),
                 Ok(()) => Ok(if let KafkaOffset::Offset(offset) = part.offset() { Some(offset) } else { None }),
             }
         };
@@ -484,7 +492,8 @@ impl Reader for KafkaReader {
     }
 }
 
-/// Whether the brokers that were asked are those that know.
+/// Returns `false` if the response has an error caused by a leader or coordinator change, so that the request should be
+/// retried.
 fn is_final(answer: &KafkaResult<TopicPartitionList>) -> bool {
     match answer {
         Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_moving)),
@@ -507,11 +516,11 @@ pub(super) fn list_to_commit(offsets: &[(TopicPartition, OffsetAndMetadata)]) ->
     let all = list(offsets.iter().map(|(name, _)| name))?;
     for (name, offset) in offsets {
         if offset.metadata().contains('\0') {
-            return Err(Error::illegal_argument("the metadata of an offset have a NUL in them").in_partition(name));
+            return Err(Error::illegal_argument("the metadata of an offset must not contain a NUL byte").in_partition(name));
         }
         if let Some(mut part) = all.find_partition(name.topic(), name.partition()) {
             part.set_metadata(offset.metadata());
-            let _ = part.set_offset(KafkaOffset::Offset(offset.offset())); // it is not negative
+            let _ = part.set_offset(KafkaOffset::Offset(offset.offset())); // fails only for negative offsets
         }
     }
     Ok(all)

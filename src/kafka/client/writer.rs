@@ -1,4 +1,4 @@
-//! What a producer needs of the cluster.
+//! The producer backend for a Kafka cluster, built on librdkafka.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,8 @@ use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
 use crate::wait::{Deadlines, Outcome};
 
-/// What it is called here and there, and the least that librdkafka takes.
+/// Producer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
+/// accepts.
 const SETTINGS: &[(&str, &str, u64)] = &[
     ("acks", "acks", 0),
     ("batch.size", "batch.size", 1),
@@ -41,21 +42,22 @@ const SETTINGS: &[(&str, &str, u64)] = &[
     ("transactional.id", "transactional.id", 0),
 ];
 
-/// What a record takes of the memory, if it is small.
+/// Estimated memory use of a small record in bytes. It converts `buffer.memory` into a limit on the number of queued
+/// records.
 const RECORD_MEMORY: u64 = 256;
 
-/// Time between two looks at whether all is sent.
+/// Timeout of each librdkafka flush call, after which the producer checks whether all records are delivered.
 const STEP: Duration = Duration::from_millis(100);
 
 pub(super) struct KafkaWriter {
     client: Arc<BaseProducer<Deliveries>>,
     connection: Arc<Connection>,
     is_over: Arc<AtomicBool>,
-    /// The last one is that of the records that are taken now.
+    /// Counters of in-flight records, one per interval between flushes. New records are counted in the last one.
     generations: Mutex<Vec<Generation>>,
     /// `max.request.size`.
     size_max: usize,
-    /// Empty where there is none.
+    /// Empty if the producer is not transactional.
     transactional_id: String,
 }
 
@@ -65,20 +67,21 @@ impl std::fmt::Debug for KafkaWriter {
     }
 }
 
-/// Hears what became of records.
+/// The librdkafka producer context, which receives delivery reports.
 #[derive(Default)]
 struct Deliveries {
-    /// Settled by the next one, if somebody waits for memory.
+    /// Completed by the next delivery report. Set while a sender waits for space in librdkafka's queue.
     room: Mutex<Option<Arc<Outcome<()>>>>,
-    /// Whether a transaction has begun and the producer is not being closed: what is purged then goes with its transaction.
+    /// Whether a transaction has begun and the producer is not closing. A purged record then fails with
+    /// `TransactionAborted`.
     is_in_transaction: AtomicBool,
     size_max: usize,
 }
 
-/// Records that were taken between two flushes, and are not settled.
+/// The number of records that were enqueued between two flushes and have no delivery report yet.
 type Generation = Arc<AtomicUsize>;
 
-/// A record on its way.
+/// The state that accompanies an in-flight record until its delivery report.
 struct Sent {
     generation: Generation,
     delivery: Arc<Delivery>,
@@ -95,7 +98,7 @@ impl ProducerContext for Deliveries {
         let Sent { generation, delivery, key_size, value_size } = *sent;
         let metadata = |message: &rdkafka::message::BorrowedMessage<'_>| RecordMetadata {
             partition: TopicPartition::new(message.topic(), message.partition()),
-            offset: message.offset().max(-1), // with acks=0 nobody knows
+            offset: message.offset().max(-1), // unknown with acks=0
             timestamp: message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP),
             key_size,
             value_size,
@@ -127,14 +130,15 @@ impl KafkaWriter {
         let size_max = config.get_max_request_size();
         let mut client = connection.client(&config.to_properties(), SETTINGS);
         client.set("message.max.bytes", size_max.clamp(1000, 1_000_000_000).to_string());
-        // librdkafka counts the bytes of values alone.
+        // librdkafka's byte limit counts only values, so limit the number of records too.
         let messages = (config.get_buffer_memory() / RECORD_MEMORY).clamp(1000, 100_000_000);
         client.set("queue.buffering.max.messages", messages.to_string());
         client
             .set("queue.buffering.max.kbytes", (config.get_buffer_memory() / 1024).clamp(1, 2_000_000_000).to_string());
         let transactional_id = config.get_transactional_id().unwrap_or_default().to_owned();
         if !transactional_id.is_empty() {
-            // librdkafka takes no less, and lets no record take longer than its transaction.
+            // librdkafka requires a transaction timeout of at least 1 s, and a delivery timeout that does not exceed
+            // it.
             let timeout = config.get_transaction_timeout().max(Duration::from_secs(1));
             client.set("transaction.timeout.ms", timeout.as_millis().to_string());
             client.set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().to_string());
@@ -163,7 +167,7 @@ impl Writer for KafkaWriter {
         let generation = {
             let generations = self.generations.lock();
             let generation = generations.last().cloned().unwrap_or_default();
-            generation.fetch_add(1, Ordering::AcqRel); // before a flush begins the next one
+            generation.fetch_add(1, Ordering::AcqRel); // under the lock, so a concurrent flush sees this record
             generation
         };
         let not_taken = Arc::clone(&generation);
@@ -182,7 +186,7 @@ impl Writer for KafkaWriter {
             Ok(()) => Ok(true),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::State), _)) => {
-                Err(Error::illegal_state("no transaction takes records: begin one, after an abort if one has failed"))
+                Err(Error::illegal_state("cannot send outside a transaction: begin one, after aborting the previous one if it failed"))
             }
             Err((error, _)) => {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
@@ -223,7 +227,7 @@ impl Writer for KafkaWriter {
             Step::SendOffsets(offsets, group) => {
                 let Some(member) = group.of_cluster.0.as_ref().and_then(|member| member.downcast_ref()) else {
                     return Err(Error::illegal_argument(
-                        "the offsets of a broker's consumer cannot be in a transaction of a cluster",
+                        "cannot add the offsets of a local broker's consumer to a transaction on a cluster",
                     ));
                 };
                 if let Some((name, _)) = offsets.iter().find(|(_, offset)| offset.offset() < 0) {
@@ -241,7 +245,7 @@ impl Writer for KafkaWriter {
     fn purge(&self) {
         self.client.context().is_in_transaction.store(false, Ordering::Release);
         self.client.purge(PurgeConfig::default().queue().inflight());
-        flush(&self.client, STEP); // each is told
+        flush(&self.client, STEP); // delivers the reports of the purged records
     }
 
     fn deadlines(&self) -> &Deadlines {

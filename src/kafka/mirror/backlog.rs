@@ -1,7 +1,9 @@
-//! What a mirror has still to hand over. It outlives sessions: it matters most while there is none.
+//! Tracking of the records that a mirror has not replicated yet. It outlives sessions, because it matters most while
+//! the cluster is unreachable.
 //!
-//! It is also committed for a local group of the mirror's own, so that other mirrors of the same topics leave those records alone.
-//! What is sent never depends on that group: only the cluster knows what it has.
+//! The mirror also commits its positions to a local consumer group, so that other mirrors of the same topics do not
+//! delete records that it still needs. That group never determines what is sent: only the checkpoints on the cluster
+//! do.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,42 +18,45 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-/// With what the names of a mirror's own groups and topics begin.
+/// The name prefix of the groups and topics that mirrors create for themselves.
 pub(super) const OWN_PREFIX: &str = "thalweg-mirror-";
 
-/// Time after which places are committed again that have not moved: a group forgets what is not used.
+/// Interval at which unchanged positions are committed again, so that the group's offsets do not expire.
 const REFRESH: Duration = Duration::from_secs(600);
 
-/// Bytes of the longest pattern that is committed.
+/// Maximum length in bytes of a committed topic pattern. A longer pattern is committed as `.*`.
 const PATTERN_MAX: usize = 1000;
 
-/// The pattern is committed for this topic, which does not exist: the group has to outlast all of the mirror's topics.
+/// The nonexistent topic under which the pattern is committed. This entry keeps the group alive even if all mirrored
+/// topics are deleted.
 const PATTERN_TOPIC: &str = "__mirror_pattern";
 
-/// What is committed beside a place that is a guess.
+/// The commit metadata that marks a position as a guess.
 const GUESSED: &str = "guessed";
 
-/// Where a mirror is in a partition.
+/// A mirror's position in one local partition.
 #[derive(Debug)]
 struct Place {
     partition: Arc<Partition>,
-    /// The mirror needs nothing before it.
+    /// The mirror needs no record below this offset.
     offset: Offset,
-    /// Whether it is only where the log began when the mirror found no commit. The cluster may know of an earlier place.
+    /// Whether `offset` is just the log start, used because the mirror found no commit. The cluster's checkpoint may be
+    /// lower.
     is_guess: bool,
 }
 
-/// The partitions of a running mirror, each with its place.
+/// The positions of a running mirror in all of its partitions.
 #[derive(Debug)]
 pub(super) struct Backlog {
     group: String,
     places: HashMap<TopicPartition, Place>,
-    /// When they were committed, unless one has moved since.
+    /// When the positions were last committed, or `None` if one has changed since.
     committed: Option<Instant>,
 }
 
 impl Backlog {
-    /// The address is part of the group's name because mirrors to two clusters have one id by default.
+    /// Creates an empty backlog. The group name includes the cluster's address, because mirrors to two clusters have
+    /// the same id by default.
     pub(super) fn new(config: &MirrorConfig, id: &str) -> Self {
         Backlog { group: format!("{OWN_PREFIX}{id}@{}", config.address()), places: HashMap::new(), committed: None }
     }
@@ -60,7 +65,7 @@ impl Backlog {
         &self.group
     }
 
-    /// Takes on partitions that have come, where the group is or else at their start, and drops those that are gone.
+    /// Adds new partitions, at the group's committed offset or else at the log start, and drops deleted partitions.
     pub(super) fn follow_topics(&mut self, engine: &Engine, config: &MirrorConfig) -> Result<()> {
         let topics = config.local_topics(engine)?;
         let mut former = std::mem::take(&mut self.places);
@@ -77,7 +82,7 @@ impl Backlog {
                 let (committed, has_pattern) = &*group;
                 let (offset, is_guess) = match committed.get(partition.name()) {
                     Some(at) => (at.offset(), at.metadata() == GUESSED),
-                    None if *has_pattern => (0, false), // it is younger than the mirror, which needs all of it
+                    None if *has_pattern => (0, false), // created after the mirror, so all of it is needed
                     None => (partition.log_start().unwrap_or(0), true),
                 };
                 Place { partition: Arc::clone(partition), offset, is_guess }
@@ -87,7 +92,7 @@ impl Backlog {
         Ok(())
     }
 
-    /// Takes the places of a session.
+    /// Updates the positions to the offsets that a session has replicated.
     pub(super) fn follow(&mut self, source: &Source) {
         for (name, part) in &source.parts {
             let place = Place { partition: Arc::clone(&part.partition), offset: part.handed_over, is_guess: false };
@@ -98,18 +103,19 @@ impl Backlog {
         }
     }
 
-    /// The offset before which each record is handed over, counted as lost, or older than the mirror. `there` is the place that the
-    /// cluster has.
+    /// Returns the offset below which every record has been replicated, has been counted as lost, or predates the
+    /// mirror. `checkpoint` is the offset stored on the cluster.
     pub(super) fn accounted(&self, partition: &Arc<Partition>, there: Option<Offset>) -> Offset {
         match self.places.get(partition.name()).filter(|place| Arc::ptr_eq(&place.partition, partition)) {
             Some(place) if place.is_guess => there.unwrap_or(place.offset),
             Some(place) => place.offset.max(there.unwrap_or(0)),
-            None => there.unwrap_or(0), // it has come since the last look
+            None => there.unwrap_or(0), // created since the last topic scan
         }
     }
 
-    /// Commits the places, with the pattern for topics that are made while the mirror does not look. A failure does not stop the
-    /// mirror: on a full disk it is the mirror that makes room.
+    /// Commits the positions to the local group, along with the topic pattern, which protects topics that the mirror
+    /// has not seen yet. A failure is only logged: on a full disk the mirror must keep running, because it is what
+    /// frees space.
     pub(super) fn commit(&mut self, engine: &Engine, config: &MirrorConfig) {
         let now = engine.clock.instant();
         if config.is_from_cluster || self.committed.is_some_and(|then| now < then + REFRESH) {
@@ -124,25 +130,27 @@ impl Backlog {
         match engine.coordinator.note_places(&self.group, &places) {
             Ok(()) => self.committed = Some(now),
             Err(_) if engine.check_open().is_err() => {}
-            Err(error) => tracing::warn!("the mirror could not tell other mirrors what it still needs: {error}"),
+            Err(error) => tracing::warn!("could not commit the mirror's positions, which keep other mirrors from deleting its records: {error}"),
         }
     }
 
-    /// Lets go of the partitions, so that no deleted topic is kept between runs.
+    /// Drops all partition references, so that an idle mirror does not keep deleted topics alive.
     pub(super) fn clear(&mut self) {
         self.places.clear();
     }
 
-    /// What to do when the mirror can never go on with this id. Its group stays, or other mirrors would free its records.
+    /// Returns the advice for an error after which the mirror can never continue under its id. The group is not deleted
+    /// automatically, because other mirrors would then delete its records.
     pub(super) fn advise_new_id(&self) -> String {
         format!(
-            "Give the mirror another id to hand over once more what is still here. When that one runs, delete the local group {}, \
-             which holds the records",
+            "Give the mirror another id to replicate the remaining local records again. Once it runs, delete \
+             the local group {}, which retains the records",
             self.group
         )
     }
 
-    /// The number of offsets that wait, and the earliest time among the first waiting records of the partitions.
+    /// Returns the number of unreplicated offsets, and the earliest timestamp among the first unreplicated record of
+    /// each partition.
     pub(super) fn measure(&self) -> (u64, Option<Timestamp>) {
         let (mut count, mut oldest) = (0, None);
         for Place { partition, offset, .. } in self.places.values() {
@@ -157,7 +165,7 @@ impl Backlog {
     }
 }
 
-/// The topics that a mirror wants, if the group is that of one.
+/// Returns the topic pattern that a mirror has committed, or `None` if `group` does not belong to a mirror.
 pub(super) fn pattern_of(group: &GroupDescription) -> Option<TopicPattern> {
     group.listing.group.strip_prefix(OWN_PREFIX).filter(|rest| rest.contains('@'))?;
     TopicPattern::new(committed_pattern(group)?).ok()

@@ -12,7 +12,7 @@ use crate::topic::{Topic, check_topic_name, is_internal};
 
 type Rename = dyn Fn(&str) -> String + Send + Sync;
 
-/// Which topics a [`Mirror`](super::Mirror) hands over, and where to.
+/// The configuration of a [`Mirror`](super::Mirror): which topics it replicates, and to or from which cluster.
 ///
 /// ```
 /// use thalweg::kafka::MirrorConfig;
@@ -37,7 +37,7 @@ pub struct MirrorConfig {
 }
 
 impl MirrorConfig {
-    /// All topics but internal ones, to the cluster with these `bootstrap.servers`.
+    /// Creates a configuration that replicates all non-internal topics to the cluster with these `bootstrap.servers`.
     pub fn new(bootstrap_servers: impl Into<String>) -> Self {
         MirrorConfig {
             is_from_cluster: false,
@@ -52,67 +52,78 @@ impl MirrorConfig {
         }
     }
 
-    /// The other way: all topics but internal ones of the cluster with these `bootstrap.servers`, as copies in the directory.
+    /// Creates a configuration for the opposite direction: it copies all non-internal topics of the cluster with these
+    /// `bootstrap.servers` into the data directory.
     ///
-    /// A copy is a topic like others, made with the cleanup policy and the retention that it has on the cluster. Nobody else writes to it: what was written
-    /// by others keeps the mirror from going on with it.
+    /// A copy is an ordinary topic, created with the cleanup policy and retention of its source. Only the mirror may
+    /// write to it: the mirror cannot resume a copy that ends with records from another writer.
     pub fn from_cluster(bootstrap_servers: impl Into<String>) -> Self {
         MirrorConfig { is_from_cluster: true, ..MirrorConfig::new(bootstrap_servers) }
     }
 
-    /// Only topics whose whole name matches this regular expression, also those that are made later.
+    /// Replicates only topics whose whole name matches this regular expression, including topics created later.
     pub fn topics(mut self, pattern: impl Into<String>) -> Self {
         self.topics = pattern.into();
         self
     }
 
-    /// What a topic is called on the other side. Default: the same. Two topics with one name there are mixed.
+    /// Sets the function that maps a source topic's name to the target topic's name. By default the name is unchanged.
+    /// Topics that map to the same name are merged.
     pub fn rename(mut self, rename: impl Fn(&str) -> String + Send + Sync + 'static) -> Self {
         self.rename = Some(Arc::new(rename));
         self
     }
 
-    /// A setting of librdkafka, which talks to the cluster: `compression.type`, `security.protocol`, `sasl.username` and the like.
-    /// The mirror refuses changes to what exactly-once delivery rests on: `transactional.id`, `enable.idempotence`,
-    /// `isolation.level`, `group.id`, `enable.auto.commit`, `auto.offset.reset` and `enable.partition.eof`.
+    /// Sets a librdkafka property, such as `compression.type`, `security.protocol` or `sasl.username`.
+    ///
+    /// The mirror rejects changes to the settings that exactly-once delivery depends on: `transactional.id`,
+    /// `enable.idempotence`, `isolation.level`, `group.id`, `enable.auto.commit`, `auto.offset.reset` and
+    /// `enable.partition.eof`.
     pub fn property(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.properties.push((key.into(), value.into()));
         self
     }
 
-    /// By what the cluster knows this mirror. Default: the id of the data directory. With another one everything is handed over
-    /// once more. Two mirrors with one id push each other out.
+    /// Sets the id under which the cluster stores this mirror's progress. The default is the id of the data directory.
+    /// With a new id, all records are replicated again. Two mirrors with the same id fence each other.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
     }
 
-    /// How often a record is sent that the cluster refuses, before it is put aside into the local topic `dlq.mirror`. Default 3.
+    /// Sets how many times a record that the cluster rejects is sent before it is moved to the local dead-letter topic
+    /// `dlq.mirror`. The default is 3, and the minimum is 1.
     pub fn tries(mut self, count: u32) -> Self {
         self.tries = count.max(1);
         self
     }
 
-    /// Whether topics keep every record until it is handed over, and give its space back after that, once all local groups and other
-    /// mirrors that read the topic have passed it. Default true: `retention.ms` and `retention.bytes` of the topics become -1, also
-    /// of those that the mirror makes on the cluster. Compaction goes on.
+    /// Sets whether local topics retain every record until it is replicated. The default is `true`: the mirror sets
+    /// `retention.ms` and `retention.bytes` to -1, also for the topics that it creates on the cluster. It then deletes
+    /// replicated records itself, once all local groups and other mirrors that read the topic have consumed them.
+    /// Compaction continues.
     ///
-    /// With false the topics stay as they are. Records that their retention deletes before they are handed over are lost, and
-    /// counted.
+    /// With `false`, the topics' settings are unchanged. Records that retention deletes before they are replicated are
+    /// lost, and are counted in [`MirrorStats::lost`](super::MirrorStats::lost).
     pub fn holds_records(mut self, holds: bool) -> Self {
         self.holds = holds;
         self
     }
 
-    /// Whether [`run_once`](super::Mirror::run_once) has each consumer group resume on the other side with the same records left,
-    /// and in compacted topics at the beginning. Default false. It refuses a group that has members on the cluster, or whose unread
-    /// records differ on the two sides. It leaves a group alone that has gone on at the target. With it nothing is deleted here.
+    /// Sets whether [`run_once`](super::Mirror::run_once) also translates committed offsets, so that each consumer
+    /// group resumes on the target with the same unread records. In compacted topics, groups restart at the beginning.
+    /// The default is `false`.
+    ///
+    /// The run fails if a group has members on the cluster, or if its unread records differ between source and target.
+    /// A group that is already further ahead on the target is not changed. With `true`, the mirror deletes no local
+    /// records.
     pub fn groups(mut self, translates: bool) -> Self {
         self.groups = translates;
         self
     }
 
-    /// For how long [`run_once`](super::Mirror::run_once) tries while nothing can be handed over. Default half a minute.
+    /// Sets how long [`run_once`](super::Mirror::run_once) keeps retrying without progress before it fails. The default
+    /// is 30 seconds.
     pub fn patience(mut self, time: Duration) -> Self {
         self.patience = time;
         self
@@ -124,10 +135,11 @@ impl MirrorConfig {
 
     pub(super) fn pattern(&self) -> Result<TopicPattern> {
         TopicPattern::new(&self.topics)
-            .map_err(|reason| Error::illegal_argument(format!("the pattern of topics {:?}: {reason}", self.topics)))
+            .map_err(|reason| Error::illegal_argument(format!("invalid topic pattern {:?}: {reason}", self.topics)))
     }
 
-    /// The topics of the directory that are handed over. Those that were put aside here are not: they would come again.
+    /// Returns the local topics to replicate. Dead-letter topics are excluded, because their rejected records would be
+    /// sent again.
     pub(super) fn local_topics(&self, engine: &Engine) -> Result<Vec<Arc<Topic>>> {
         let (pattern, mut topics) = (self.pattern()?, engine.topics.all());
         topics.retain(|topic| {
@@ -145,26 +157,26 @@ impl MirrorConfig {
         check_addresses(&self.properties)?;
         let invalid = |reason: &str| Err(Error::new(ErrorKind::IllegalArgument { reason: reason.to_owned() }));
         if self.properties.iter().any(|(key, _)| key == "transactional.id") {
-            return invalid("transactional.id is the mirror's own: use id");
+            return invalid("transactional.id is set by the mirror: set the mirror's id instead");
         }
         for (key, value) in &self.properties {
-            let name = key.strip_prefix("topic.").unwrap_or(key); // librdkafka takes both
+            let name = key.strip_prefix("topic.").unwrap_or(key); // librdkafka accepts both forms
             if FIXED.iter().any(|fixed| fixed.0 == name && fixed.1 != value) {
                 return invalid(&format!(
-                    "{key} is the mirror's own, as exactly-once delivery rests on it: leave it out"
+                    "{key} is set by the mirror, because exactly-once delivery depends on it: remove this setting"
                 ));
             }
         }
         let is_good = |id: &str| (1..200).contains(&id.len()) && check_topic_name(id).is_ok();
         if self.id.as_deref().is_some_and(|id| !is_good(id)) {
-            return invalid("the id of a mirror has up to 199 letters, digits, dots, dashes and underscores");
+            return invalid("invalid mirror id: use 1 to 199 letters, digits, dots, dashes and underscores");
         }
         self.pattern().map(drop)
     }
 }
 
 impl fmt::Debug for MirrorConfig {
-    /// Without properties, which can have passwords in them.
+    /// Omits the properties, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MirrorConfig").field("topics", &self.topics).field("id", &self.id).finish_non_exhaustive()
     }

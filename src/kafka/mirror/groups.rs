@@ -1,7 +1,8 @@
-//! Committed offsets of consumer groups, translated between a directory and a cluster.
+//! Translation of consumer groups' committed offsets between a data directory and a cluster.
 //!
-//! Offsets differ on both sides, and records are the same in the same order. So a group goes on where as many records are left for it
-//! on the other side. Those records are compared: anything else among them would make the group skip or repeat some.
+//! The two sides hold the same records in the same order, but at different offsets. A group therefore resumes on the
+//! target at the offset that leaves it the same number of unread records. The unread records of both sides are
+//! compared, because any foreign record among them would make the group skip or repeat records.
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -22,18 +23,18 @@ use crate::kafka::failure::{Failure, Outcome, cluster_error};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 
-/// Offsets that are read at a time where the end of a partition is looked through.
+/// Minimum number of offsets to read when searching backwards from the end of a partition.
 const LOOK_BACK: i64 = 10_000;
 
-/// What became of the groups.
+/// The result of translating the offsets of all groups.
 #[derive(Default)]
 pub(super) struct Translated {
     pub(super) count: u64,
-    /// Those that have gone on at the target, and are left alone.
+    /// Groups that were not changed, because they are already further ahead on the target.
     pub(super) ahead: Vec<String>,
 }
 
-/// Has the groups of the directory go on, on the cluster, where they are here.
+/// Commits offsets on the cluster that correspond to the local groups' committed offsets.
 pub(super) fn to_cluster(
     engine: &Engine,
     config: &MirrorConfig,
@@ -45,7 +46,7 @@ pub(super) fn to_cluster(
         let (cluster, name, mut places) = (link.cluster(), &group.listing.group, TopicPartitionList::new());
         let refused = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => has_members(name),
-            _ => cluster.failed(&format!("commit for group {name}"), &error),
+            _ => cluster.failed(&format!("commit offsets for group {name}"), &error),
         };
         let mut finished = Vec::new();
         for offset in &group.offsets {
@@ -93,14 +94,15 @@ pub(super) fn to_cluster(
         committer.commit(&places, CommitMode::Sync).map_err(refused)?;
         let metadata = committer
             .group_metadata()
-            .ok_or_else(|| Failure::Passing(cluster_error(format!("could not commit for group {name}"), true)))?;
+            .ok_or_else(|| Failure::Passing(cluster_error(format!("could not commit offsets for group {name}"), true)))?;
         link.commit_offsets(&places, &metadata)?;
         translated.count += 1;
     }
     Ok(translated)
 }
 
-/// Whether the cluster has records from an offset on that are not from here. A group that is moved to the end would skip them.
+/// Returns whether the cluster has records at or after `from` that did not come from the local partition. Moving a
+/// group to the end would skip them.
 fn has_other_records(cluster: &Admin, part: &Part, from: Offset) -> Outcome<bool> {
     let there = TopicPartition::new(part.target.as_str(), part.partition.name().partition());
     let (start, end) = cluster.ends(there.topic(), there.partition())?;
@@ -117,13 +119,14 @@ fn has_members(group: &str) -> Failure {
 
 fn differs(group: &str, partition: &TopicPartition) -> Failure {
     let text = format!(
-        "the records of {partition} that group {group} has not read differ on the two sides: somebody else has written there, or \
-         some were put aside or deleted. Let the group read to the end first, or set its offsets by hand"
+        "the unread records of group {group} in {partition} differ on the two sides: another producer wrote to \
+         the target, or records were dead-lettered or deleted. Let the group consume to the end first, or reset \
+         its offsets manually"
     );
     Failure::Lasting(cluster_error(text, false))
 }
 
-/// What records are compared by. Not their times, which the cluster can set.
+/// Returns the checksum by which records are compared. It excludes the timestamp, which the cluster may overwrite.
 fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     for part in [key, value] {
@@ -133,12 +136,13 @@ fn digest(key: Option<&[u8]>, value: Option<&[u8]>) -> u32 {
     crc.finalize()
 }
 
-/// Compaction leaves other records on each side, so that counting them says nothing.
+/// Returns whether the partition's topic is compacted. Compaction keeps different records on each side, so offsets
+/// cannot be translated by counting records.
 fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
     engine.topics.get(partition.topic()).is_ok_and(|topic| topic.describe().config().get_cleanup_policy().compacts())
 }
 
-/// Has the groups of the cluster go on, in the directory, where they are there.
+/// Commits local offsets that correspond to the committed offsets of the cluster's groups.
 pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Copying<'_>) -> Outcome<Translated> {
     let cluster = &copying.cluster;
     let groups = cluster.reader.fetch_group_list(None, ANSWER_MAX);
@@ -165,7 +169,7 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
                     left.iter().filter(|(offset, _)| *offset < next).map(|(_, digest)| *digest).collect();
                 let end = here.log_end().map_err(Failure::Lasting)?;
                 let place = end - left.len() as i64;
-                // The copy's own retention can have taken the first of them.
+                // Local retention may have deleted the oldest unread records, so compare only the suffix.
                 if place < 0 || !left.ends_with(&left_here(here, place, end).map_err(Failure::Lasting)?) {
                     return Err(differs(group.name(), there));
                 }
@@ -197,7 +201,7 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
     Ok(translated)
 }
 
-/// The digests of the records from one offset to another one.
+/// Returns the digests of the committed local records in `from..to`.
 fn left_here(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>> {
     let (mut offset, mut found) = (from.max(partition.log_start()?), Vec::new());
     let options = FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
@@ -213,7 +217,8 @@ fn left_here(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<u32>
     Ok(found)
 }
 
-/// The offset on the cluster from which exactly these records are left, if there is one.
+/// Returns the cluster offset from which exactly the records with these digests remain, or `None` if the partition does
+/// not end with them.
 fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> Outcome<Option<Offset>> {
     let (start, end) = cluster.ends(topic, number)?;
     if left.is_empty() {
@@ -234,7 +239,7 @@ fn offset_from_end(cluster: &Admin, topic: &str, number: i32, left: &[u32]) -> O
     }
 }
 
-/// The offsets and digests of all records of a partition on the cluster from one on.
+/// Returns the offset and digest of every record of a cluster partition at or after `from`.
 fn left_there(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outcome<Vec<(Offset, u32)>> {
     let failed = |error: KafkaError| cluster.failed("read a partition", &error);
     let mut wanted = TopicPartitionList::new();
@@ -248,7 +253,7 @@ fn left_there(cluster: &Admin, partition: &TopicPartition, from: Offset) -> Outc
                 let message = message.map_err(failed)?;
                 found.push((message.offset(), digest(message.key(), message.payload())));
             }
-            None => return Err(Failure::Passing(cluster_error("no answer while it reads a partition", true))),
+            None => return Err(Failure::Passing(cluster_error("timed out while reading a partition", true))),
         }
     }
     cluster.leave()?;

@@ -1,8 +1,9 @@
-//! The other way: topics of a cluster as copies in the data directory.
+//! Inbound mirroring, which copies a cluster's topics into the data directory.
 //!
-//! Batches are appended as a whole, and the last record of each says in a header where the cluster goes on. So whatever a crash or a
-//! power cut leaves of a log tells from where to copy. For the time when that record is deleted, the same stands beside an offset that
-//! is committed for a group of the mirror's own.
+//! Batches are appended atomically, and the last record of each batch has a header with the next offset to read on the
+//! cluster. Whatever prefix of the log survives a crash or a power cut therefore determines where to resume. In case
+//! retention deletes that record, the same offset is also stored as the metadata of a commit in the mirror's local
+//! group.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -30,20 +31,20 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-/// The header that says at which offset the cluster goes on.
+/// The record header that holds the next offset to read on the cluster.
 pub(super) const PLACE: &str = "thalweg.mirror.next";
 
-/// Bytes of records in a batch, unless there is a larger one.
+/// Size in bytes at which buffered records are appended as a batch.
 const BATCH: usize = 512 << 10;
 
-/// How long a record waits for others of its batch while the cluster keeps sending.
+/// Maximum time for which records are buffered while the cluster keeps sending more.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Topics of the cluster that are copied.
+/// A session that copies topics from a cluster.
 pub(super) struct Copying<'a> {
     engine: &'a Engine,
     config: &'a MirrorConfig,
-    /// Whose committed offsets are the mirror's own places.
+    /// The local group in which the mirror commits its checkpoints.
     group: String,
     pub(super) cluster: Admin,
     copies: HashMap<TopicPartition, Copy>,
@@ -51,25 +52,25 @@ pub(super) struct Copying<'a> {
     pub(super) lost: u64,
 }
 
-/// A partition that is copied.
+/// The local copy of one cluster partition.
 struct Copy {
     partition: Arc<Partition>,
-    /// The offset on the cluster at which it goes on.
+    /// The cluster offset after the last record that was appended locally.
     next: Offset,
-    /// What has come and is not stored yet.
+    /// Records that have been received but not appended yet.
     waiting: Vec<Waiting>,
     bytes: usize,
-    /// The end on the cluster when it was asked for last.
+    /// The partition's end offset on the cluster, as last measured.
     end: Offset,
-    /// The time of the last record that has come since then.
+    /// The timestamp of the last record received since `end` was measured.
     time: Option<Timestamp>,
-    /// Whether its place is to be written down.
+    /// Whether `next` has changed since the last checkpoint.
     has_moved: bool,
     /// Set while the batch at `next` is corrupt. The partition is not read meanwhile.
     blocked: Option<Error>,
 }
 
-/// A record that has come.
+/// A record that has been received from the cluster but not appended yet.
 struct Waiting {
     offset: Offset,
     time: Timestamp,
@@ -84,14 +85,14 @@ impl<'a> Copying<'a> {
         Ok(Copying { engine, config, group, cluster, copies: HashMap::new(), lost: 0 })
     }
 
-    /// Takes on topics and partitions that have come. Returns whether there were any.
+    /// Starts copying new topics and partitions that match the pattern. Returns whether there were any.
     pub(super) fn follow_topics(&mut self) -> Outcome<bool> {
         let pattern = self.config.pattern().map_err(Failure::Lasting)?;
         let found: HashMap<_, _> = self.cluster.topics()?.into_iter().collect();
-        // A new session compares what comes back under the name with what was copied.
+        // Restart the session. If the topic is recreated, the new session compares its records with the local copy.
         let is_gone = |name: &&TopicPartition| found.get(name.topic()).is_none_or(|count| *count <= name.partition());
         if let Some(gone) = self.copies.keys().find(is_gone) {
-            return Err(Failure::Passing(cluster_error(format!("{gone} is not there any more"), true)));
+            return Err(Failure::Passing(cluster_error(format!("{gone} no longer exists on the cluster"), true)));
         }
         let mut has_new = false;
         for (name, &count) in &found {
@@ -125,7 +126,7 @@ impl<'a> Copying<'a> {
         Ok(has_new)
     }
 
-    /// The copy of a topic, made if it is not there.
+    /// Returns the local copy of a topic, creating the topic or missing partitions if necessary.
     fn local_topic(&self, name: &str, count: i32) -> Outcome<Arc<Topic>> {
         let (target, topics) = (self.config.target(name), &self.engine.topics);
         let mut topic = match topics.get(&target) {
@@ -142,7 +143,8 @@ impl<'a> Copying<'a> {
         Ok(topic)
     }
 
-    /// A copy takes batches of any size and records of any time: the cluster has judged them.
+    /// Returns the configuration for a new copy. It accepts any batch size and future timestamps, because the cluster
+    /// has already validated the records.
     fn settings(&self, name: &str) -> Outcome<TopicConfig> {
         let known = self.cluster.settings(name)?;
         let mut settings =
@@ -154,26 +156,28 @@ impl<'a> Copying<'a> {
         TopicConfig::from_properties(settings).map_err(Failure::Lasting)
     }
 
-    /// Where the cluster goes on behind the end of a copy.
+    /// Returns the cluster offset at which to resume copying, after checking that the cluster still has the records
+    /// that were copied.
     fn place(&mut self, there: &TopicPartition, partition: &Arc<Partition>) -> Outcome<Offset> {
         let (Some(known), last) = self.known_place(partition).map_err(Failure::Lasting)? else {
             return Ok(self.cluster.ends(there.topic(), there.partition())?.0);
         };
         let (start, end) = ask_until(
-            CATCH_UP, // a new leader can be behind for a moment
+            CATCH_UP, // a new leader may briefly report an older end offset
             |_| self.cluster.ends(there.topic(), there.partition()),
             |ends| !ends.as_ref().is_ok_and(|(_, end)| *end < known),
         )?;
         if end < known || (start < known && !self.has(there, known - 1, last.as_ref())?) {
-            let text = "the cluster has other records there than were copied: was the topic deleted and made again? Delete the \
-                        copy, or give it another name";
+            let text = "the cluster's records differ from those that were copied; the topic may have been deleted and \
+             recreated. Delete the local copy, or give it another name";
             return Err(Failure::Lasting(Error::illegal_state(text).in_partition(partition.name())));
         }
         self.lost += (start - known).max(0).unsigned_abs();
         Ok(known.max(start))
     }
 
-    /// The place by what is in the directory, unless the copy is new, and the last record that was copied, if it is still there.
+    /// Returns the resume offset stored in the directory (`None` for a new copy), and the last copied record if it
+    /// still exists.
     fn known_place(&self, partition: &Arc<Partition>) -> Result<(Option<Offset>, Option<Records>)> {
         let end = partition.log_end()?;
         partition.sync_to(end)?; // the last batch of a failed session may not be visible yet
@@ -189,22 +193,23 @@ impl<'a> Copying<'a> {
         let last = last.filter(|records| records.len() == 1);
         let header = last.as_ref().and_then(|records| place_behind(&records.iter().next()?));
         if header.is_some() {
-            return Ok((header.max(committed), last)); // the committed one is behind gaps that are counted
+            return Ok((header.max(committed), last)); // the committed offset skips gaps already counted as lost
         }
         let text =
             "the topic has records that the mirror did not write: give the copy another name, or delete the topic";
         committed.map(|place| (Some(place), None)).ok_or_else(|| Error::illegal_state(text).in_partition(name))
     }
 
-    /// Whether the cluster has this record at this offset. What is compacted away, there or here, is not compared.
+    /// Returns `false` if the cluster has a different record at `offset`. A record that compaction has removed on
+    /// either side counts as a match.
     fn has(&self, there: &TopicPartition, offset: Offset, record: Option<&Records>) -> Outcome<bool> {
         let Some(known) = record.and_then(|records| records.iter().next()) else { return Ok(true) };
         Ok(self.cluster.has(there, offset, &known)?.unwrap_or(true))
     }
 
-    /// Has the cluster send these partitions from where each goes on.
+    /// Assigns these partitions to the consumer, each at its resume offset.
     fn assign<'t>(&self, partitions: impl Iterator<Item = &'t TopicPartition>) -> Outcome<()> {
-        let failed = |error: KafkaError| self.cluster.failed("begin to read", &error);
+        let failed = |error: KafkaError| self.cluster.failed("assign partitions", &error);
         let mut all = TopicPartitionList::new();
         for name in partitions {
             let next = self.copies.get(name).map_or(0, |copy| copy.next);
@@ -213,19 +218,19 @@ impl<'a> Copying<'a> {
         self.cluster.reader.assign(&all).map_err(failed)
     }
 
-    /// Asks for the ends. Returns the number of offsets that are still to be copied, and the earliest time among the last records
-    /// that came from partitions which have some.
+    /// Fetches the end offsets. Returns the number of offsets left to copy, and the earliest timestamp among the last
+    /// records received from partitions that have a backlog.
     pub(super) fn measure(&mut self) -> Outcome<(u64, Option<Timestamp>)> {
         if self.copies.is_empty() {
             return Ok((0, None));
         }
         let (cluster, mut all) = (&self.cluster, TopicPartitionList::new());
-        let failed = |error: KafkaError| cluster.failed("ask for the ends of the partitions", &error);
+        let failed = |error: KafkaError| cluster.failed("fetch the end offsets", &error);
         for name in self.copies.keys() {
             all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::End).map_err(failed)?;
         }
         let ends = cluster.reader.offsets_for_times(all, ANSWER_MAX).map_err(failed)?.to_topic_map();
-        let positions = cluster.reader.position().map_err(failed)?.to_topic_map(); // behind markers, unlike `next`
+        let positions = cluster.reader.position().map_err(failed)?.to_topic_map(); // unlike `next`, these skip transaction markers
         let (mut count, mut oldest) = (0, None);
         for (name, copy) in &mut self.copies {
             let key = (name.topic().to_owned(), name.partition());
@@ -240,8 +245,11 @@ impl<'a> Copying<'a> {
         Ok((count, oldest))
     }
 
-    /// Copies all topics to the ends that were measured, one after the other: the cluster's word for an end has no topic with it.
-    /// `note` hears how many records were stored, and says whether to go on. False if it said no.
+    /// Copies all topics up to their measured end offsets, one topic at a time, because an end-of-partition event does
+    /// not name its topic.
+    ///
+    /// `on_progress` receives the number of records appended and returns whether to continue. Returns `false` if it
+    /// stopped the copy.
     pub(super) fn copy_to_end(&mut self, note: impl Fn(u64) -> bool) -> Outcome<bool> {
         let mut topics: Vec<_> = self.copies.keys().map(|name| name.topic().to_owned()).collect();
         topics.sort();
@@ -251,7 +259,7 @@ impl<'a> Copying<'a> {
             while !open.is_empty() {
                 let (end, count) = match self.take(ANSWER_MAX)? {
                     Taken::Nothing => {
-                        return Err(Failure::Passing(cluster_error("no answer while it reads a topic", true)));
+                        return Err(Failure::Passing(cluster_error("timed out while reading a topic", true)));
                     }
                     Taken::End(partition) => (Some(partition), 0),
                     Taken::Record(end, stored) => (end, stored),
@@ -285,8 +293,8 @@ impl<'a> Copying<'a> {
         self.copies.iter().filter(|(_, copy)| copy.blocked.is_none()).map(|(name, _)| name)
     }
 
-    /// Stores the records that came before an unreadable batch, and blocks each partition `among` those being read that continues
-    /// with one. Returns the number of stored records. Nothing is assigned afterwards.
+    /// Appends the records received before an unreadable batch, and blocks each partition selected by `among` whose
+    /// next batch is unreadable. Returns the number of appended records. Nothing is assigned afterwards.
     fn block_unreadable(&mut self, among: impl Fn(&TopicPartition) -> bool) -> Outcome<u64> {
         let stored = self.store_all()?;
         self.cluster.leave()?;
@@ -305,7 +313,7 @@ impl<'a> Copying<'a> {
     /// Unblocks the partitions that have become readable. Returns whether any was blocked; nothing is assigned in that case.
     pub(super) fn retry_blocked(&mut self) -> Outcome<bool> {
         let Some(error) = self.blocked() else { return Ok(false) };
-        tracing::warn!("the mirror retries a partition that it cannot read: {error}");
+        tracing::warn!("the mirror is retrying an unreadable partition: {error}");
         self.cluster.leave()?;
         for (name, copy) in self.copies.iter_mut().filter(|(_, copy)| copy.blocked.is_some()) {
             copy.blocked = self.cluster.check_readable(name, copy.next)?;
@@ -318,14 +326,14 @@ impl<'a> Copying<'a> {
         self.copies.values().filter_map(|copy| copy.blocked.as_ref()).min_by_key(|error| error.partition()).cloned()
     }
 
-    /// Has all partitions sent from now on, for [`copy_some`](Copying::copy_some).
+    /// Assigns all readable partitions, in preparation for [`copy_some`](Copying::copy_some).
     pub(super) fn follow(&mut self) -> Outcome<()> {
         self.store_all()?;
         self.cluster.leave()?;
         self.assign(self.readable())
     }
 
-    /// Copies until nothing comes within `wait`, or for a short while, and returns the number of records that were stored.
+    /// Copies records for up to `LINGER`, or until none arrives within `wait`. Returns the number of appended records.
     pub(super) fn copy_some(&mut self, wait: Duration) -> Outcome<u64> {
         let (mut stored, until) = (0, SystemClock.instant() + LINGER);
         while SystemClock.instant() < until {
@@ -360,13 +368,13 @@ impl<'a> Copying<'a> {
         self.copies.values_mut().map(Copy::store).sum()
     }
 
-    /// Writes down where the cluster goes on, for the time when the records are deleted that say so. With `all`, also what is known to
-    /// be written down: what is not used for a week is forgotten.
+    /// Commits the resume offsets to the local group, in case retention deletes the records that carry them. With
+    /// `all`, unchanged offsets are committed too, because idle commits expire after a week.
     pub(super) fn write_places(&mut self, all: bool) -> Result<()> {
         let mut places = Vec::new();
         for copy in self.copies.values_mut().filter(|copy| (all || copy.has_moved) && copy.waiting.is_empty()) {
             let end = copy.partition.log_end()?;
-            copy.partition.sync_to(end)?; // a place must not outlive its records
+            copy.partition.sync_to(end)?; // the checkpoint must not be durable before its records
             let place = OffsetAndMetadata::new(end).with_metadata(copy.next.to_string());
             places.push((copy.partition.name().clone(), place));
             copy.has_moved = false;
@@ -374,22 +382,22 @@ impl<'a> Copying<'a> {
         if places.is_empty() { Ok(()) } else { self.engine.coordinator.alter_offsets(&self.group, &places) }
     }
 
-    /// Each partition on the cluster with its copy, and where it goes on.
+    /// Returns each cluster partition with its local copy and its resume offset.
     pub(super) fn places(&self) -> impl Iterator<Item = (&TopicPartition, &Arc<Partition>, Offset)> {
         self.copies.iter().map(|(there, copy)| (there, &copy.partition, copy.next))
     }
 }
 
-/// Where the cluster goes on behind a record, if it is the last one of a copied batch.
+/// Returns the resume offset in a record's header. Only the last record of a copied batch has one.
 fn place_behind(record: &Record<'_>) -> Option<Offset> {
     let place = record.headers().find(|header| header.key() == PLACE)?;
     std::str::from_utf8(place.value()?).ok()?.parse().ok()
 }
 
-/// Whether the records of a partition from an offset on were copied from `there`. An address or a name would not tell: a record is
-/// compared with the one at the offset that its header names.
+/// Returns whether the local records at or after `from` were copied from the cluster partition `remote`. Addresses and
+/// names cannot prove this, so a local record is compared with the cluster's record at the offset in its header.
 pub(super) fn is_copy_of(cluster: &Admin, there: &TopicPartition, here: &Partition, mut from: Offset) -> Outcome<bool> {
-    // Who hands the records over meets an error of the log, too.
+    // A read error is ignored here. The caller reports it when it reads the same records.
     while let Ok(records) = here.fetch(from, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)) {
         let marked = records.iter().filter_map(|record| Some((place_behind(&record)?, record)));
         let Some((next, record)) = marked.last() else { break };
@@ -402,19 +410,20 @@ pub(super) fn is_copy_of(cluster: &Admin, there: &TopicPartition, here: &Partiti
         {
             return Ok(is_same);
         }
-        from = records.next_offset(); // it is deleted there, and a later one may not be
+        from = records.next_offset(); // deleted on the cluster: try a later record
     }
     Ok(false)
 }
 
-/// What the cluster sent.
+/// The result of one poll of the cluster.
 enum Taken {
     Nothing,
-    /// The end of the partition with this number.
+    /// The consumer reached the end of the partition with this number.
     End(i32),
-    /// A record, with the number of its partition if it reaches the measured end, after which so many were stored.
+    /// A record was received. The fields are its partition number, if it reaches the measured end, and the number of
+    /// records appended.
     Record(Option<i32>, u64),
-    /// Some partition continues with a batch that cannot be read.
+    /// The next batch of some partition is unreadable.
     Unreadable,
 }
 
@@ -431,7 +440,7 @@ impl Copy {
         });
     }
 
-    /// Stores what has come as one batch, and returns the number of records.
+    /// Appends the buffered records as one batch, and returns their number.
     fn store(&mut self) -> Outcome<u64> {
         let messages = std::mem::take(&mut self.waiting);
         self.bytes = 0;
@@ -446,7 +455,7 @@ impl Copy {
             batch.push(message.time, message.key.as_deref(), message.value.as_deref(), headers.iter().copied());
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
-            let reason = "the records of a batch cannot be stored together";
+            let reason = "the copied records cannot be encoded as one batch";
             Failure::Lasting(Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed))
         })?;
         self.partition.append_batch(batch, Acks::Leader).map_err(|error| match error.is_retriable() {

@@ -1,4 +1,4 @@
-//! Records that the cluster refuses as such.
+//! Handling of records that the cluster rejects: finding them within a batch, and dead-lettering them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,28 +10,28 @@ use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::types::{Durability, Offset, TopicPartition};
 
-/// Whose dead letters these are.
+/// The group name under which the mirror's dead letters are listed.
 const GROUP: &str = "mirror";
 
-/// Bytes of a batch, unless a topic takes less: librdkafka's own limit.
+/// Default maximum batch size in bytes, which is librdkafka's own limit. A topic's `max.message.bytes` may lower it.
 pub(super) const BATCH_BYTES: i64 = 1_000_000;
 
-/// From so many records on, a partition has no limit.
+/// A partition's limit on records per transaction is removed once it has grown to this value.
 const LIMIT_MAX: usize = 100_000;
 
-/// What is known of records that were refused.
+/// Tracks rejected records across transactions.
 ///
-/// A cluster can refuse a whole batch: which record it was shows when fewer and fewer are sent, half of them each time, and at last one.
-/// Each time that it works there are twice as many again.
+/// A cluster can reject a whole batch because of one record. To find that record, the mirror halves the number of
+/// records per transaction after each rejection, down to one. Each successful transaction doubles the limit again.
 #[derive(Debug)]
 pub(super) struct Refusals {
-    /// Most bytes of a batch: what all topics take.
+    /// Maximum batch size in bytes that all target topics accept.
     pub(super) batch_bytes: i64,
-    /// Most records of a partition in a transaction.
+    /// Maximum number of records per transaction, for each partition that has a limit.
     limits: HashMap<TopicPartition, usize>,
-    /// Records that were refused when they were alone, with how often and why.
+    /// Records that were rejected individually, with the number of attempts and the last reason.
     tried: HashMap<(TopicPartition, Offset), (u32, String)>,
-    /// Records that are in the dead-letter topic, and not yet behind the place on the cluster.
+    /// Records that are in the dead-letter topic but not yet covered by a checkpoint on the cluster.
     aside: HashSet<(TopicPartition, Offset)>,
 }
 
@@ -43,24 +43,24 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Most records of the partition that may go in one transaction.
+    /// Returns the maximum number of records that `partition` may contribute to one transaction.
     pub(super) fn limit(&self, partition: &TopicPartition) -> usize {
         self.limits.get(partition).copied().unwrap_or(usize::MAX)
     }
 
-    /// This record was refused.
+    /// Counts a rejection of the record at `offset`.
     pub(super) fn note(&mut self, partition: &TopicPartition, offset: Offset, why: &str) {
         let (tries, reason) = self.tried.entry((partition.clone(), offset)).or_default();
         *tries += 1;
         why.clone_into(reason);
     }
 
-    /// One of `count` records of the partition was refused.
+    /// Halves the partition's limit after an unidentified one of `count` records was rejected.
     pub(super) fn note_among(&mut self, partition: &TopicPartition, count: usize) {
         self.limits.insert(partition.clone(), (count / 2).max(1));
     }
 
-    /// Why a record is given up, if it is, and how often it was tried.
+    /// Returns the attempt count and the reason if the record has used up its attempts.
     pub(super) fn given_up(
         &self,
         config: &MirrorConfig,
@@ -74,17 +74,17 @@ impl Refusals {
         (config.tries <= *count).then_some((*count, why))
     }
 
-    /// Whether a record that is given up is in the dead-letter topic.
+    /// Returns whether the record has already been written to the dead-letter topic.
     pub(super) fn is_aside(&self, partition: &TopicPartition, offset: Offset) -> bool {
         self.aside.contains(&(partition.clone(), offset))
     }
 
-    /// The record is in the dead-letter topic, durably: from now on it is passed over.
+    /// Marks the record as durably dead-lettered, so that it is skipped from now on.
     pub(super) fn note_aside(&mut self, partition: &TopicPartition, offset: Offset) {
         self.aside.insert((partition.clone(), offset));
     }
 
-    /// Everything before `offset` is on the cluster, or put aside.
+    /// Doubles the partition's limit and forgets the records below `offset`, which are all replicated or dead-lettered.
     pub(super) fn note_committed(&mut self, partition: &TopicPartition, offset: Offset) {
         if let Some(limit) = self.limits.get_mut(partition) {
             *limit = limit.saturating_mul(2);
@@ -99,9 +99,11 @@ impl Refusals {
     }
 }
 
-/// Puts a record aside, durably, as share groups do: `dead_letters` and `redrive` work on it. A crash right after it can do so twice.
+/// Durably appends a record to the dead-letter topic, in the format of share groups, so that `dead_letters` and
+/// `redrive` work on it. After a crash, the same record may be dead-lettered twice.
 ///
-/// It does not heed `store.max.bytes`: in a full store no space comes back before the mirror has passed this record.
+/// This ignores `store.max.bytes`, because a full directory gets no space back until the mirror has moved past this
+/// record.
 pub(super) fn put_aside(
     engine: &Engine,
     partition: &TopicPartition,
@@ -129,7 +131,7 @@ pub(super) fn put_aside(
     let mut builder = BatchBuilder::new();
     builder.push(engine.clock.now(), record.key(), record.value(), headers);
     let batch = builder.finish(Compression::None, None).map_err(|malformed| {
-        Error::new(ErrorKind::InvalidRecord { reason: "it does not fit into a dead letter" }).caused_by(malformed)
+        Error::new(ErrorKind::InvalidRecord { reason: "the record is too large for a dead letter" }).caused_by(malformed)
     })?;
     let letters = engine.topics.partition(&TopicPartition::new(topic.as_str(), 0))?;
     let (size, limit) = (batch.len(), letters.log()?.config().get_max_message_bytes());
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_is_found_by_halves() {
+    fn bisection_isolates_the_rejected_record() {
         let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").tries(2));
         let (mut refusals, mut next, mut transactions) = (Refusals::default(), 0, 0);
         while next < 1000 {

@@ -1,4 +1,4 @@
-//! The space of what is handed over.
+//! Retention of mirrored topics: local records are deleted once the cluster has them and local groups have read them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::types::{Offset, TopicPartition};
 
-/// Has the topics of a mirror keep everything until somebody deletes it, whether the cluster is there or not.
+/// Disables time- and size-based retention on the mirrored topics. This needs no connection to the cluster.
 pub(super) fn hold(engine: &Engine, config: &MirrorConfig) -> Result<()> {
     for topic in config.local_topics(engine)? {
         let described = topic.describe();
@@ -22,8 +22,9 @@ pub(super) fn hold(engine: &Engine, config: &MirrorConfig) -> Result<()> {
     Ok(())
 }
 
-/// Deletes what is on the cluster and what every local group that reads the topic has passed. Other mirrors are such groups; `own`
-/// is that of this one. Returns the groups for which records stay that are on the cluster.
+/// Deletes the records that are replicated and that every local group reading the topic has consumed. Other mirrors
+/// count as such groups; `own` is this mirror's group. Returns the groups that keep replicated records from being
+/// deleted.
 pub(super) fn free(engine: &Engine, source: &Source, own: &str) -> Result<Vec<String>> {
     let (readers, mut holders) = (readers(engine, own)?, BTreeSet::new());
     for (name, part) in &source.parts {
@@ -33,7 +34,8 @@ pub(super) fn free(engine: &Engine, source: &Source, own: &str) -> Result<Vec<St
             continue;
         }
         for (group, places) in readers.get(name.topic()).into_iter().flatten() {
-            // A group that has read any partition of a topic has the others still to read, unless it says otherwise.
+            // A group with an offset in any partition of a topic is assumed to need all of the partitions where it has
+            // none.
             let place = places.get(&name.partition()).copied().unwrap_or(0);
             if place < part.handed_over {
                 before = before.min(place);
@@ -47,14 +49,15 @@ pub(super) fn free(engine: &Engine, source: &Source, own: &str) -> Result<Vec<St
     Ok(holders.into_iter().cloned().collect())
 }
 
-/// A group, and how far it has come in a topic, by the numbers of the partitions.
+/// A group's name and its offset in each partition of one topic.
 type Reader = (String, BTreeMap<i32, Offset>);
 
-/// The readers of each topic that has some.
+/// Returns the groups that read each topic, except the group `own`.
 fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<Reader>>> {
     let mut groups: Vec<(String, Vec<(TopicPartition, Offset)>)> = Vec::new();
     for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != own) {
-        // A mirror also needs the topics that it has not seen yet. Its places come behind these, and replace them.
+        // Another mirror also needs matching topics that it has not seen yet. Its committed offsets are inserted later
+        // and override these zeros.
         let mut wanted = Vec::new();
         if let Some(pattern) = pattern_of(&group) {
             let topics = engine.topics.all().into_iter().filter(|topic| pattern.matches(topic.name()));

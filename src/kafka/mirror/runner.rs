@@ -1,4 +1,4 @@
-//! Handing the records of local topics over to a cluster.
+//! The [`Mirror`] type and its main loop, which runs sessions in either direction and retries after failures.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -20,83 +20,85 @@ use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
 
-/// Bytes of a transaction, and its longest time: each costs the cluster some writes.
+/// A transaction is committed when it reaches this size in bytes, or the duration below. Each commit costs the cluster
+/// several writes.
 const TRANSACTION: usize = 32 << 20;
 const TRANSACTION_TIME: Duration = Duration::from_millis(500);
 
-/// Time between two looks for new topics, at what can be deleted, and at partitions that are left out.
+/// Interval of the periodic tasks: finding new topics, deleting replicated records, and retrying blocked partitions.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Time between two times at which places are written down that have not moved: what is not used is forgotten after a week.
+/// Interval at which unchanged inbound checkpoints are committed again, because idle commits expire after a week.
 const REFRESH: Duration = Duration::from_secs(24 * 3600);
 
-/// How long it waits for records of the cluster.
+/// Poll timeout when reading from the cluster, and the delay before resending a purged transaction.
 const STEP: Duration = Duration::from_millis(20);
 
-/// Time until the next session after a failure.
+/// Initial and maximum backoff before a new session after a failure.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
-/// Hands the records of local topics over to a Kafka cluster, or keeps topics of a cluster as local copies: in order, and each once,
-/// whatever is killed or cut off in between.
-/// Made by [`Broker::mirror`].
+/// Replicates local topics to a Kafka cluster, or keeps local copies of a cluster's topics. Records arrive in order and
+/// exactly once, even across crashes and network failures.
+///
+/// Created by [`Broker::mirror`].
 #[derive(Debug)]
 pub struct Mirror {
     engine: Arc<Engine>,
     config: MirrorConfig,
     id: String,
     stats: Mutex<MirrorStats>,
-    /// Empty between runs, so that it keeps no deleted topic.
+    /// Empty between runs, so that it does not keep deleted topics alive.
     backlog: Mutex<Backlog>,
-    /// When something was handed over last, or the run began.
+    /// When records were last replicated, or else when the run started.
     succeeded: Mutex<Instant>,
-    /// Held by the thread that runs.
+    /// Locked for the duration of a run, which prevents concurrent runs.
     running: Mutex<Refusals>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
     waker: Mutex<Option<Waker>>,
-    /// Ends a pause, with the lock of `waker`.
+    /// Notified by `stop` to interrupt a backoff. Used with the mutex `waker`.
     stopping: Condvar,
 }
 
-/// What a mirror has done, and what it has to do.
+/// A mirror's progress and backlog.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MirrorStats {
-    /// Records that were handed over by this [`Mirror`].
+    /// The same value as [`records_mirrored`](MirrorStats::records_mirrored).
     pub handed_over: u64,
-    /// Offsets that are still to be handed over. While the cluster is unreachable they are counted again with each try. For copies
-    /// from a cluster they are counted every 5 seconds, while it answers.
+    /// The number of offsets that remain to be replicated. While the cluster is unreachable, it is updated on each
+    /// retry. When copying from a cluster, it is updated every 5 seconds while the cluster responds.
     pub backlog: u64,
-    /// The age of the oldest of them when they were counted, by the time that the record has. For copies it is the age of the last
-    /// record that came from a partition with a backlog.
+    /// The age of the oldest unreplicated record, by its timestamp, when the backlog was last updated. When copying
+    /// from a cluster, it is the age of the last record received from a partition that has a backlog.
     pub lag: Duration,
-    /// Records that the cluster refused and that were put aside.
+    /// The same value as [`records_dead_lettered`](MirrorStats::records_dead_lettered).
     pub put_aside: u64,
-    /// Offsets that were deleted before they were handed over.
+    /// The number of offsets that were deleted before they could be replicated.
     pub lost: u64,
-    /// Topics that match the pattern.
+    /// The number of topics that match the pattern.
     pub topics: u64,
-    /// Consumer groups whose committed offsets were translated.
+    /// The number of consumer groups whose committed offsets were translated.
     pub groups: u64,
-    /// Consumer groups that were left alone because they have gone on at the target.
+    /// The consumer groups that were not changed, because they are already further ahead on the target.
     pub groups_ahead: Vec<String>,
-    /// Local groups that keep records from being deleted which are handed over, as of the last try to free space.
+    /// The same value as [`blocking_groups`](MirrorStats::blocking_groups).
     pub held_by: Vec<String>,
-    /// Why nothing is handed over at the moment, or a partition is left out, if that is so.
+    /// The error that currently stalls the mirror or blocks one of its partitions, if any.
     pub failure: Option<Error>,
 }
 
-/// When a run ends by itself.
+/// Whether a run returns once it has caught up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// When all is handed over.
+    /// Return when all existing records are replicated.
     Done,
     Never,
 }
 
 impl Broker {
-    /// Makes a mirror, which hands records over while one of its runs is called. From now on other mirrors of the same topics
-    /// leave the records alone that this one has still to hand over.
+    /// Creates a mirror. It replicates records while [`Mirror::run`] or [`Mirror::run_once`] is running. From this call
+    /// on, other mirrors of the same topics do not delete records that this mirror has yet to replicate.
     ///
     /// ```no_run
     /// use thalweg::Broker;
@@ -116,14 +118,14 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for what can never be right in the configuration,
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the configuration is invalid, or
     /// [`Closed`](ErrorKind::Closed).
     pub fn mirror(&self, config: MirrorConfig) -> Result<Mirror> {
         config.check()?;
         let id = match &config.id {
             Some(id) => id.clone(),
             None => self.directory_id().ok_or_else(|| {
-                Error::illegal_argument("meta.properties has no directory.id: give the mirror an id of its own")
+                Error::illegal_argument("meta.properties has no directory.id: set the mirror's id explicitly")
             })?,
         };
         self.engine().check_open()?;
@@ -149,30 +151,31 @@ impl Broker {
 }
 
 impl Mirror {
-    /// Hands records over as they come, until [`stop`](Mirror::stop) or the close of the broker. While the cluster cannot be reached
-    /// it tries again, and [`stats`](Mirror::stats) says why.
+    /// Replicates records as they arrive, until [`stop`](Mirror::stop) is called or the broker is closed. While the
+    /// cluster is unreachable, the mirror keeps retrying and [`stats`](Mirror::stats) reports the error.
     ///
     /// # Errors
     ///
-    /// [`Cluster`](ErrorKind::Cluster) for what would not be better after another try: a topic with fewer partitions there, a cluster
-    /// without transactions, another mirror with the same id; [`IllegalState`](ErrorKind::IllegalState) for a directory that is
-    /// older than what the cluster has of it, or while another thread runs it.
+    /// [`Cluster`](ErrorKind::Cluster) for failures that a retry cannot fix: a target topic with too few partitions, a
+    /// cluster without transactions, or another mirror with the same id. [`IllegalState`](ErrorKind::IllegalState) if
+    /// the directory is older than the records already replicated from it, or if another thread is running this mirror.
     pub fn run(&self) -> Result<()> {
         self.run_until(End::Never)
     }
 
-    /// Hands over what there is when it reaches the cluster, and returns. What lies in or behind an open local transaction stays for
-    /// a later run.
+    /// Replicates the records that exist when the mirror connects to the cluster, then returns. Records in or after an
+    /// open local transaction are left for a later run.
     ///
     /// # Errors
     ///
-    /// As [`run`](Mirror::run), and the reason why nothing could be handed over for as long as the
-    /// configuration's [`patience`](MirrorConfig::patience).
+    /// The same as for [`run`](Mirror::run), and the last error if there was no progress for the configured
+    /// [`retry_timeout`](MirrorConfig::retry_timeout).
     pub fn run_once(&self) -> Result<()> {
         self.run_until(End::Done)
     }
 
-    /// Ends the run, or the next one if there is none. What is under way is aborted, and handed over later.
+    /// Stops the current run, or the next one if none is in progress. An unfinished transaction is aborted, and a later
+    /// run sends its records again.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let waker = self.waker.lock();
@@ -182,12 +185,12 @@ impl Mirror {
         self.stopping.notify_all();
     }
 
-    /// What has been done, and what is to do.
+    /// Returns the mirror's progress and backlog.
     pub fn stats(&self) -> MirrorStats {
         self.stats.lock().clone()
     }
 
-    /// Changes the numbers, for whoever asks and for the broker's metrics.
+    /// Applies `change` to the statistics and publishes them to the broker's metrics.
     fn note(&self, change: impl FnOnce(&mut MirrorStats)) {
         let mut stats = self.stats.lock();
         change(&mut stats);
@@ -210,15 +213,15 @@ impl Mirror {
 
     fn run_until(&self, end: End) -> Result<()> {
         let Some(mut refusals) = self.running.try_lock() else {
-            return Err(Error::illegal_state("another thread runs this mirror"));
+            return Err(Error::illegal_state("the mirror is already running on another thread"));
         };
-        self.note_success(); // patience begins here
+        self.note_success(); // starts the retry timeout
         let outcome = self.run_sessions(end, &mut refusals);
         *self.waker.lock() = None;
         let mut backlog = self.backlog.lock();
         backlog.commit(&self.engine, &self.config);
         backlog.clear();
-        self.stopped.store(false, Ordering::SeqCst); // at the end: a stop may come before the run
+        self.stopped.store(false, Ordering::SeqCst); // reset last, because `stop` may be called before the run
         outcome
     }
 
@@ -238,15 +241,15 @@ impl Mirror {
                     self.note(|stats| stats.failure = Some(error.clone()));
                     return Err(error);
                 }
-                Err(Failure::Refused(_)) => continue, // nothing is left of the session in which it was noted
-                // Patience has ended in the middle of this try: the one before knows what is wrong.
+                Err(Failure::Refused(_)) => continue, // retry immediately in a new session
+                // The retry timeout interrupted this attempt, so the previous attempt's error is more informative.
                 Err(Failure::Passing(error)) if is_silence(&error) && before == self.stats().handed_over => {
                     former.unwrap_or(error)
                 }
                 Err(Failure::Passing(error)) => error,
             };
             former = Some(error.clone());
-            tracing::warn!("the mirror tries again: {error}");
+            tracing::warn!("the mirror failed and will retry: {error}");
             self.note(|stats| stats.failure = Some(error.clone()));
             if self.is_out_of_patience(end) {
                 return Err(error);
@@ -260,7 +263,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Waits, unless somebody wants an end.
+    /// Sleeps for `time`, or until the mirror is stopped.
     fn pause(&self, time: Duration) {
         let mut waker = self.waker.lock();
         if self.goes_on() {
@@ -268,7 +271,7 @@ impl Mirror {
         }
     }
 
-    /// Whether a run that is to end has had no success for too long.
+    /// Returns whether a `run_once` has made no progress for longer than the retry timeout.
     fn is_out_of_patience(&self, end: End) -> bool {
         end == End::Done && self.config.patience <= self.now().duration_since(*self.succeeded.lock())
     }
@@ -281,7 +284,7 @@ impl Mirror {
         self.engine.clock.instant()
     }
 
-    /// One session in which records are handed over.
+    /// Runs one session that replicates local records to the cluster.
     fn hand_over(&self, end: End, refusals: &mut Refusals) -> Outcome<()> {
         self.follow_topics()?;
         self.note_backlog();
@@ -314,7 +317,7 @@ impl Mirror {
             return Err(if may_pass { Failure::Passing(error) } else { Failure::Lasting(error) });
         }
         if self.config.groups && !source.parts.is_empty() {
-            // The cluster shows a transaction a moment after it is committed. The next session begins after that.
+            // A committed transaction becomes visible only after a short delay. Opening a new session waits for that.
             drop(link);
             let (mut settled, _) = Link::open(&self.config, &self.id, refusals.batch_bytes, goes_on)?;
             let groups = groups::to_cluster(&self.engine, &self.config, &mut settled, &source)?;
@@ -327,10 +330,12 @@ impl Mirror {
         self.config.holds && !self.config.groups
     }
 
-    /// Keeps the records of all its topics from retention and from other mirrors. That needs no cluster.
+    /// Picks up new local topics and protects their records from retention and from other mirrors. This needs no
+    /// connection to the cluster.
     fn follow_topics(&self) -> Outcome<()> {
         if self.holds() {
-            // A topic can be deleted meanwhile, and a full disk gets room only if the mirror goes on.
+            // Only log a failure: a topic may be deleted concurrently, and a full disk is freed only if the mirror
+            // continues.
             let held = retention::hold(&self.engine, &self.config);
             held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }
@@ -348,18 +353,19 @@ impl Mirror {
         Ok(())
     }
 
-    /// What a session does from time to time, between two transactions.
+    /// Runs the periodic tasks between two transactions: picks up new topics, deletes replicated records, and retries
+    /// blocked partitions.
     fn look(&self, link: &Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
         self.follow_topics()?;
         source.follow_topics(&self.engine, &self.config, link.cluster(), &self.backlog.lock())?;
         if source.batch_bytes < refusals.batch_bytes {
             refusals.batch_bytes = source.batch_bytes;
-            return Err(Failure::Refused(Vec::new())); // the next session sends smaller ones
+            return Err(Failure::Refused(Vec::new())); // restart the session with smaller batches
         }
-        self.free(source).unwrap_or_else(|error| tracing::warn!("the mirror could not free space: {error}"));
+        self.free(source).unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
         self.note_state(source);
         if let Some(error) = source.blocked() {
-            tracing::warn!("the mirror tries a partition again that it has left out: {error}");
+            tracing::warn!("the mirror is retrying a blocked partition: {error}");
         }
         source.retry();
         Ok(())
@@ -387,7 +393,7 @@ impl Mirror {
         self.note(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
 
-    /// One session in which topics of the cluster are copied.
+    /// Runs one session that copies topics from the cluster.
     fn copy(&self, end: End) -> Outcome<()> {
         let mut copying = Copying::open(&self.engine, &self.config, &self.id)?;
         let stored = |count| {
@@ -443,7 +449,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// One transaction, if there is something to hand over.
+    /// Replicates the available records in one transaction. Does nothing if there are none.
     fn hand_over_some(&self, end: End, link: &mut Link, source: &mut Source, refusals: &mut Refusals) -> Outcome<()> {
         let mut fetched = source.fetch(true);
         if fetched.is_empty() {
@@ -480,7 +486,7 @@ impl Mirror {
             transaction.note_refused(source, refusals, records, self.engine.clock.now());
             link.abort()?;
             if records.is_empty() {
-                self.pause(STEP); // taking back the one before has taken this one with it
+                self.pause(STEP); // the previous abort purged this transaction's records too
             }
             return Ok(());
         }
@@ -493,7 +499,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Sends what was fetched of a partition, as far as the transaction takes it.
+    /// Sends the fetched records of one partition, up to the transaction's limits.
     fn send(
         &self,
         link: &mut Link,
@@ -520,7 +526,7 @@ impl Mirror {
                     break;
                 }
                 Err(error) => {
-                    blocked = Some(error.in_partition(name)); // what lies before the damage is handed over
+                    blocked = Some(error.in_partition(name)); // records before the corruption are still sent
                     break;
                 }
             };
@@ -553,7 +559,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Whether a record is given up. If so, it is in the dead-letter topic by now.
+    /// Dead-letters a record that has used up its attempts, unless that was done before. Returns `true` if the record
+    /// must be skipped.
     fn set_aside(&self, refusals: &mut Refusals, name: &TopicPartition, record: &Record<'_>) -> Result<bool> {
         let Some(tried) = refusals.given_up(&self.config, name, record.offset()) else { return Ok(false) };
         if !refusals.is_aside(name, record.offset()) {
@@ -571,10 +578,10 @@ impl Drop for Mirror {
     }
 }
 
-/// What is in a transaction.
+/// The records sent in the current transaction.
 #[derive(Default)]
 struct Transaction {
-    /// Where each record comes from, by its number.
+    /// The source partition and offset of each record, in the order of sending.
     sent: Vec<(TopicPartition, Offset)>,
     bytes: usize,
 }
@@ -585,7 +592,7 @@ impl Transaction {
         self.bytes += record.key().map_or(0, <[u8]>::len) + record.value().map_or(0, <[u8]>::len);
     }
 
-    /// How many more records of a partition it takes.
+    /// Returns how many more records of `partition` the transaction may take.
     fn room(&self, refusals: &Refusals, partition: &TopicPartition) -> usize {
         match refusals.limit(partition) {
             usize::MAX => usize::MAX,
@@ -593,7 +600,8 @@ impl Transaction {
         }
     }
 
-    /// Notes which records it were, or of which there have to be fewer to find that out. `source` is rewound.
+    /// Records the rejections, or lowers a partition's record limit if the offending record is not known yet. `source`
+    /// must already be rewound.
     fn note_refused(&self, source: &mut Source, refusals: &mut Refusals, records: &[Refused], now: Timestamp) {
         let mut among: HashMap<&TopicPartition, Vec<(Offset, &Refused)>> = HashMap::new();
         for refused in records {
@@ -604,7 +612,8 @@ impl Transaction {
                 false => among.entry(partition).or_default().push((*offset, refused)),
             }
         }
-        // Only a record that is refused alone comes with its own reason: of several with a wrong time, librdkafka says "invalid".
+        // The error code is reliable only for a single rejected record: librdkafka reports several bad timestamps as
+        // "invalid record".
         for (partition, records) in among {
             let [(offset, refused)] = records[..] else {
                 refusals.note_among(partition, records.len());
@@ -619,12 +628,13 @@ impl Transaction {
             match self.sent.iter().filter(|(of, at)| of == partition && *at < offset).count() {
                 0 => {
                     let text = format!(
-                        "it refuses the record at offset {offset} for its timestamp, {time} ms since 1970: is a clock off? A topic \
-                         takes times up to message.timestamp.after.max.ms from the cluster's own"
+                        "the record at offset {offset} was rejected for its timestamp ({time} ms since 1970): \
+                         check the clocks. A topic accepts timestamps up to message.timestamp.after.max.ms \
+                         ahead of the cluster's clock"
                     );
                     source.block(partition, cluster_error(text, true).in_partition(partition));
                 }
-                before => refusals.note_among(partition, 2 * before), // those go first
+                before => refusals.note_among(partition, 2 * before), // send the earlier records first
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The cluster's side: a transactional producer, and what is written down there of how far a mirror has come.
+//! The cluster side of an outbound mirror: a transactional producer, and the checkpoints that it stores on the cluster.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,47 +23,50 @@ use crate::kafka::threads::ask_until;
 use crate::record::Record;
 use crate::types::NO_TIMESTAMP;
 
-/// Time between two looks at whether somebody wants an end.
+/// Poll timeout while waiting for the producer. It bounds how long a stop request goes unnoticed.
 const STEP: Duration = Duration::from_millis(100);
 
-/// How long the end of a transaction waits at a time, and how often, before it takes whole steps: what it waits too long is lost to
-/// the next one, but a cluster can be away for days.
+/// A commit first polls with this short timeout, `MAX_FAST_POLLS` times, because any excess wait delays the next
+/// transaction. It then switches to `POLL_TIMEOUT`, because a cluster can be down for days.
 const MOMENT: Duration = Duration::from_millis(2);
 const MOMENTS: u32 = 250;
 
-/// Records between two looks at what was told of those before.
+/// Number of records to send between two polls for delivery reports.
 const TOLD_EVERY: usize = 4096;
 
-/// Steps within which it is told why a transaction has failed.
+/// Number of polls to wait for the delivery reports that explain a failed transaction.
 const TOLD_WITHIN: u32 = 50;
 
-/// Bytes of a record that librdkafka takes: the cluster knows its own limit.
+/// librdkafka's `message.max.bytes`, set to its maximum so that the cluster's own limit decides.
 const RECORD_MAX: &str = "1000000000";
 
-/// `transaction.timeout.ms`, unless it is set: librdkafka's default.
+/// librdkafka's default for `transaction.timeout.ms`.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The key under which each session makes itself known in the topic of places.
+/// The key of the marker record that each session writes to the checkpoint topic.
 const SESSION: &str = "session";
 
-/// A session with the cluster: from its begin on, no earlier one of the same mirror can write.
+/// An outbound mirror's session with the cluster. Opening it fences all earlier sessions of the same mirror.
 pub(super) struct Link {
     producer: BaseProducer<Reports>,
     cluster: Admin,
-    /// In which it is written down how far the mirror has come. Its own: an open transaction of another one would hide the end.
+    /// The topic that stores the mirror's checkpoints. Each mirror has its own, because another mirror's open
+    /// transaction would hide the latest records.
     places_topic: String,
-    /// Records of the transaction, for those that the cluster refuses.
+    /// Number of records sent in the current transaction. Delivery reports identify a record by this index.
     sent: usize,
-    /// After which the cluster aborts a transaction.
+    /// The time after which the cluster aborts an open transaction.
     timeout: Duration,
-    /// When the last transaction began, by the clock that goes on while the machine sleeps.
+    /// When the last transaction began, on the clock that keeps running while the machine is suspended.
     began: Option<Duration>,
 }
 
 impl Link {
-    /// Connects, ends what an earlier session has begun, and reads what was written down last under each key.
+    /// Connects, aborts any transaction of an earlier session, and returns the session with the latest checkpoint for
+    /// each key.
     ///
-    /// Batches have at most `batch_bytes`: what the smallest limit of a topic is. `goes_on` is as for [`commit`](Link::commit).
+    /// `batch_bytes` is the maximum batch size, which is the smallest limit of any target topic. See
+    /// [`commit`](Link::commit) for `should_continue`.
     pub(super) fn open(
         config: &MirrorConfig,
         id: &str,
@@ -75,7 +78,7 @@ impl Link {
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
         if cluster.settings(&name)?.get("cleanup.policy").is_some_and(|policy| policy != "compact") {
             let text =
-                format!("topic {name} has to be compacted (cleanup.policy=compact): it says what was handed over");
+                format!("topic {name} must have cleanup.policy=compact, because it stores the mirror's checkpoints");
             return Err(Failure::Lasting(cluster_error(text, false)));
         }
         let mut client = ClientConfig::new();
@@ -87,7 +90,7 @@ impl Link {
         let timeout = timeout.map_or(TRANSACTION_TIMEOUT, Duration::from_millis);
         let mut link = Link { producer, cluster, places_topic: name, sent: 0, timeout, began: None };
         link.producer.init_transactions(ANSWER_MAX).map_err(|error| {
-            let what = "begin transactions, which need as many brokers as transaction.state.log.replication.factor";
+            let what = "initialize transactions, which need at least transaction.state.log.replication.factor brokers";
             link.failed(
                 if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) { what } else { "begin" },
                 &error,
@@ -101,37 +104,38 @@ impl Link {
         &self.cluster
     }
 
-    /// What the connections have said since the transaction began.
+    /// Returns the latest connection error since the transaction began.
     fn said(&self) -> Option<String> {
         self.producer.poll(Duration::ZERO);
         self.producer.context().said()
     }
 
     fn failed(&self, what: &str, error: &KafkaError) -> Failure {
-        // The cluster ends a transaction that takes too long by fencing its producer, as if another one had taken over. What
-        // really lasts shows again in the next session.
+        // The cluster aborts a timed-out transaction by fencing its producer, which looks like a takeover by another
+        // mirror. Treat it as transient: a permanent failure will recur in the next session.
         if self.began.is_some_and(|began| self.timeout <= SystemClock.uptime().saturating_sub(began)) {
             let text = format!("could not {what} within transaction.timeout.ms: {error}");
             return Failure::Passing(cluster_error(text, true));
         }
         if self.is_fenced() {
-            return Failure::Lasting(cluster_error(TAKEN_OVER, false)); // another session would fence the other mirror
+            return Failure::Lasting(cluster_error(TAKEN_OVER, false)); // a retry would fence the other mirror
         }
         judge(what, error, self.said())
     }
 
-    /// The call or the record that fails because of a fence can have any error.
+    /// Returns whether the producer is fenced. The error of the call or record that failed because of the fencing can
+    /// have any code.
     fn is_fenced(&self) -> bool {
         matches!(self.producer.client().fatal_error(), Some((RDKafkaErrorCode::Fenced, _)))
     }
 
-    /// Reads all that is committed in the topic of places. A cluster can show less than there is for a while, as after a change of
-    /// leaders: what is read is all when the mark is among it that this session writes first.
+    /// Reads all committed checkpoints. A cluster can briefly report an older end offset, for example after a leader
+    /// change. The session therefore writes a marker first and reads until it sees that marker.
     fn read_places(&mut self, goes_on: impl FnMut(Option<String>) -> bool) -> Outcome<HashMap<String, String>> {
         let session = Uuid::new_v4().to_string();
         self.begin()?;
         self.commit(&[(SESSION.to_owned(), session.clone())], goes_on)?;
-        let failed = |error: KafkaError| self.cluster.failed("read how far it has come", &error);
+        let failed = |error: KafkaError| self.cluster.failed("read the mirror's checkpoints", &error);
         let mut all = TopicPartitionList::new();
         all.add_partition_offset(&self.places_topic, 0, KafkaOffset::Beginning).map_err(failed)?;
         self.cluster.reader.assign(&all).map_err(failed)?;
@@ -139,7 +143,7 @@ impl Link {
         while places.get(SESSION) != Some(&session) {
             match self.cluster.reader.poll(ANSWER_MAX) {
                 None => {
-                    let text = "the cluster does not show how far the mirror has come";
+                    let text = "timed out while reading the mirror's checkpoints";
                     return Err(Failure::Passing(cluster_error(text, true)));
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => {}
@@ -161,7 +165,8 @@ impl Link {
         self.producer.begin_transaction().map_err(|error| self.failed("begin", &error))
     }
 
-    /// Commits a group's offsets in a transaction. A thalweg server syncs such a commit whatever its `offsets.topic.durability`.
+    /// Commits a group's offsets in a transaction. A thalweg server syncs such a commit regardless of its
+    /// `offsets.topic.durability`.
     pub(super) fn commit_offsets(
         &mut self,
         offsets: &TopicPartitionList,
@@ -174,10 +179,10 @@ impl Link {
             .map_err(|error| self.failed("commit the offsets of a group", &error))
     }
 
-    /// Takes back what was sent since [`begin`](Link::begin).
+    /// Aborts the transaction started by [`begin`](Link::begin).
     pub(super) fn abort(&self) -> Outcome<()> {
-        // What became of its records has to be told first: the next ones must not be taken for them.
-        // A batch that was in flight behind a refused one comes back into the queue, and stays there: one purge is not enough.
+        // Drain all delivery reports first, so that they are not attributed to the next transaction's records. One
+        // purge is not enough: a batch that was in flight after a rejected one returns to the queue and stays there.
         let empty = |_| {
             self.producer.purge(PurgeConfig::default().queue());
             self.producer.flush(STEP)
@@ -186,7 +191,7 @@ impl Link {
         self.producer.abort_transaction(ANSWER_MAX).map_err(|error| self.failed("abort", &error))
     }
 
-    /// Sends a record in the transaction that has begun, with the next number.
+    /// Sends a record in the open transaction, tagged with its index in that transaction.
     pub(super) fn send(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> Outcome<()> {
         let mut out = BaseRecord::with_opaque_to(topic, self.sent).partition(partition);
         (out.key, out.payload) = (record.key(), record.value());
@@ -201,7 +206,7 @@ impl Link {
         self.enqueue(out)?;
         self.sent += 1;
         if self.sent.is_multiple_of(TOLD_EVERY) {
-            self.producer.poll(Duration::ZERO); // or all of it would be left for the end
+            self.producer.poll(Duration::ZERO); // otherwise all delivery reports pile up until the commit
         }
         Ok(())
     }
@@ -230,7 +235,7 @@ impl Link {
                     was_empty = self.producer.in_flight_count() == 0;
                 }
                 error => {
-                    // The transaction has failed. Why comes with what is told of its records.
+                    // The transaction has failed. The cause arrives with the delivery reports of its records.
                     for _ in 0..TOLD_WITHIN {
                         self.producer.poll(STEP);
                         self.check_refused()?;
@@ -242,7 +247,7 @@ impl Link {
         }
     }
 
-    /// What was refused as such ends the transaction; what may be over in a moment does, too.
+    /// Fails if the delivery reports so far show a rejected record or any other failure, even a transient one.
     fn check_refused(&self) -> Outcome<()> {
         use RDKafkaErrorCode::{
             InvalidMessage, InvalidMessageSize, InvalidRecord, InvalidTimestamp, MessageSizeTooLarge, PolicyViolation,
@@ -275,7 +280,7 @@ impl Link {
         if !records.is_empty() {
             return Err(Failure::Refused(records));
         }
-        // Records are purged because of another one, which can be told after them.
+        // A purged record is a side effect of another record's failure, whose report may arrive later.
         match refused.iter().map(|(_, code, _)| code).find(|code| !matches!(code, PurgeQueue | PurgeInflight)) {
             None if refused.is_empty() || self.producer.in_flight_count() != 0 => Ok(()),
             None => Err(Failure::Refused(Vec::new())),
@@ -283,8 +288,8 @@ impl Link {
         }
     }
 
-    /// Writes down how far the mirror has come, and commits all of it. `goes_on` says whether to wait any longer, and hears what the
-    /// connections say.
+    /// Writes the checkpoints and commits the transaction. While waiting, this calls `should_continue` with the latest
+    /// connection error, and gives up if it returns `false`.
     pub(super) fn commit(
         &mut self,
         places: &[(String, String)],
@@ -297,7 +302,7 @@ impl Link {
         let mut moments = 0..MOMENTS;
         while self.producer.in_flight_count() != 0 {
             flush(&self.producer, MOMENT);
-            self.producer.poll(moments.next().map_or(STEP, |_| MOMENT)); // always takes that long
+            self.producer.poll(moments.next().map_or(STEP, |_| MOMENT)); // always blocks for the full timeout
             self.check_refused()?;
             let said = self.producer.context().said();
             if !goes_on(said.clone()) {
@@ -307,9 +312,9 @@ impl Link {
         }
         self.check_refused()?;
         if !self.producer.context().refused.lock().is_empty() {
-            return Err(Failure::Refused(Vec::new())); // purged ones: a line of librdkafka's log counts as in flight, too
+            return Err(Failure::Refused(Vec::new())); // purged records: log lines also count as in flight
         }
-        // Whether it was committed is known when this returns, or else to the next session.
+        // If this fails, the next session learns from the checkpoints whether the commit succeeded.
         self.producer.commit_transaction(ANSWER_MAX).map_err(|error| self.failed("commit", &error))
     }
 }

@@ -1,4 +1,4 @@
-//! The local side: partitions, and how far each has been handed over.
+//! The local side of an outbound mirror: the source partitions and the replication progress of each.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,23 +19,24 @@ use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;
 
-/// Bytes that are read at a time, and of one partition.
+/// Maximum bytes per fetch. The next constant is the limit per partition.
 const FETCH: usize = 8 << 20;
 const FETCH_PARTITION: usize = 2 << 20;
 
-/// How long it waits for something to hand over, before it looks for new topics and whether somebody wants an end.
+/// How long a fetch waits for records before the mirror checks for new topics and for a stop request.
 pub(super) const WAIT: Duration = Duration::from_millis(500);
 
-/// Milliseconds that a record waits at most until the cluster takes its time.
+/// How far a timestamp may exceed the cluster's limit, in milliseconds, for the mirror to wait instead of
+/// dead-lettering the record.
 const EARLY_MAX_MS: i64 = 24 * 3600 * 1000;
 
-/// What a topic of the cluster takes.
+/// The constraints that a target topic places on records.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
-    /// Whether it is compacted.
+    /// Whether the topic is compacted, and so rejects records without a key.
     pub(super) needs_keys: bool,
     batch_bytes: i64,
-    /// By how much the time of a record may lie before the present, and after it.
+    /// How far a timestamp may lie in the past, in milliseconds. `after_ms` is the limit for the future.
     before_ms: i64,
     after_ms: i64,
     retention_ms: i64,
@@ -54,38 +55,40 @@ impl Rules {
         }
     }
 
-    /// Whether waiting can help a record whose time was refused. If this machine finds the time in order, one of the clocks is off.
+    /// Returns whether the cluster may later accept a record that it rejected for its timestamp: either the timestamp
+    /// is valid by the local clock, so one of the clocks is wrong, or it is at most a day too early.
     pub(super) fn may_take_later(self, time: Timestamp, now: Timestamp) -> bool {
         let latest = now.saturating_add(self.after_ms).saturating_add(EARLY_MAX_MS);
         (now.saturating_sub(self.before_ms)..=latest).contains(&time)
     }
 }
 
-/// A partition that is handed over.
+/// The replication state of one local partition.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) partition: Arc<Partition>,
-    /// The topic on the cluster.
+    /// The name of the target topic on the cluster.
     pub(super) target: String,
     pub(super) rules: Rules,
-    /// Under which its place is written down there.
+    /// The key of this partition's checkpoint on the cluster.
     key: String,
-    /// Everything before is on the cluster.
+    /// All records below this offset are committed on the cluster.
     pub(super) handed_over: Offset,
-    /// Everything before is in the transaction that has begun.
+    /// All records below this offset are committed or in the open transaction.
     sent: Offset,
-    /// The last record that was sent.
+    /// The fingerprint of the last record sent.
     last: Option<Mark>,
-    /// The last record that is on the cluster.
+    /// The fingerprint of the last record committed on the cluster.
     last_handed_over: Option<Mark>,
-    /// The end of what was committed here when the session took it on: where a run stops that is to end.
+    /// The last stable offset when the session added the partition. `run_once` stops there.
     goal: Offset,
-    /// Why it does not go on, until the next try.
+    /// The error that blocks this partition until the next retry.
     blocked: Option<Error>,
 }
 
 impl Part {
-    /// Why nothing of it may be handed over, if its topic on the cluster is the one that it was copied from.
+    /// Returns an error if this partition is a copy of its own target, so that replicating it would duplicate the
+    /// target's records.
     pub(super) fn refusal_as_copy(&self, cluster: &Admin) -> Outcome<Option<Error>> {
         let (name, target) = (self.partition.name(), &self.target);
         let there = TopicPartition::new(target.as_str(), name.partition());
@@ -93,14 +96,14 @@ impl Part {
             return Ok(None);
         }
         let text = format!(
-            "it is a copy of topic {target} on this cluster, which would get its own records again: leave it out of the mirror's \
-             topics, or give it another name there, as with a prefix"
+            "this is a copy of topic {target} on the same cluster, which would receive its own records again: \
+             exclude it from the mirror's topics, or give the target another name, for example with a prefix"
         );
         Ok(Some(Error::illegal_state(text).in_partition(name)))
     }
 }
 
-/// What tells a record from another one that has its offset in another copy of the log.
+/// A record's offset and checksum, used to detect that a log has a different record at that offset, as after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     offset: Offset,
@@ -119,17 +122,17 @@ impl Mark {
     }
 }
 
-/// All partitions of a session.
+/// The local partitions that one outbound session reads.
 pub(super) struct Source {
     pub(super) parts: HashMap<TopicPartition, Part>,
     fetcher: Fetcher,
-    /// For a transaction that has records already: what is there now.
+    /// Options for fetching without waiting, used once a transaction already has records.
     at_once: FetchOptions,
-    /// As the cluster has them.
+    /// The checkpoints that were read from the cluster when the session opened.
     places: HashMap<String, String>,
-    /// Offsets that were deleted before they were handed over.
+    /// The number of offsets that were deleted before they could be replicated.
     pub(super) lost: u64,
-    /// The least that a topic of the cluster takes as a batch.
+    /// The smallest maximum batch size among the target topics, in bytes.
     pub(super) batch_bytes: i64,
 }
 
@@ -145,7 +148,7 @@ impl Source {
         self.fetcher.waker()
     }
 
-    /// Takes on topics that have come, and drops those that are gone.
+    /// Adds new local partitions, creating their target topics if necessary, and drops deleted ones.
     pub(super) fn follow_topics(
         &mut self,
         engine: &Engine,
@@ -188,10 +191,11 @@ impl Source {
                         );
                     }
                     if part.last_handed_over.is_some() && cluster.ends(&target, name.partition())?.1 == 0 {
-                        // Nothing may be deleted here that is not there.
+                        // Stop, because the mirror would otherwise delete local records that the cluster does not have.
                         let text = format!(
-                            "records of {name} were handed over, but topic {target} is empty on the cluster: either they went to \
-                             another name, as with another prefix, or it was deleted. {}",
+                            "records of {name} were replicated, but topic {target} is empty on the cluster: \
+                             either they went to another topic, for example with another prefix, or the topic \
+                             was deleted. {}",
                             backlog.advise_new_id()
                         );
                         return Err(Failure::Lasting(cluster_error(text, false)));
@@ -219,8 +223,8 @@ impl Source {
             end < place || last.is_some_and(|last| mark_at(partition, last.offset).is_some_and(|here| here != last));
         if is_other {
             let text = format!(
-                "the cluster has other records below {place} than the log: the directory is an older copy, or a power cut took \
-                 the end of the log. {}",
+                "the cluster has other records below offset {place} than the local log: the directory is an \
+                 older copy, or a power cut truncated the log. {}",
                 backlog.advise_new_id()
             );
             return Err(Error::illegal_state(text).in_partition(partition.name()));
@@ -250,7 +254,7 @@ impl Source {
         Ok(())
     }
 
-    /// What there is to hand over, of every partition some; `waits` for a while if there is nothing.
+    /// Fetches unsent records from every readable partition. With `waits`, blocks briefly if there are none.
     pub(super) fn fetch(&mut self, waits: bool) -> Vec<Fetched> {
         let answers = if waits {
             self.fetcher.fetch()
@@ -270,24 +274,26 @@ impl Source {
         found
     }
 
-    /// Goes on behind records that are deleted, and leaves a partition alone that cannot be read.
+    /// Handles a partition's fetch error: skips records that were deleted, and blocks the partition on any other error.
     fn pass_over(&mut self, error: Error) {
         let Some(name) = error.partition().cloned() else { return };
         let Some(part) = self.parts.get_mut(&name) else { return };
         let start = part.partition.log_start().unwrap_or(0);
         if part.sent < start && matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) {
-            // Not behind records of an open transaction: an abort would count the gap again.
+            // Skip only if the open transaction has no records of this partition, because an abort would count the gap
+            // twice.
             if part.sent == part.handed_over {
                 self.lost += (start - part.sent).unsigned_abs();
                 (part.sent, part.handed_over) = (start, start);
-                let _ = self.fetcher.seek(&name, start); // it is there
+                let _ = self.fetcher.seek(&name, start); // the fetcher has this partition
             }
             return;
         }
         self.block(&name, error);
     }
 
-    /// Reads no more of a partition until the next [`retry`](Source::retry). What was sent of it stays sent.
+    /// Stops reading a partition until the next [`retry`](Source::retry). Its records that were already sent stay in
+    /// the transaction.
     pub(super) fn block(&mut self, name: &TopicPartition, error: Error) {
         self.fetcher.remove(name);
         if let Some(part) = self.parts.get_mut(name) {
@@ -295,38 +301,39 @@ impl Source {
         }
     }
 
-    /// Tries the partitions again that are left out.
+    /// Unblocks all blocked partitions.
     pub(super) fn retry(&mut self) {
         for part in self.parts.values_mut() {
             if part.blocked.take().is_some() {
-                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // it was removed
+                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // `block` removed it
             }
         }
     }
 
-    /// Whether there is no partition to read.
+    /// Returns `true` if there is no partition to read, because all are blocked or there are none.
     pub(super) fn is_idle(&self) -> bool {
         self.parts.values().all(|part| part.blocked.is_some())
     }
 
-    /// Why a partition is left out.
+    /// Returns the error of the first blocked partition.
     pub(super) fn blocked(&self) -> Option<Error> {
         let is_deleted = |error: &&Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
         let blocked = self.parts.values().filter_map(|part| part.blocked.as_ref());
-        // The next look drops what is deleted.
+        // Deleted partitions are not an error: the next topic refresh drops them.
         blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition().cloned()).cloned()
     }
 
-    /// Says that everything before `offset` is in the transaction, and which record was the last.
+    /// Records that everything below `offset` has been sent, and the fingerprint of the last sent record.
     pub(super) fn note_sent(&mut self, name: &TopicPartition, offset: Offset, last: Option<Mark>) {
         if let Some(part) = self.parts.get_mut(name) {
             (part.sent, part.last) = (offset, last.or(part.last));
-            let _ = self.fetcher.seek(name, offset); // a partition that is left out is not there
+            let _ = self.fetcher.seek(name, offset); // fails harmlessly for a blocked partition
         }
     }
 
-    /// What is to be written down: the places that have moved. Before that it makes durable what is below them: what a power cut
-    /// takes here must not be on the cluster, or others would be missing there.
+    /// Syncs each partition that has advanced, and returns its new checkpoint. The sync comes first because the cluster
+    /// must not have records that a local power cut can lose: their offsets would be reused, and the new records
+    /// skipped.
     pub(super) fn moved(&self) -> Result<Vec<(String, String)>> {
         let moved = self.parts.values().filter(|part| part.handed_over < part.sent);
         let place = |part: &Part| {
@@ -337,7 +344,8 @@ impl Source {
         moved.map(place).collect()
     }
 
-    /// The transaction is committed. `moved` hears of each partition that was in it, and its new place.
+    /// Marks all sent records as replicated after a commit. Calls `moved` with each partition of the transaction and
+    /// its new offset.
     pub(super) fn note_committed(&mut self, mut moved: impl FnMut(&TopicPartition, Offset)) {
         for (name, part) in self.parts.iter_mut().filter(|(_, part)| part.handed_over < part.sent) {
             (part.handed_over, part.last_handed_over) = (part.sent, part.last);
@@ -345,25 +353,26 @@ impl Source {
         }
     }
 
-    /// The transaction is aborted: everything in it comes again.
+    /// Rewinds all partitions to their replicated offsets after an abort, so that the records are sent again.
     pub(super) fn rewind(&mut self) {
         for (name, part) in self.parts.iter_mut().filter(|(_, part)| part.handed_over < part.sent) {
             (part.sent, part.last) = (part.handed_over, part.last_handed_over);
             if part.blocked.take().is_some() {
-                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // it was removed
+                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // `block` removed it
             } else {
-                let _ = self.fetcher.seek(name, part.sent); // it is there
+                let _ = self.fetcher.seek(name, part.sent); // the fetcher has this partition
             }
         }
     }
 
-    /// Whether each partition has reached its goal, or is left out.
+    /// Returns whether every partition is blocked or has reached the offset at which `run_once` stops.
     pub(super) fn is_done(&self) -> bool {
         self.parts.values().all(|part| part.blocked.is_some() || part.goal <= part.handed_over)
     }
 }
 
-/// `<next offset> <offset of the last record> <its checksum>`, without the last two where there was none.
+/// Parses a checkpoint: `<next offset> <offset of the last record> <its checksum>`. The last two fields are absent if
+/// no record was sent.
 fn read_place(text: &str) -> (Offset, Option<Mark>) {
     let mut words = text.split(' ');
     let place = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
@@ -371,7 +380,7 @@ fn read_place(text: &str) -> (Offset, Option<Mark>) {
     (place, { mark }())
 }
 
-/// The record at an offset, if it is still there.
+/// Returns the fingerprint of the record at `offset`, if that record still exists.
 pub(super) fn mark_at(partition: &Partition, offset: Offset) -> Option<Mark> {
     let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
     records.iter().next().filter(|record| record.offset() == offset).map(|record| Mark::of(&record))
@@ -382,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_they_are_written() {
+    fn checkpoint_parses_with_and_without_fingerprint() {
         assert_eq!(read_place("12 10 00ff00ff"), (12, Some(Mark { offset: 10, crc: 0x00ff_00ff })));
         assert_eq!(read_place("12"), (12, None));
         assert_eq!(read_place("x"), (0, None));
