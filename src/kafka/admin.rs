@@ -235,7 +235,9 @@ impl Admin {
         wanted.add_partition_offset(there.topic(), there.partition(), KafkaOffset::Offset(offset)).map_err(failed)?;
         self.reader.assign(&wanted).map_err(failed)?;
         let is_same = match self.reader.poll(ANSWER_MAX) {
-            None => return Err(Failure::Passing(cluster_error("timed out while reading a record for comparison", true))),
+            None => {
+                return Err(Failure::Passing(cluster_error("timed out while reading a record for comparison", true)));
+            }
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
                 let found = found.map_err(failed)?;
@@ -281,7 +283,9 @@ impl Admin {
                 self.wait_for_topic(name);
                 Ok(false)
             }
-            Some(Err((_, code))) => Err(judge(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None)),
+            Some(Err((_, code))) => {
+                Err(judge(&format!("create topic {name} on the cluster"), &KafkaError::AdminOp(code), None))
+            }
         }
     }
 
@@ -304,9 +308,10 @@ impl Admin {
     pub(super) fn settings(&self, name: &str) -> Outcome<HashMap<String, String>> {
         let found = ask_until(CATCH_UP, |_| self.describe(name), |found| !found.as_ref().is_ok_and(HashMap::is_empty))?;
         if found.is_empty() {
-            let text =
-                format!("could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
-                 is missing");
+            let text = format!(
+                "could not read the settings of topic {name}: it was deleted, or the DescribeConfigs permission \
+                 is missing"
+            );
             return Err(Failure::Passing(cluster_error(text, true)));
         }
         Ok(found)

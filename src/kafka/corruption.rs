@@ -23,7 +23,9 @@ fn reason(error: &KafkaError) -> Option<&'static str> {
     match code {
         RDKafkaErrorCode::BadMessage => Some("the cluster sent a batch with a wrong checksum or structure"),
         RDKafkaErrorCode::BadCompression => Some("the cluster sent a batch that cannot be decompressed"),
-        RDKafkaErrorCode::NotImplemented => Some("the cluster sent a batch in a format or codec that this build does not support"),
+        RDKafkaErrorCode::NotImplemented => {
+            Some("the cluster sent a batch in a format or codec that this build does not support")
+        }
         RDKafkaErrorCode::InvalidMessage => Some("the cluster reports that the stored batch is corrupt"),
         _ => None,
     }

@@ -51,16 +51,16 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
     };
     let kind = match error.rdkafka_error_code() {
         Some(MessageSizeTooLarge | InvalidMessageSize) => ErrorKind::RecordTooLarge { size, limit },
-        Some(InvalidRecord) => {
-            ErrorKind::InvalidRecord { reason: "the cluster rejected the record; check that it has a key if the topic is compacted" }
-        }
+        Some(InvalidRecord) => ErrorKind::InvalidRecord {
+            reason: "the cluster rejected the record; check that it has a key if the topic is compacted",
+        },
         Some(InvalidTimestamp) => {
             let reason = "the cluster rejected the timestamp; check the clocks of both machines";
             ErrorKind::InvalidTimestamp { timestamp: -1, reason }
         }
-        Some(MessageTimedOut) => {
-            ErrorKind::Timeout { what: "the cluster did not acknowledge the record within delivery.timeout.ms".to_owned() }
-        }
+        Some(MessageTimedOut) => ErrorKind::Timeout {
+            what: "the cluster did not acknowledge the record within delivery.timeout.ms".to_owned(),
+        },
         Some(PurgeQueue | PurgeInflight) => ErrorKind::Closed,
         Some(UnknownTopic | UnknownPartition | UnknownTopicOrPartition) => ErrorKind::UnknownTopicOrPartition {
             topic: partition.topic().to_owned(),
@@ -105,7 +105,9 @@ pub(super) fn transaction_error(id: &str, step: Step<'_>, error: &KafkaError) ->
         }
         _ if is_abortable => ErrorKind::TransactionAbortable { reason: "the cluster rejected part of the transaction" },
         (Some(InvalidTransactionTimeout), _) => ErrorKind::InvalidTransactionTimeout,
-        (Some(State | Conflict), _) => return Error::illegal_state(format!("this call is not valid in the current transaction state: {error}")),
+        (Some(State | Conflict), _) => {
+            return Error::illegal_state(format!("this call is not valid in the current transaction state: {error}"));
+        }
         (Some(OperationTimedOut), _) => {
             ErrorKind::Timeout { what: "the cluster did not respond within max.block.ms; retry the call".to_owned() }
         }

@@ -125,5 +125,7 @@ pub(super) fn ask_until<T>(time: Duration, ask: impl Fn(Duration) -> T, is_final
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
     let spawned = thread::Builder::new().name(name.to_owned()).spawn(run);
-    spawned.map(drop).map_err(|error| Error::illegal_state("could not spawn a thread for the cluster client").caused_by(error))
+    spawned
+        .map(drop)
+        .map_err(|error| Error::illegal_state("could not spawn a thread for the cluster client").caused_by(error))
 }

@@ -1,4 +1,4 @@
-//! Who is connected, and what a call may use on its behalf.
+//! The state that request handlers use: the connected client, and the context shared by all connections.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,16 +13,17 @@ use crate::share::remote::{RemoteMembers, Session};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 
-/// Longest id of a group, a member or a transaction, in bytes: it has to fit into a record's string, with a little more.
+/// Maximum length in bytes of a group id, member id or transactional id. It must fit in a record's string field with a
+/// short suffix.
 pub(super) const ID_LEN_MAX: usize = 32_700;
 
-/// What all connections have in common.
+/// The state shared by all connections of a server.
 pub(super) struct Node {
     pub(super) engine: Arc<Engine>,
     pub(super) config: ServerConfig,
     /// Kafka's `cluster.id` of the data directory.
     pub(super) cluster_id: String,
-    /// Its `node.id`.
+    /// Kafka's `node.id` of the data directory.
     pub(super) id: i32,
     pub(super) access: Access,
     pub(super) lanes: Lanes,
@@ -30,7 +31,7 @@ pub(super) struct Node {
     pub(super) share_members: Arc<RemoteMembers>,
 }
 
-/// A host by name or number, and a port.
+/// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) host: String,
@@ -44,15 +45,15 @@ impl fmt::Display for Address {
     }
 }
 
-/// One connection, as calls see it.
+/// One connected client, as request handlers see it.
 pub(super) struct Client {
     pub(super) node: Arc<Node>,
-    /// Where the client reaches this server.
+    /// The advertised address at which this client reaches the server.
     pub(super) server_address: Arc<Address>,
     pub(super) peer: SocketAddr,
-    /// They end with the connection, and release their records.
+    /// The client's share sessions. They end with the connection, which releases their acquired records.
     pub(super) share_sessions: Mutex<Vec<Arc<Session>>>,
-    /// Who it is. Until that is known it may do nothing.
+    /// The authenticated principal. Until it is set, every operation is denied.
     principal: OnceLock<String>,
 }
 
@@ -65,7 +66,7 @@ impl Client {
         &self.node.engine
     }
 
-    /// Where it comes from, as Kafka shows it.
+    /// Returns the client's IP address in Kafka's format, such as `/127.0.0.1`.
     pub(super) fn host(&self) -> String {
         format!("/{}", self.peer.ip())
     }
@@ -74,7 +75,8 @@ impl Client {
         self.principal.get().map(String::as_str)
     }
 
-    /// Takes note of who it has proved to be. False if it was somebody else before.
+    /// Sets the authenticated principal. Returns `false` if the connection already authenticated as a different
+    /// principal.
     pub(super) fn identify(&self, principal: &str) -> bool {
         self.principal.get_or_init(|| principal.to_owned()) == principal
     }
@@ -83,10 +85,10 @@ impl Client {
         self.principal().is_some_and(|principal| self.node.access.allows(principal, operation, resource))
     }
 
-    /// Refuses what it may not do, and the names of groups that no client can have.
+    /// Fails if the ACLs deny the operation, or if the resource is a group id that clients may not use.
     pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Refused> {
         if !self.may(operation, resource) {
-            tracing::debug!(peer = %self.peer, principal = self.principal(), "no rule allows {operation:?} on {resource:?}");
+            tracing::debug!(peer = %self.peer, principal = self.principal(), "the ACLs deny {operation:?} on {resource:?}");
             return Err(Refused::from(match resource {
                 Resource::Topic(_) | Resource::AnyTopic => ErrorCode::TopicAuthorizationFailed,
                 Resource::Group(_) => ErrorCode::GroupAuthorizationFailed,
@@ -95,19 +97,20 @@ impl Client {
             }));
         }
         let Resource::Group(group) = resource else { return Ok(()) };
-        // The engine reads its own topics in groups of their names.
+        // The engine reads each internal topic with a group of the same name. Clients may only describe those groups.
         let changes_the_engines = is_internal(group) && operation != Operation::Describe;
         let is_invalid = group.is_empty() || ID_LEN_MAX < group.len() || changes_the_engines;
         if is_invalid { Err(ErrorCode::InvalidGroupId.into()) } else { Ok(()) }
     }
 
-    /// What it may do with something, one bit for each operation, if it `has_asked`.
+    /// Returns the operations that the client may perform on `resource` as Kafka's bit field, or `i32::MIN` unless
+    /// `is_requested`.
     pub(super) fn operations(&self, resource: Resource<'_>, has_asked: bool) -> i32 {
         let allowed = resource.operations().iter().filter(|operation| self.may(**operation, resource));
         if has_asked { allowed.map(|operation| 1 << *operation as i32).sum() } else { i32::MIN }
     }
 
-    /// Does on a thread that may wait what a task must not wait for.
+    /// Runs blocking `work` on a separate thread, so that the connection's task does not block.
     pub(super) async fn wait_for<T: Send + 'static>(
         self: &Arc<Self>,
         lane: Lane,

@@ -1,4 +1,4 @@
-//! What a client is told while the disk is slow. The other tests of the server are in `tests/server`.
+//! Tests of the server's responses while syncs are stalled. The server's other tests are in `tests/server`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -33,7 +33,7 @@ fn produce(server: &Server, acks: i16, timeout_ms: i32) -> (ErrorCode, i64) {
 
 /// Defends D26.
 #[test]
-fn a_remote_producer_is_not_answered_before_the_sync() {
+fn produce_with_acks_all_waits_for_the_sync() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -47,7 +47,7 @@ fn a_remote_producer_is_not_answered_before_the_sync() {
     assert_eq!(produce(&server, -1, 60_000), (ErrorCode::None, 3));
 }
 
-/// Sends a request for an offset of partition 0.
+/// Sends a `ListOffsets` request for partition 0.
 fn ask_for_offset(server: &Server, timestamp: i64) -> TcpStream {
     let partitions = vec![wire::ListOffsetsPartition { timestamp, ..Default::default() }];
     let topics = vec![wire::ListOffsetsTopic { name: text("t"), partitions, ..Default::default() }];
@@ -56,7 +56,7 @@ fn ask_for_offset(server: &Server, timestamp: i64) -> TcpStream {
     send(server, &frame)
 }
 
-/// Sends a connection's only request.
+/// Opens a connection, sends one request, and shuts down the write side.
 fn send(server: &Server, frame: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(server.local_addr()).unwrap();
     stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
@@ -72,7 +72,7 @@ fn offset_in(mut stream: TcpStream) -> Option<i64> {
 }
 
 #[test]
-fn questions_for_the_end_wait_for_the_sync_and_keep_no_other_question_waiting() {
+fn list_offsets_latest_waits_for_the_sync_without_blocking_earliest() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -89,7 +89,7 @@ fn questions_for_the_end_wait_for_the_sync_and_keep_no_other_question_waiting() 
 }
 
 #[test]
-fn a_large_commit_that_waits_for_the_sync_keeps_no_large_fetch_waiting() {
+fn large_commit_waiting_for_a_sync_does_not_block_a_large_fetch() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -110,11 +110,11 @@ fn a_large_commit_that_waits_for_the_sync_keeps_no_large_fetch_waiting() {
 
     faults.hold_syncs();
     let mut committing = send(&server, &commit);
-    std::thread::sleep(std::time::Duration::from_millis(200)); // for the commit to reach the sync
+    std::thread::sleep(std::time::Duration::from_millis(200)); // let the commit reach the sync
     let fetched = send(&server, &fetch).read_exact(&mut [0; 4]);
     faults.release();
     fetched.unwrap();
     let mut answer = Vec::new();
     committing.read_to_end(&mut answer).unwrap();
-    assert!(answer.ends_with(&[0, 0]), "the commit is made");
+    assert!(answer.ends_with(&[0, 0]), "the commit should succeed");
 }

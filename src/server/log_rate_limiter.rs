@@ -1,4 +1,4 @@
-//! Warnings that clients can cause as often as they like.
+//! Rate limiting for log messages that clients can trigger at will.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::sync::Mutex;
 
-/// Lets one warning through each second.
+/// Allows at most one log message per second.
 pub(super) struct Seldom(Mutex<Option<Instant>>);
 
 impl Seldom {

@@ -1,10 +1,12 @@
-//! A server for Kafka's clients. Needs the feature `server`.
+//! A server that speaks the Kafka protocol. Requires the feature `server`.
 //!
-//! A [`Server`] lets Kafka's clients connect to a broker that is open in this process. They share its topics and groups with local
-//! producers and consumers. The [manual](crate::manual::server) says who gets in, and what differs from Kafka.
+//! A [`Server`] lets Kafka clients connect to a broker that is open in this process. They share its topics and groups
+//! with local producers and consumers. The [manual](crate::manual::server) covers authentication, authorization and the
+//! differences from Kafka.
 
-// From the bottom: `protocol` has Kafka's messages, `access` knows who may do what, `calls` turns requests into answers, and `net`
-// has the sockets. Each connection is a task. The server stores nothing: all that survives is the broker's.
+// The layers, from the bottom: `protocol` encodes Kafka's messages, `access` authenticates and authorizes, `handlers`
+// turns requests into responses, and `net` owns the sockets. Each connection is one task. The server has no persistent
+// state of its own: the broker stores everything.
 
 mod access;
 mod client;

@@ -1,4 +1,4 @@
-//! The server: its sockets, its threads, and its end.
+//! The [`Server`] type: startup, reloading of access files, and shutdown.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,13 +19,13 @@ use crate::group::remote::MemberMemory;
 use crate::share::remote::RemoteMembers;
 use crate::sync::Arc;
 
-/// How long clients wait for their answers once the server ends.
+/// How long shutdown waits for connections to send their pending responses.
 const ENDING_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two looks at the files of certificates, users and rules.
+/// Interval at which the certificate, credentials and ACL files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lets Kafka's clients connect to a broker, until it is closed or dropped.
+/// Serves a broker to Kafka clients, until the server is closed or dropped.
 ///
 /// Clients see the topics and groups of the broker, and share them with the producers and consumers of this process.
 ///
@@ -47,21 +47,23 @@ pub struct Server {
     advertised: Vec<String>,
     ending: watch::Sender<bool>,
     share_members: Arc<RemoteMembers>,
-    /// `None` once it has ended.
+    /// `None` after shutdown.
     threads: Option<Threads>,
     accepting: Vec<JoinHandle<()>>,
 }
 
 impl Server {
-    /// Listens, and serves clients on threads of its own. Close the server before the broker.
+    /// Binds the configured listeners and serves clients on background threads. Close the server before closing the
+    /// broker.
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), also for an address that other machines reach without encryption and
-    /// authentication, unless [`open_to_everyone`](ServerConfig::open_to_everyone) is set;
-    /// [`IllegalState`](crate::ErrorKind::IllegalState) if the system does not give the address;
-    /// [`Io`](crate::ErrorKind::Io) or [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a file of certificates, users or
-    /// rules that cannot be used.
+    /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid setting. This includes a non-loopback
+    ///   listener without both encryption and authentication, unless
+    ///   [`open_to_everyone`](ServerConfig::open_to_everyone) is set.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if an address cannot be bound.
+    /// - [`Io`](crate::ErrorKind::Io) or [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if a certificate,
+    ///   credentials or ACL file is unreadable or invalid.
     pub fn bind(broker: &Broker, config: ServerConfig) -> Result<Self> {
         config.check()?;
         broker.engine().check_open()?;
@@ -100,23 +102,23 @@ impl Server {
         Ok(server)
     }
 
-    /// The address of the first listener, with the port that was found for it.
+    /// Returns the bound address of the first listener, including the port that the OS chose for port 0.
     pub fn local_addr(&self) -> SocketAddr {
         self.addresses.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)))
     }
 
-    /// The addresses of all listeners, in the order of the settings.
+    /// Returns the bound addresses of all listeners, in the order of the configuration.
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// What the clients of each listener are told to connect to, as `HOST:PORT`.
+    /// Returns the address that each listener advertises to its clients, as `HOST:PORT`.
     pub fn advertised_addrs(&self) -> &[String] {
         &self.advertised
     }
 
-    /// Ends: takes no more requests, answers producers whose records are on their way to the disk, and closes all connections. Clients
-    /// look for the server until they are closed, too.
+    /// Shuts the server down. It accepts no more requests, responds to producers whose records are being synced, and
+    /// closes all connections. Clients keep trying to reconnect until they are closed too.
     pub fn close(self) {}
 }
 
@@ -147,7 +149,7 @@ async fn reload(node: Arc<Node>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let same = Arc::clone(&node);
-        // In no lane: clients must not be able to delay the loss of their rights.
-        let _ = tokio::task::spawn_blocking(move || same.access.reload()).await; // again in a moment
+        // Bypass the work queues, so that clients cannot delay the revocation of their own permissions.
+        let _ = tokio::task::spawn_blocking(move || same.access.reload()).await; // retried on the next tick
     }
 }

@@ -1,4 +1,4 @@
-//! The threads of a server: a few for all connections, and others for work that waits or takes long.
+//! The server's threads: a few network threads for all connections, and blocking threads for slow work.
 
 use std::future::{Future, poll_fn};
 use std::num::NonZero;
@@ -14,7 +14,7 @@ use crate::config::ServerConfig;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 
-/// How long work that has begun can go on at the end.
+/// How long shutdown waits for blocking work that has already started.
 const LAST_WORK: Duration = Duration::from_secs(5);
 
 pub(super) struct Threads(Runtime);
@@ -23,7 +23,7 @@ impl Threads {
     pub(super) fn start(config: &ServerConfig) -> Result<Self> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(count(config)).thread_name("thalweg-server").enable_all().build();
-        let refused = |error| Error::illegal_state("the system has no threads for the server").caused_by(error);
+        let refused = |error| Error::illegal_state("could not spawn the server's threads").caused_by(error);
         runtime.map(Threads).map_err(refused)
     }
 
@@ -31,7 +31,7 @@ impl Threads {
         self.0.handle()
     }
 
-    /// Does the last work, and ends.
+    /// Runs `last` to completion, then shuts the runtime down.
     pub(super) fn end(self, last: impl Future<Output = ()> + Send) {
         let end = || {
             self.0.block_on(last);
@@ -40,9 +40,9 @@ impl Threads {
         if Handle::try_current().is_err() {
             return end();
         }
-        // The caller is a task, and Tokio lets none wait for another runtime.
+        // The caller is inside a Tokio runtime, where blocking on another runtime would panic. Use a separate thread.
         if std::thread::scope(|scope| scope.spawn(end).join()).is_err() {
-            tracing::error!("the end of a server panicked");
+            tracing::error!("the server panicked during shutdown");
         }
     }
 }
@@ -52,31 +52,33 @@ fn count(config: &ServerConfig) -> usize {
     config.get_num_network_threads().unwrap_or_else(processors)
 }
 
-/// Kinds of work that a task must not do itself. Each has its own queue, so that much of one kind delays no other.
+/// The kinds of blocking work. Each has its own queue and concurrency limit, so that a flood of one kind does not delay
+/// the others.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
-    /// What members of groups and transactional producers ask for. Many wait for one sync.
+    /// Requests of group members and transactional producers. Many run concurrently, so that they can share one sync.
     Members,
-    /// Questions about topics and their partitions.
+    /// Read-only queries about topics and partitions.
     Questions,
-    /// Answers that can be as large as all that is known of groups or producers, one at a time: memory is counted for an answer
-    /// only once it is built.
+    /// Responses that can be as large as the state of all groups or producers. They are built one at a time, because a
+    /// response's memory is accounted for only once it is built.
     Reports,
-    /// Records that are not in memory.
+    /// Reads of records that are not in the page cache.
     Reads,
-    /// Changes of topics and groups, one at a time.
+    /// Administrative changes to topics and groups, one at a time.
     Changes,
-    /// Requests that take much memory once they are decoded, one at a time.
+    /// Requests that use a lot of memory once decoded, one at a time.
     Large,
-    /// Large requests that are only decoded here, one at a time. Nothing waits for a sync in this lane.
+    /// Decoding of large requests that are then handled elsewhere, one at a time. No work in this queue waits for a
+    /// sync.
     Decoding,
-    /// Passwords, which anybody can send and which are slow on purpose.
+    /// Password verification, which is deliberately slow and can be triggered by unauthenticated clients.
     Passwords,
-    /// Batches that are decompressed to be checked, or for which room has to be made.
+    /// Appends that must decompress a batch to validate it, or evict old records first.
     Batches,
 }
 
-/// The free places of each lane.
+/// One semaphore per work queue, which limits its concurrency.
 #[derive(Debug)]
 pub(super) struct Lanes([Arc<Semaphore>; 9]);
 
@@ -85,7 +87,7 @@ impl Lanes {
         Lanes([64, 16, 1, 16, 1, 1, 1, 1, count(config)].map(|places| Arc::new(Semaphore::new(places))))
     }
 
-    /// Has another thread do `work`. What has begun is finished, whether anybody waits or not.
+    /// Runs `work` on a blocking thread. Once started, it runs to completion even if the future is dropped.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         lane: Lane,
@@ -99,13 +101,13 @@ impl Lanes {
         done.await.map_err(Closing::because)
     }
 
-    /// Does `work`, which may borrow, and leaves the other connections to another thread meanwhile.
+    /// Runs `work`, which may borrow, on the current thread, while Tokio moves the other connections to another thread.
     pub(super) async fn run_here<T>(&self, lane: Lane, work: impl FnOnce() -> T) -> T {
         let _place = self.0[lane as usize].acquire().await;
         tokio::task::block_in_place(work)
     }
 
-    /// Awaits a future that may block when it is polled. Between two polls it takes neither a place nor a thread.
+    /// Awaits a future that may block when polled. Between polls it holds neither a permit nor a thread.
     pub(super) async fn await_here<T>(&self, lane: Lane, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
@@ -115,7 +117,7 @@ impl Lanes {
             {
                 return output;
             }
-            // The future wakes this task.
+            // Suspend until the inner future wakes this task.
             let mut has_waited = false;
             poll_fn(|_| if std::mem::replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await;
         }

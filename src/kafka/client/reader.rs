@@ -402,7 +402,9 @@ impl Reader for KafkaReader {
         };
         // The rdkafka crate panics on metadata that is not UTF-8.
         let answers = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(answer).collect()));
-        answers.map_err(|_| cluster_error("the metadata of a committed offset is not valid UTF-8: commit the offset again", false))
+        answers.map_err(|_| {
+            cluster_error("the metadata of a committed offset is not valid UTF-8: commit the offset again", false)
+        })
     }
 
     fn member(&self) -> ClusterMember {
@@ -516,7 +518,9 @@ pub(super) fn list_to_commit(offsets: &[(TopicPartition, OffsetAndMetadata)]) ->
     let all = list(offsets.iter().map(|(name, _)| name))?;
     for (name, offset) in offsets {
         if offset.metadata().contains('\0') {
-            return Err(Error::illegal_argument("the metadata of an offset must not contain a NUL byte").in_partition(name));
+            return Err(
+                Error::illegal_argument("the metadata of an offset must not contain a NUL byte").in_partition(name)
+            );
         }
         if let Some(mut part) = all.find_partition(name.topic(), name.partition()) {
             part.set_metadata(offset.metadata());

@@ -185,9 +185,9 @@ impl Writer for KafkaWriter {
         match taken {
             Ok(()) => Ok(true),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
-            Err((KafkaError::MessageProduction(RDKafkaErrorCode::State), _)) => {
-                Err(Error::illegal_state("cannot send outside a transaction: begin one, after aborting the previous one if it failed"))
-            }
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::State), _)) => Err(Error::illegal_state(
+                "cannot send outside a transaction: begin one, after aborting the previous one if it failed",
+            )),
             Err((error, _)) => {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
                 Err(record_error(&TopicPartition::new(record.topic, partition), size, self.size_max, &error))

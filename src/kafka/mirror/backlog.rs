@@ -130,7 +130,9 @@ impl Backlog {
         match engine.coordinator.note_places(&self.group, &places) {
             Ok(()) => self.committed = Some(now),
             Err(_) if engine.check_open().is_err() => {}
-            Err(error) => tracing::warn!("could not commit the mirror's positions, which keep other mirrors from deleting its records: {error}"),
+            Err(error) => tracing::warn!(
+                "could not commit the mirror's positions, which keep other mirrors from deleting its records: {error}"
+            ),
         }
     }
 

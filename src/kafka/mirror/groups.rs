@@ -92,9 +92,9 @@ pub(super) fn to_cluster(
         }
         // The plain commit fails if the group has members. The transactional one survives a power cut.
         committer.commit(&places, CommitMode::Sync).map_err(refused)?;
-        let metadata = committer
-            .group_metadata()
-            .ok_or_else(|| Failure::Passing(cluster_error(format!("could not commit offsets for group {name}"), true)))?;
+        let metadata = committer.group_metadata().ok_or_else(|| {
+            Failure::Passing(cluster_error(format!("could not commit offsets for group {name}"), true))
+        })?;
         link.commit_offsets(&places, &metadata)?;
         translated.count += 1;
     }

@@ -131,7 +131,8 @@ pub(super) fn put_aside(
     let mut builder = BatchBuilder::new();
     builder.push(engine.clock.now(), record.key(), record.value(), headers);
     let batch = builder.finish(Compression::None, None).map_err(|malformed| {
-        Error::new(ErrorKind::InvalidRecord { reason: "the record is too large for a dead letter" }).caused_by(malformed)
+        Error::new(ErrorKind::InvalidRecord { reason: "the record is too large for a dead letter" })
+            .caused_by(malformed)
     })?;
     let letters = engine.topics.partition(&TopicPartition::new(topic.as_str(), 0))?;
     let (size, limit) = (batch.len(), letters.log()?.config().get_max_message_bytes());

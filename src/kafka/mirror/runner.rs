@@ -362,7 +362,8 @@ impl Mirror {
             refusals.batch_bytes = source.batch_bytes;
             return Err(Failure::Refused(Vec::new())); // restart the session with smaller batches
         }
-        self.free(source).unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
+        self.free(source)
+            .unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
         self.note_state(source);
         if let Some(error) = source.blocked() {
             tracing::warn!("the mirror is retrying a blocked partition: {error}");

@@ -1,4 +1,4 @@
-//! Files that an operator may change while the server runs.
+//! Reloadable configuration files, which an operator may change while the server runs.
 
 use std::fmt::Display;
 use std::fs::{self, File, Permissions};
@@ -13,14 +13,14 @@ const LEN_MAX: u64 = 16 << 20;
 
 type Load<T> = dyn Fn(&[PathBuf]) -> Result<T> + Send + Sync;
 
-/// By what a change of a file is noticed; `None` if it is not there.
+/// The metadata by which a change to a file is detected, or `None` if the file does not exist.
 type Stamp = Option<(Option<SystemTime>, u64, Permissions)>;
 
-/// What some files said when they last made sense.
+/// The most recent valid value parsed from a set of files.
 pub(super) struct Loaded<T> {
     files: Vec<PathBuf>,
     load: Box<Load<T>>,
-    /// Those of the last attempt to load, and those of the last look.
+    /// The files' stamps at the last load attempt, and at the last check for changes.
     stamps: Mutex<[Vec<Stamp>; 2]>,
     value: ArcSwap<T>,
 }
@@ -30,7 +30,7 @@ impl<T> Loaded<T> {
         files: impl IntoIterator<Item = &'a Path>,
         load: impl Fn(&[PathBuf]) -> Result<T> + Send + Sync + 'static,
     ) -> Result<Self> {
-        let absolute = |file| std::path::absolute(file).map_err(|error| Error::io("find the file", file, error));
+        let absolute = |file| std::path::absolute(file).map_err(|error| Error::io("resolve the path", file, error));
         let files = files.into_iter().map(absolute).collect::<Result<Vec<_>>>()?;
         let stamps = Mutex::new([stamps(&files), Vec::new()]);
         Ok(Loaded { value: ArcSwap::from_pointee(load(&files)?), files, load: Box::new(load), stamps })
@@ -40,8 +40,9 @@ impl<T> Loaded<T> {
         self.value.load_full()
     }
 
-    /// Reads files that have changed, and not since the last look: half of the rules can allow more than all of them.
-    /// Returns whether the value is new.
+    /// Reloads the files if they have changed and then stayed the same for one check. The delay avoids reading a
+    /// half-written file, because some of the rules can allow more than all of them. Returns whether the value was
+    /// replaced.
     pub(super) fn reload(&self) -> bool {
         let [loaded, seen] = &mut *self.stamps.lock();
         if std::mem::replace(seen, stamps(&self.files)) != *seen || seen == loaded {
@@ -51,11 +52,11 @@ impl<T> Loaded<T> {
             Ok(_) if stamps(&self.files) != *seen => return false,
             Ok(value) => {
                 self.value.store(Arc::new(value));
-                tracing::info!("read again: {:?}", self.files);
+                tracing::info!("reloaded {:?}", self.files);
                 true
             }
             Err(error) => {
-                tracing::error!("a changed file cannot be used, so its old content still holds: {error}");
+                tracing::error!("could not reload a changed file, so its previous content stays in effect: {error}");
                 if error.is_retriable() {
                     return false;
                 }
@@ -72,7 +73,8 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(stamp).collect()
 }
 
-/// Who may read a file, as the bits of its mode that it must not have. Other users may change none.
+/// The users that may read a file. Each value holds the permission bits that must not be set. No file may be
+/// world-writable.
 #[derive(Clone, Copy)]
 pub(super) enum Readers {
     Anybody = 0o002,
@@ -80,16 +82,16 @@ pub(super) enum Readers {
     Owner = 0o077,
 }
 
-/// The text of a file, with `\n` at the ends of its lines.
+/// Checks a file's size and permissions, and returns its text with line endings normalized to `\n`.
 pub(super) fn read(path: &Path, readers: Readers) -> Result<String> {
     let failed = |error| Error::io("read the file", path, error);
     let metadata = fs::metadata(path).map_err(failed)?;
     if !metadata.is_file() || LEN_MAX < metadata.len() {
-        return Err(unusable(path, "this is not a file of at most 16 MiB"));
+        return Err(unusable(path, "expected a regular file of at most 16 MiB"));
     }
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::mode(&metadata) & readers as u32 != 0 {
-        return Err(unusable(path, "other users can read or change this file: take their rights away with chmod 600"));
+        return Err(unusable(path, "this file is readable or writable by other users: restrict it with chmod 600"));
     }
     #[cfg(not(unix))]
     let _ = readers;
@@ -97,15 +99,12 @@ pub(super) fn read(path: &Path, readers: Readers) -> Result<String> {
     File::open(path).and_then(|file| file.take(LEN_MAX).read_to_end(&mut bytes)).map_err(failed)?;
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| {
-        unusable(
-            path,
-            "this is not text in UTF-8: save text with that encoding, and convert certificates and keys to PEM",
-        )
+        unusable(path, "this file is not UTF-8 text: save it as UTF-8, and convert certificates and keys to PEM")
     })?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// Has `parse` read each line that is neither empty nor a comment.
+/// Parses each line of a file that is neither empty nor a comment.
 pub(super) fn read_lines<T>(
     path: &Path,
     readers: Readers,

@@ -1,4 +1,4 @@
-//! Who gets in, and what they may do: certificates, users and rules, as their files say at the moment.
+//! Authentication and authorization: TLS certificates, SASL users and ACL rules, reloaded when their files change.
 
 mod files;
 mod rules;
@@ -20,14 +20,14 @@ use crate::config::ServerConfig;
 use crate::error::Result;
 use crate::sync::Arc;
 
-/// Kafka's principal of clients that are not asked who they are.
+/// Kafka's principal for clients that do not authenticate.
 pub(super) const ANONYMOUS: &str = "ANONYMOUS";
 
 pub(super) struct Access {
     tls: Option<Loaded<Tls>>,
     users: Option<Loaded<Users>>,
     rules: Option<Loaded<Rules>>,
-    /// Tells connections that the authorities or the users have changed.
+    /// Notifies connections when the TLS files or the users have been reloaded.
     changes: watch::Sender<()>,
 }
 
@@ -52,7 +52,7 @@ impl Access {
         self.tls.is_some() || self.users.is_some() || self.rules.is_some()
     }
 
-    /// Reads the files that have changed.
+    /// Reloads the files that have changed.
     pub(super) fn reload(&self) {
         if self.tls.as_ref().is_some_and(Loaded::reload) | self.users.as_ref().is_some_and(Loaded::reload) {
             self.changes.send_replace(());
@@ -60,7 +60,8 @@ impl Access {
         self.rules.as_ref().map(Loaded::reload);
     }
 
-    /// Changes of the authorities and the users. The first comes at once: one may have been made during the TLS handshake.
+    /// Subscribes to reloads of the TLS files and the users. The receiver starts out as changed, because a reload may
+    /// have happened during the TLS handshake.
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         let mut changes = self.changes.subscribe();
         changes.mark_changed();

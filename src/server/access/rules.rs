@@ -1,13 +1,14 @@
-//! What each principal may do. A line of the file is `allow alice read,write topic orders-*`.
+//! The ACL file, which says what each principal may do. An example line is `allow alice read,write topic orders-*`.
 //!
-//! Rule: Kafka's `StandardAuthorizer`. What no rule allows is refused, and a denial wins.
+//! The semantics are those of Kafka's `StandardAuthorizer`: anything that no rule allows is denied, and a deny rule
+//! wins.
 
 use std::path::Path;
 
 use super::files::{self, Readers};
 use crate::topic::check_topic_name;
 
-/// Kafka's operations, with its numbers.
+/// Kafka's ACL operations, with their protocol codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Operation {
     Read = 3,
@@ -20,7 +21,7 @@ pub(in crate::server) enum Operation {
     AlterConfigs = 11,
 }
 
-/// What an operation is done to.
+/// The resource that an ACL operation applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Resource<'a> {
     Topic(&'a str),
@@ -45,7 +46,7 @@ impl Operation {
         }
     }
 
-    /// Whether the permission for this one is one for `other`, too.
+    /// Returns whether permission for this operation also grants `other`.
     fn implies(self, other: Operation) -> bool {
         use Operation::*;
         self == other
@@ -54,7 +55,7 @@ impl Operation {
 }
 
 impl<'a> Resource<'a> {
-    /// All that can be done to it.
+    /// Returns all operations that apply to this kind of resource.
     pub(in crate::server) fn operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
@@ -67,7 +68,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// Its kind as the file says it, and its name if it has one.
+    /// Returns the resource type as spelled in the ACL file, and the resource's name if it has one.
     fn parts(self) -> (&'static str, Option<&'a str>) {
         match self {
             Resource::Topic(name) => ("topic", Some(name)),
@@ -91,17 +92,17 @@ struct Rule {
     name: Pattern,
 }
 
-/// A name, or all that begin with it.
+/// A literal name or a name prefix.
 #[derive(Debug)]
 struct Pattern {
     text: String,
     is_prefix: bool,
 }
 
-/// A word of a line.
+/// A token of a line in the ACL file.
 #[derive(Clone, Copy)]
 struct Word<'a> {
-    /// Without quotation marks, and without a `*` at the end of the word.
+    /// The token without its quotation marks and without a trailing `*`.
     text: &'a str,
     is_quoted: bool,
     has_star: bool,
@@ -131,7 +132,7 @@ impl Rule {
     fn parse(line: &str) -> Result<Self, String> {
         const FORM: &str = "expected allow or deny, a principal, operations, and topic NAME, group NAME, transactional-id NAME \
                             or cluster, as in: allow alice read,write topic orders-*";
-        let words = words(line).ok_or("a quotation mark is not closed")?;
+        let words = words(line).ok_or("unclosed quotation mark")?;
         let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(FORM.into()) };
         if [verdict, operations, kind].iter().any(|word| word.has_star) {
             return Err(FORM.into());
@@ -151,13 +152,13 @@ impl Rule {
         if let Resource::Topic(text) = resource
             && check_topic_name(&[text, if name.has_star { "_" } else { "" }].concat()).is_err()
         {
-            return Err(format!("no topic can be called {text:?}"));
+            return Err(format!("{text:?} is not a valid topic name"));
         }
         let ((kind, _), possible, operations) = (resource.parts(), resource.operations(), operations.text);
         let operation = |word: &str| {
             possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
                 let names: Vec<_> = possible.iter().map(|operation| operation.name()).collect();
-                format!("{word:?} is no operation on a {kind}: expected all, or some of {}", names.join(","))
+                format!("{word:?} is not an operation on a {kind}: expected all, or some of {}", names.join(","))
             })
         };
         let operations = match operations.eq_ignore_ascii_case("all") {
@@ -171,12 +172,14 @@ impl Rule {
 }
 
 impl Pattern {
-    /// Refuses what looks like more than it is: a denial that never applies would go unnoticed.
+    /// Parses a name or prefix. Rejects text that looks like a glob or a list, because a deny rule that never matches
+    /// would go unnoticed.
     fn new(Word { text, is_quoted, has_star }: Word<'_>) -> Result<Self, String> {
         let is_odd = |letter: char| "*?,;'\"".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
         if text.is_empty() && !has_star || !is_quoted && text.contains(is_odd) {
             return Err(format!(
-                "{text:?} is not one name, with * at its end at most; if it is a name, put it in double quotes"
+                "{text:?} is not a single name with an optional trailing *; to use it literally, put it in \
+                 double quotes"
             ));
         }
         if text.ends_with('*') && !has_star {
@@ -184,8 +187,8 @@ impl Pattern {
         }
         if has_star && !is_quoted && text.ends_with('.') {
             tracing::warn!(
-                "{text}* in a rule is no regular expression: it matches only names that begin with {text:?}. If that is meant, \
-                 write {text:?}*"
+                "{text}* in an ACL rule is not a regular expression: it matches only names that start with \
+                 {text:?}. If that is intended, write {text:?}*"
             );
         }
         Ok(Pattern { text: text.to_owned(), is_prefix: has_star })
@@ -196,7 +199,8 @@ impl Pattern {
     }
 }
 
-/// The words of a line up to a comment. What stands in quotation marks is one.
+/// Splits a line into tokens, up to a comment. Quoted text is one token. Returns `None` if a quotation mark is not
+/// closed.
 fn words(mut rest: &str) -> Option<Vec<Word<'_>>> {
     let mut words = Vec::new();
     while !rest.is_empty() && !rest.starts_with('#') {

@@ -1,4 +1,4 @@
-//! The server's side of PLAIN (RFC 4616) and SCRAM (RFC 5802), as Kafka's clients speak them.
+//! The server side of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802), as Kafka clients use them.
 
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use subtle::ConstantTimeEq;
@@ -8,29 +8,29 @@ use super::users::{Credential, Hash, Users};
 
 const PLAIN: &str = "PLAIN";
 
-/// What the next message of a client has to be.
+/// The state of a SASL exchange, named after the message that the client must send next.
 pub(in crate::server) enum Exchange {
     Plain,
     ScramFirst(Hash),
     ScramFinal(Box<Challenge>),
 }
 
-/// What has been said in SCRAM before the proof.
+/// The state of a SCRAM exchange between the server's challenge and the client's proof.
 pub(in crate::server) struct Challenge {
     hash: Hash,
     user: String,
-    /// What the client has to repeat: its header, and both nonces.
+    /// The base64-encoded GS2 header. The client must repeat it, along with both nonces.
     header: String,
     client_nonce: String,
     nonce: String,
-    /// The first two messages, which the proof signs.
+    /// The client-first and server-first messages, which the proof signs.
     said: String,
 }
 
-/// Where a message of the client leads.
+/// The state after one SASL message from the client.
 pub(in crate::server) enum Step {
     Next(Exchange),
-    /// It is this user.
+    /// The client has authenticated as this user.
     Done(String),
 }
 
@@ -44,7 +44,8 @@ impl Exchange {
         Hash::of_mechanism(mechanism).map(Exchange::ScramFirst).or(plain)
     }
 
-    /// Takes a message, and returns the answer to it. `None` if the client stays out; it is not told why.
+    /// Processes a client message and returns the next state and the response. Returns `None` if authentication fails;
+    /// the client does not learn why.
     pub(in crate::server) fn step(self, users: &Users, message: &[u8]) -> Option<(Step, String)> {
         let message = str::from_utf8(message).ok()?;
         match self {
@@ -67,7 +68,7 @@ fn plain(users: &Users, message: &str) -> Option<(Step, String)> {
 fn challenge(users: &Users, hash: Hash, message: &str) -> Option<(Step, String)> {
     let (acts_as, bare) = message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
     let mut attributes = bare.split(',');
-    // No user's name has a character that would be escaped.
+    // No unescaping is needed, because user names cannot contain `,` or `=`.
     let (user, client_nonce) = (attributes.next()?.strip_prefix("n=")?, attributes.next()?.strip_prefix("r=")?);
     if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(user) {
         return None;
@@ -91,7 +92,7 @@ fn verify(users: &Users, challenge: Challenge, message: &str) -> Option<(Step, S
     let (unproved, proof) = message.rsplit_once(",p=")?;
     let mut attributes = unproved.split(',');
     let (its_header, its_nonce) = (attributes.next()?.strip_prefix("c=")?, attributes.next()?.strip_prefix("r=")?);
-    // Older releases of librdkafka say their own nonce twice.
+    // Older librdkafka releases send their client nonce twice.
     if its_header != header || !["", &client_nonce].contains(&its_nonce.strip_suffix(&nonce)?) {
         return None;
     }

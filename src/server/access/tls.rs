@@ -1,4 +1,4 @@
-//! Certificates: the server's own, and those of its clients.
+//! TLS configuration: the server's certificate and the verification of client certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ use crate::config::ClientAuth;
 use crate::error::Result;
 use crate::sync::Arc;
 
-/// The server's certificate, and the authorities of its clients.
+/// The server's certificate and the certificate authorities that it trusts for clients.
 pub(in crate::server) struct Tls {
     acceptor: TlsAcceptor,
     verifier: Arc<dyn ClientCertVerifier>,
@@ -31,7 +31,7 @@ impl Tls {
     }
 }
 
-/// The certificates of a connected client.
+/// The certificate chain of a connected client.
 pub(in crate::server) struct Chain {
     own: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
@@ -39,13 +39,13 @@ pub(in crate::server) struct Chain {
 }
 
 impl Chain {
-    /// `None` for a client without a certificate.
+    /// Returns the client's certificate chain, or `None` if it presented no certificate.
     pub(in crate::server) fn of(connection: &ServerConnection, accepted_by: Arc<Tls>) -> Option<Box<Self>> {
         let (own, intermediates) = connection.peer_certificates()?.split_first()?;
         Some(Box::new(Chain { own: own.clone(), intermediates: intermediates.to_vec(), accepted_by }))
     }
 
-    /// Whether these authorities accept it, too.
+    /// Returns whether the certificate authorities of `tls` accept this chain.
     pub(in crate::server) fn is_accepted_by(&self, tls: &Arc<Tls>) -> bool {
         Arc::ptr_eq(tls, &self.accepted_by)
             || tls.verifier.verify_client_cert(&self.own, &self.intermediates, UnixTime::now()).is_ok()
@@ -75,7 +75,7 @@ pub(super) fn load(
     };
     let chain = certificates(certificate)?;
     let secret = PrivateKeyDer::from_pem_slice(files::read(key, Readers::Group)?.as_bytes());
-    let secret = secret.map_err(|_| unusable(key, "expected a private key as PEM, without a password"))?;
+    let secret = secret.map_err(|_| unusable(key, "expected an unencrypted private key in PEM format"))?;
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)).with_single_cert(chain, secret))
@@ -83,24 +83,24 @@ pub(super) fn load(
     Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
-/// Common mistakes in plain words.
+/// Describes a TLS error, with plain explanations for common configuration mistakes.
 pub(in crate::server) fn explain(error: &rustls::Error) -> String {
     let text = error.to_string();
     let plain = match error {
         rustls::Error::InconsistentKeys(_) => {
-            "the key is not that of the first certificate, which has to be the server's own"
+            "the private key does not match the first certificate, which must be the server's own"
         }
-        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => "the client does not speak TLS",
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => "the client is not using TLS",
         _ if text.contains("UnsupportedCertVersion") => {
-            "the certificate is not X.509 version 3: make it with an extension, such as subjectAltName"
+            "the certificate is not X.509 version 3: create it with an extension, such as subjectAltName"
         }
         _ => return text,
     };
     plain.to_owned()
 }
 
-/// The cryptography that the application has chosen for the process, if it has.
-#[allow(deprecated, reason = "ring has no post-quantum key exchange, and compiles in a fraction of the time")]
+/// Returns the process's default crypto provider if the application has installed one, and otherwise `ring`.
+#[allow(deprecated, reason = "ring lacks post-quantum key exchange, but compiles much faster")]
 fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
@@ -108,10 +108,11 @@ fn provider() -> Arc<CryptoProvider> {
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let text = files::read(file, Readers::Anybody)?;
     let found: Option<Vec<_>> = CertificateDer::pem_slice_iter(text.as_bytes()).map(|one| one.ok()).collect();
-    found.filter(|found| !found.is_empty()).ok_or_else(|| unusable(file, "expected certificates as PEM"))
+    found.filter(|found| !found.is_empty()).ok_or_else(|| unusable(file, "expected certificates in PEM format"))
 }
 
-/// Who is at the other end: the last common name in its certificate, which is the most specific one. `None` if that has none.
+/// Returns the client's principal: the last (most specific) common name of its certificate, or `ANONYMOUS` without a
+/// certificate. Returns `None` if the certificate has no common name.
 pub(in crate::server) fn principal_of(connection: &ServerConnection) -> Option<String> {
     let Some([own, ..]) = connection.peer_certificates() else { return Some(ANONYMOUS.to_owned()) };
     let subject = Certificate::from_der(own).ok()?.tbs_certificate.subject;

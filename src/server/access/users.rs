@@ -1,4 +1,4 @@
-//! The credentials file. It has what SCRAM keeps of each password (RFC 5802), and never the password:
+//! The credentials file. It stores the SCRAM keys derived from each password (RFC 5802), never the password itself:
 //!
 //! ```text
 //! USER MECHANISM ITERATIONS SALT STORED-KEY SERVER-KEY
@@ -18,10 +18,10 @@ use super::files::{self, Readers};
 use crate::error::{Error, Result};
 use crate::sync::OnceLock;
 
-/// Kafka's default and minimum.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
+/// Kafka's default and minimum PBKDF2 iteration count.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("4096 is not zero");
 
-/// The most that Kafka's clients accept.
+/// The highest iteration count that Kafka clients accept.
 const ITERATIONS_MAX: u32 = 16_384;
 
 /// The hash function of a SCRAM mechanism.
@@ -62,7 +62,7 @@ impl Hash {
     }
 }
 
-/// What is kept of a password.
+/// The SCRAM keys derived from a password.
 #[derive(Clone)]
 pub(super) struct Credential {
     pub(super) iterations: NonZeroU32,
@@ -80,13 +80,13 @@ impl Credential {
     }
 }
 
-/// The users of a file, by name.
+/// The credentials of each user in the file.
 #[derive(Default)]
 pub(in crate::server) struct Users(BTreeMap<String, BTreeMap<Hash, Credential>>);
 
 impl Users {
     pub(super) fn read(path: &Path) -> Result<Self> {
-        let expected = || "expected a line as `thalweg users add` or set_password writes it".to_owned();
+        let expected = || "expected a line as written by `thalweg users add` or set_password".to_owned();
         let mut users = Users::default();
         for (user, hash, credential) in
             files::read_lines(path, Readers::Owner, |line| parse(line).ok_or_else(expected))?
@@ -96,12 +96,13 @@ impl Users {
         Ok(users)
     }
 
-    /// What changes with a user's password; `None` for somebody who is not there.
+    /// Returns bytes that change whenever the user's password is set, or `None` for an unknown user.
     pub(in crate::server) fn fingerprint(&self, user: &str) -> Option<&[u8]> {
         Some(&self.0.get(user)?.values().next()?.stored_key)
     }
 
-    /// A user's credential. One who is not there gets one that no password fits, so that nobody learns which names there are.
+    /// Returns a user's credential. An unknown user gets a decoy that no password matches, so that clients cannot probe
+    /// for user names.
     pub(super) fn credential(&self, user: &str, hash: Hash) -> Credential {
         static SECRET: OnceLock<Uuid> = OnceLock::new();
         let salt = hash.sign(SECRET.get_or_init(Uuid::new_v4).as_bytes(), user.as_bytes());
@@ -110,12 +111,12 @@ impl Users {
         self.0.get(user).and_then(|credentials| credentials.get(&hash)).unwrap_or(&decoy).clone()
     }
 
-    /// Replaces the file as a whole.
+    /// Replaces the file atomically.
     fn write(&self, path: &Path, dir: &Path) -> io::Result<()> {
-        let mut file = tempfile::NamedTempFile::new_in(dir)?; // for its owner alone
+        let mut file = tempfile::NamedTempFile::new_in(dir)?; // accessible only to its owner
         #[cfg(unix)]
         if let Ok(former) = path.metadata() {
-            // The server has to read it after root has changed it.
+            // Keep the owner, so that the server can still read the file after root has changed it.
             std::os::unix::fs::fchown(&file, Some(std::os::unix::fs::MetadataExt::uid(&former)), None)?;
         }
         for (user, credentials) in &self.0 {
@@ -145,8 +146,9 @@ fn parse(line: &str) -> Option<(String, Hash, Credential)> {
     Some((user.to_owned(), hash, credential))
 }
 
-/// Adds a user to a [credentials file](crate::server::ServerConfig::credentials_file), or changes the password. A file that is not
-/// there is made, for its owner alone. Durable when it returns; a running server follows within three seconds.
+/// Adds a user to a [credentials file](crate::server::ServerConfig::credentials_file), or changes the user's password.
+/// A missing file is created, accessible only to its owner. The change is durable when this returns, and a running
+/// server applies it within three seconds.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -158,19 +160,21 @@ fn parse(line: &str) -> Option<(String, Hash, Credential)> {
 ///
 /// # Errors
 ///
-/// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a name that is not 1 to 255 ASCII letters, digits and `._-@+/`, for a
-/// password that is not 1 to 1024 bytes without control characters, and for a file that others can read or that is no credentials
-/// file; [`Io`](crate::ErrorKind::Io).
+/// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if the name is not 1 to 255 ASCII letters, digits and
+/// `._-@+/`, if the password is not 1 to 1024 bytes without control characters, or if the file is readable by other
+/// users or is not a credentials file. [`Io`](crate::ErrorKind::Io) if the file cannot be read or written.
 pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@+/".contains(&byte);
     if !(1..=255).contains(&user.len()) || !user.bytes().all(is_allowed) {
-        return Err(Error::illegal_argument("a user's name is 1 to 255 ASCII letters, digits and ._-@+/"));
+        return Err(Error::illegal_argument("a user name must consist of 1 to 255 ASCII letters, digits and ._-@+/"));
     }
     if user == super::ANONYMOUS {
-        return Err(Error::illegal_argument("ANONYMOUS is the principal of clients without a name: choose another"));
+        return Err(Error::illegal_argument(
+            "the name ANONYMOUS is reserved for unauthenticated clients: choose another",
+        ));
     }
     if !(1..=1024).contains(&password.len()) || password.contains(char::is_control) {
-        return Err(Error::illegal_argument("a password is 1 to 1024 bytes, without control characters"));
+        return Err(Error::illegal_argument("a password must have 1 to 1024 bytes and no control characters"));
     }
     let derive =
         |hash: Hash| (hash, Credential::derive(hash, password, &hash.digest(Uuid::new_v4().as_bytes()), ITERATIONS));
@@ -181,12 +185,12 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
     change(file.as_ref(), set).map(drop)
 }
 
-/// Removes a user from a credentials file, and returns whether there was one. Durable when it returns. Within three seconds a running
-/// server answers that user no more, also on connections that are open.
+/// Removes a user from a credentials file, and returns whether the user existed. The change is durable when this
+/// returns. Within three seconds, a running server stops serving that user, even on open connections.
 ///
 /// # Errors
 ///
-/// Those of [`set_password`] that concern the file.
+/// The file-related errors of [`set_password`].
 pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     if file.as_ref().try_exists().is_ok_and(|exists| !exists) {
         return Ok(false);
@@ -194,13 +198,13 @@ pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     change(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
-/// Writes the file anew if `change` returns true.
+/// Applies `change` to the users under a file lock, and rewrites the file if `change` returns `true`.
 fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
     let failed = |error| Error::io("write the credentials", path, error);
-    let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // a link stays one
+    let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // write through a symlink
     let dir = path.parent().unwrap_or(path);
     let held_dir = cfg!(unix).then(|| File::open(dir)).transpose().map_err(failed)?;
-    let _lock = lock(path).map_err(failed)?; // another change at the same time must not bring a user back
+    let _lock = lock(path).map_err(failed)?; // a concurrent change must not restore a removed user
     let mut users =
         Users::read(path).or_else(|error| if error.is_not_found() { Ok(Users::default()) } else { Err(error) })?;
     let has_changed = change(&mut users);
@@ -210,7 +214,8 @@ fn change(path: &Path, change: impl FnOnce(&mut Users) -> bool) -> Result<bool> 
     Ok(has_changed)
 }
 
-/// Locks the file itself, which is made if it is not there. So those who may change it can take the lock, and nobody else.
+/// Locks the credentials file itself, creating it if necessary. Only users who may open the file can therefore take the
+/// lock.
 #[cfg(unix)]
 fn lock(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -221,14 +226,14 @@ fn lock(path: &Path) -> io::Result<File> {
     loop {
         let file = File::open(path)?;
         file.lock()?;
-        // Who had the lock before may have replaced the file.
+        // The previous lock holder may have replaced the file. In that case, lock the new one.
         if file.metadata()?.ino() == path.metadata()?.ino() {
             return Ok(file);
         }
     }
 }
 
-/// A locked file can be neither read nor replaced here, so another one holds the lock.
+/// Locks a separate `.lock` file, because on this platform a locked file can be neither read nor replaced.
 #[cfg(not(unix))]
 fn lock(path: &Path) -> io::Result<File> {
     let file = File::create(format!("{}.lock", path.display()))?;

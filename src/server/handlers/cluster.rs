@@ -1,4 +1,4 @@
-//! What there is: versions, and the one node with its directory.
+//! Handlers that describe the cluster: API versions, the single node, its coordinators and its log directory.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,7 +18,7 @@ pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Closing> {
     };
     let call = &request.call;
     if !call.api.versions().contains(&call.version) {
-        // In the oldest form, which a newer client knows, too.
+        // Respond in version 0, which newer clients can also parse.
         return answer(&Call { version: 0, ..call.clone() }, ErrorCode::UnsupportedVersion, &[Api::ApiVersions]);
     }
     let asked: wire::ApiVersionsRequestData = request.decode()?;
@@ -28,14 +28,14 @@ pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Closing> {
     }
 }
 
-/// Rule: Kafka's `ApiVersionsRequest.isValid`.
+/// Validates a client software name or version, as Kafka's `ApiVersionsRequest.isValid` does.
 fn is_name(name: &KafkaString) -> bool {
     let name = name.as_bytes();
     [name.first(), name.last()].iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(byte))
 }
 
-/// This node's id, host and port, for this client.
+/// Returns this node's id, and the host and port advertised to `client`.
 pub(super) fn this_node(client: &Client) -> (i32, KafkaString, i32) {
     (client.node.id, text(&client.server_address.host), client.server_address.port.into())
 }
@@ -48,7 +48,7 @@ pub(super) fn describe_cluster(
     const BROKERS: i8 = 1;
     if request.endpoint_type != BROKERS {
         let Refused { error_code, error_message } =
-            Refused::new(ErrorCode::MismatchedEndpointType, "this is no controller");
+            Refused::new(ErrorCode::MismatchedEndpointType, "this endpoint is a broker, not a controller");
         return Ok(wire::DescribeClusterResponseData { error_code, error_message, ..Default::default() });
     }
     let (broker_id, host, port) = this_node(client);
@@ -127,7 +127,7 @@ pub(super) fn describe_log_dirs(
     Ok(wire::DescribeLogDirsResponseData { results: vec![result], ..Default::default() })
 }
 
-/// With one node there are none.
+/// Returns an empty list, because a single node never reassigns partitions.
 pub(super) fn list_partition_reassignments(
     client: &Client,
     _: &Call,

@@ -1,4 +1,4 @@
-//! Committed offsets are written, read and forgotten.
+//! Handlers for committed offsets: `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -16,16 +16,16 @@ use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// From this version on `OffsetFetch` names several groups.
+/// The first `OffsetFetch` version that can name several groups.
 const MANY_GROUPS: i16 = 8;
 
-/// Most bytes that one request may turn into, as each of its records repeats the group's id.
+/// Maximum bytes of group ids that one request may write. Each committed offset is a record that repeats the id.
 const REPEATED_ID_MAX: usize = 4 << 20;
 
-/// Most bytes of metadata in an answer that is built beside many others.
+/// Maximum bytes of offset metadata in a response that may be built concurrently with others.
 const USUAL_METADATA_MAX: usize = 1 << 20;
 
-/// Answers when the commit is as durable as the broker's settings ask for.
+/// Commits offsets, and responds once they are as durable as the broker's settings require.
 pub(super) fn offset_commit(
     client: &Client,
     call: &Call,
@@ -62,7 +62,7 @@ pub(super) fn offset_commit(
     Ok(wire::OffsetCommitResponseData { topics, ..Default::default() })
 }
 
-/// Checks the commit of one partition, which fails without the others.
+/// Validates the commit of one partition. A failure does not affect the request's other partitions.
 pub(super) fn to_commit(
     client: &Client,
     topic: &FoundTopic,
@@ -92,13 +92,13 @@ fn commit(
     check_commit_size(group, offsets.len())?;
     let member = identity(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
     match client.engine().coordinator.commit_remote(group, &member, offsets) {
-        // Rule: Kafka's `OffsetMetadataManager.validateOffsetCommit`.
+        // Follows Kafka's `OffsetMetadataManager.validateOffsetCommit`.
         Err(Refusal::GroupIdNotFound) if call.version < 9 => Err(ErrorCode::IllegalGeneration.into()),
         outcome => Ok(outcome?),
     }
 }
 
-/// A request whose answer can be large waits with the other reports.
+/// Handles `OffsetFetch`. A request whose response may be large runs in the queue for large responses.
 pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Closing> {
     let is_usual = request.body.len() <= LARGE && {
         let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
@@ -108,7 +108,7 @@ pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Closing> {
     request.on(if is_usual { Lane::Members } else { Lane::Reports }, fetch_offsets)
 }
 
-/// How many partitions a request names; `None` if it asks for all of a group.
+/// Returns the number of partitions that a request names, or `None` if it requests all partitions of a group.
 fn named_partitions(call: &Call, asked: &wire::OffsetFetchRequestData) -> Option<usize> {
     if call.version < MANY_GROUPS {
         return Some(asked.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
@@ -190,7 +190,8 @@ fn fetch_group(
     }
 }
 
-/// Those that are asked for, each once, or all with a commit that the client may see.
+/// Returns the requested partitions without duplicates. If none are named, returns all partitions with a commit that
+/// the client may describe.
 fn partitions_of(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> Vec<TopicPartition> {
     let Some(topics) = &asked.topics else {
         let mut all = client.engine().coordinator.committed_partitions(asked.group_id.as_str());
@@ -198,7 +199,7 @@ fn partitions_of(client: &Client, asked: &wire::OffsetFetchRequestGroup) -> Vec<
         return all;
     };
     let named = topics.iter().flat_map(|topic| {
-        // No topic has a longer name, and each partition compares it.
+        // Truncate the name, because it is compared once per partition and no valid topic name is longer.
         let name: Arc<str> = topic.name.as_str().chars().take(255).collect::<String>().into();
         topic.partition_indexes.iter().map(move |number| TopicPartition::new(Arc::clone(&name), *number))
     });
@@ -238,7 +239,7 @@ pub(super) fn offset_delete(
     })
 }
 
-/// An error is one of the whole group.
+/// Deletes a group's offsets for one topic. A returned error applies to the whole group.
 fn delete_offsets(
     client: &Client,
     group: &str,

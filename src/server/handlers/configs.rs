@@ -1,6 +1,6 @@
-//! Settings: those of topics and groups can be changed, those of the broker only read.
+//! Handlers for configurations. Topic and group settings can be changed; broker settings are read-only.
 //!
-//! A topic has a value for every key. One that is the server's default counts as not set.
+//! A topic stores a value for every key. A value that equals the server's default is reported as not set.
 
 use std::collections::BTreeMap;
 
@@ -66,12 +66,12 @@ fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, Refused
         TOPIC => Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config())),
         BROKER => describe_broker(client, name),
         GROUP => group_configs::describe(client, name),
-        _ => Err(Refused::new(ErrorCode::InvalidRequest, "this kind of resource has no settings here")),
+        _ => Err(Refused::new(ErrorCode::InvalidRequest, "this resource type has no configuration on this server")),
     }
 }
 
 pub(super) fn describe_topic(client: &Client, config: &TopicConfig) -> Vec<Entry> {
-    // Kafka's tools count on this one.
+    // Kafka's tools expect `min.insync.replicas` to exist.
     let all = |config: &TopicConfig| {
         config.to_properties().into_iter().chain([("min.insync.replicas", "1".into())]).collect()
     };
@@ -82,9 +82,9 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
     client.check(Operation::DescribeConfigs, Resource::Cluster)?;
     let id = client.node.id.to_string();
     if name.is_empty() {
-        return Ok(Vec::new()); // what was changed for all brokers while they run
+        return Ok(Vec::new()); // the cluster-wide dynamic settings: there are none
     } else if name != id {
-        return Err(Refused::new(ErrorCode::InvalidRequest, format!("the one broker has the id {id}")));
+        return Err(Refused::new(ErrorCode::InvalidRequest, format!("unknown broker: the only broker has id {id}")));
     }
     let all = |broker: &BrokerConfig, server: &ServerConfig| {
         let fixed = [("node.id", id.clone()), ("broker.id", id.clone()), ("default.replication.factor", "1".into())];
@@ -96,7 +96,7 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, Refused> {
     Ok(entries(settings, &defaults, SET_AT_START))
 }
 
-/// What differs from its default comes from `source`.
+/// Converts settings to response entries. A value that differs from its default is attributed to `source`.
 fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
     let entry = |(name, value): (_, String)| Entry {
         config_type: type_of(name, &value),
@@ -109,7 +109,7 @@ fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> 
     settings.into_iter().map(entry).collect()
 }
 
-/// Kafka's `ConfigType`, as far as a value shows it: every whole number counts as a `LONG`.
+/// Infers Kafka's `ConfigType` from a value. Every integer is reported as `LONG`.
 fn type_of(name: &str, value: &str) -> i8 {
     const BOOLEAN: i8 = 1;
     const STRING: i8 = 2;
@@ -125,7 +125,7 @@ fn type_of(name: &str, value: &str) -> i8 {
     }
 }
 
-/// Replaces all settings.
+/// Replaces all settings of each resource.
 pub(super) fn alter_configs(
     client: &Client,
     _: &Call,
@@ -143,7 +143,7 @@ pub(super) fn alter_configs(
     Ok(wire::AlterConfigsResponseData { responses: responses.collect(), ..Default::default() })
 }
 
-/// Changes some settings.
+/// Changes individual settings of each resource.
 pub(super) fn incremental_alter_configs(
     client: &Client,
     _: &Call,
@@ -174,7 +174,7 @@ fn alter(
     if kind == GROUP {
         return Err(Refused::new(
             ErrorCode::InvalidRequest,
-            "the settings of a group are changed by IncrementalAlterConfigs",
+            "group settings can only be changed with IncrementalAlterConfigs",
         ));
     }
     if kind != TOPIC {
@@ -188,7 +188,7 @@ fn alter(
     Ok(())
 }
 
-/// The server's defaults for topics, but for these settings.
+/// Returns the server's default topic configuration with the `given` settings applied.
 pub(super) fn with_settings<'a>(
     client: &Client,
     given: impl Iterator<Item = (&'a KafkaString, &'a Option<KafkaString>)>,
@@ -214,7 +214,7 @@ fn with_changes(client: &Client, present: &TopicConfig, changes: &[AlterableConf
             (DELETE, _) => defaults.get(name).cloned(),
             (_, None) => return Err(no_value(&change.name)),
             (SET, Some(value)) => Some(value.to_owned()),
-            // The one list among the settings of a topic.
+            // `cleanup.policy` is the only list-valued topic setting.
             (operation @ (APPEND | SUBTRACT), Some(value)) if name == "cleanup.policy" => {
                 let given: Vec<_> = value.split(',').map(str::trim).collect();
                 let mut list: Vec<_> = former.split_terminator(',').filter(|item| !given.contains(item)).collect();
@@ -243,7 +243,7 @@ pub(super) fn list_config_resources(
 ) -> Result<wire::ListConfigResourcesResponseData, Closing> {
     let allowed = client.check(Operation::DescribeConfigs, Resource::Cluster);
     let kinds = &request.resource_types;
-    // Version 0 asks for subscriptions to the metrics of clients alone.
+    // Version 0 lists only client metrics subscriptions, and this server has none.
     let is_asked = |kind| allowed.is_ok() && 0 < call.version && (kinds.is_empty() || kinds.contains(&kind));
     let resource = |resource_type, name: &str| wire::ConfigResource {
         resource_type,

@@ -1,4 +1,4 @@
-//! Groups whose partitions the coordinator shares out (KIP-848).
+//! Handlers for the consumer group protocol, in which the coordinator assigns the partitions (KIP-848).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,13 @@ use crate::server::protocol::{
 };
 use crate::topic::id_text;
 
-/// Epochs by which a member says that it leaves, and a static one that it will be back.
+/// The member epoch of a heartbeat that leaves the group. The next constant is the epoch of a static member that will
+/// rejoin.
 const LEAVES: i32 = -1;
 const WILL_RETURN: i32 = -2;
 
-/// A member that says no more than so many bytes is heard however short memory is.
+/// A heartbeat from an existing member is accepted up to this size in bytes even if the memory for members is
+/// exhausted.
 const SILENT_MAX: usize = 1024;
 
 pub(super) fn consumer_group_heartbeat(client: &Client, call: &Call, request: Heartbeat) -> Result<Response, Closing> {
@@ -98,7 +100,8 @@ fn event(client: &Client, call: &Call, asked: &Heartbeat) -> ConsumerHeartbeat {
     }
 }
 
-/// Id, name and partitions of each topic that the client may know of. A pattern can stand for others, too.
+/// Returns the id, name and partitions of each topic that the client may describe. A pattern subscription can also
+/// match other topics.
 fn by_topic(
     client: &Client,
     partitions: &BTreeSet<TopicIdPartition>,
@@ -130,7 +133,10 @@ pub(super) fn consumer_group_describe(
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Refused> {
     client.check(Operation::Describe, Resource::Group(name))?;
     let Some(Members::Modern(group)) = client.engine().coordinator.members(name) else {
-        return Err(Refused::new(ErrorCode::GroupIdNotFound, format!("there is no group {name} of the type consumer")));
+        return Err(Refused::new(
+            ErrorCode::GroupIdNotFound,
+            format!("group {name} does not exist, or is not of type consumer"),
+        ));
     };
     Ok(described::DescribedGroup {
         group_state: text(GroupState::from(group.state).to_string()),

@@ -1,6 +1,6 @@
-//! Records for consumers: batches are sent as they lie in the log.
+//! The `Fetch` handler, which sends batches exactly as they are stored in the log.
 //!
-//! There are no fetch sessions (KIP-227), which a server may decline: each request names all its partitions.
+//! Fetch sessions (KIP-227) are optional and not supported, so each request names all of its partitions.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -24,19 +24,19 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::Offset;
 
-/// From this version on topics are named by their ids.
+/// The first `Fetch` version that identifies topics by id.
 const BY_ID: i16 = 13;
 
-/// The first version whose clients can read batches in zstd.
+/// The first `Fetch` version whose clients can read zstd batches.
 const WITH_ZSTD: i16 = 10;
 
-/// Of answers from this size on, a thread that may wait first reads what is not in memory.
+/// For responses of at least this size, a blocking thread first loads uncached data into the page cache.
 const MAY_BE_COLD: usize = 64 << 10;
 
-/// Most bytes of batches in an answer where the log is not mapped, and they are read into memory.
+/// Maximum bytes of batches in a response if the log is not memory-mapped, so that they must be copied into memory.
 const COPIED_MAX: usize = 1 << 20;
 
-/// A topic of a request, as its client calls it, and what each partition gets.
+/// A requested topic, identified as in the request, with the plan for each of its partitions.
 struct Wanted {
     name: String,
     id: Uuid,
@@ -45,17 +45,17 @@ struct Wanted {
 
 enum Part {
     Refused(i16),
-    /// The client has read records of `epoch` behind `end`, which are not there any more.
+    /// The client's log has diverged: it has read records of `epoch` past `end` that no longer exist.
     Diverged {
         epoch: i32,
         end: Offset,
     },
-    /// Batches from this offset on, up to so many bytes.
+    /// Read batches from this offset, up to this number of bytes.
     Read(Arc<Partition>, Offset, usize),
 }
 
 impl Wanted {
-    /// Whether the client may still read it: the rules can change while a fetch waits.
+    /// Checks again that the client may read the topic, because the ACLs can change while a fetch waits.
     fn check_again(&self, client: &Client) -> Result<(), Refused> {
         let topic = self.parts.iter().find_map(|(_, part)| match part {
             Part::Read(partition, ..) => Some(partition.name().topic()),
@@ -97,7 +97,7 @@ fn begin(request: &Request<'_>) -> Result<Underway, Closing> {
     }))
 }
 
-/// Looks a topic's partitions up. One that was `seen` is not served again.
+/// Resolves the requested partitions of a topic. Partitions that are already in `seen` are skipped.
 fn plan(client: &Client, call: &Call, asked: &FetchTopic, seen: &mut HashSet<i32>) -> Wanted {
     let (name, id) = (asked.topic.as_str(), *asked.topic_id.inner());
     let topic = match BY_ID <= call.version {
@@ -106,7 +106,7 @@ fn plan(client: &Client, call: &Call, asked: &FetchTopic, seen: &mut HashSet<i32
     };
     let part = |asked: &FetchPartition| {
         let partition = partition_in_epoch(&topic, asked.partition, asked.current_leader_epoch)?;
-        // Rule: KIP-595, Kafka's `Partition.fetchRecords`.
+        // Detect divergence as in KIP-595 and Kafka's `Partition.fetchRecords`.
         if 0 <= asked.last_fetched_epoch {
             let (epoch, end) =
                 partition.log()?.end_of_epoch(asked.last_fetched_epoch).ok_or(ErrorCode::OffsetOutOfRange)?;
@@ -149,7 +149,8 @@ fn size(bytes: i32) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
-/// Has read into memory what is to be sent, so that no task waits for the disk.
+/// Loads the fetched batches into the page cache on a blocking thread, so that sending them does not block a task on
+/// the disk.
 async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Closing> {
     let found = found.iter().flatten().filter(|fetched| !fetched.is_empty());
     if found.clone().map(Fetched::len).sum::<usize>() < MAY_BE_COLD {
@@ -165,13 +166,14 @@ async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Resu
     }
     let read = move |_: &Client| {
         for (partition, offset, len) in cold {
-            let _ = partition.warm_up(offset, len); // sending finds out
+            let _ = partition.warm_up(offset, len); // an error will recur when sending
         }
     };
     client.wait_for(Lane::Reads, read).await
 }
 
-/// The batches, and how many of their bytes are sent. An old client gets those before the first one in zstd.
+/// Returns the fetched batches and the number of their bytes to send. A client without zstd support gets only the
+/// batches before the first zstd batch.
 fn sendable(call: &Call, found: Result<Fetched, Error>) -> Result<(Fetched, usize), Refused> {
     let fetched = found?;
     let len = fetched.decided_len()?;
@@ -184,7 +186,7 @@ fn sendable(call: &Call, found: Result<Fetched, Error>) -> Result<(Fetched, usiz
     }
 }
 
-/// Bytes before the first batch in zstd, if there is one.
+/// Returns the number of bytes before the first zstd batch, or `None` if there is none.
 fn before_zstd(fetched: &Fetched) -> Option<usize> {
     let mut before = 0;
     for slice in fetched.slices() {
@@ -207,10 +209,10 @@ fn write(
 ) -> Result<Answer, Closing> {
     let (mut writing, mut found) = (Writing::new(call), found.into_iter());
     let mut fields = writing.fields();
-    fields.i32(0); // nobody is throttled
+    fields.i32(0); // throttle_time_ms
     if 7 <= call.version {
         fields.i16(0);
-        fields.i32(0); // no session
+        fields.i32(0); // session_id: no session
     }
     fields.array_count(topics.len())?;
     for topic in topics {
@@ -246,7 +248,8 @@ fn write(
     writing.finish()
 }
 
-/// Writes what was fetched, with as many of its bytes as are `found` beside it.
+/// Writes a partition's offsets, aborted transactions and batches. `found` holds the fetch result and the number of
+/// bytes to send.
 fn write_batches(
     writing: &mut Writing,
     call: &Call,
@@ -274,7 +277,7 @@ fn write_batches(
         }
     }
     if 11 <= call.version {
-        fields.i32(-1); // there is no other replica
+        fields.i32(-1); // preferred_read_replica: none
     }
     fields.array_count(len)?;
     fetched.into_iter().for_each(|fetched| writing.add_fetched(fetched, len));

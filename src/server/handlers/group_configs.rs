@@ -1,4 +1,4 @@
-//! Settings of groups. Only share groups have some.
+//! Group configurations. Only share groups have settings.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ pub(super) fn alter(
             return Err(Refused::new(ErrorCode::InvalidRequest, format!("{name} is changed more than once")));
         }
     }
-    // Else whoever may change a group could have it write to any topic, or create one.
+    // Otherwise a client that may configure a group could use dead letters to write to, or create, any topic.
     if let Some(topic) = changes.get(DEAD_LETTER_KEY).copied().flatten().filter(|topic| !topic.is_empty()) {
         client.check(Operation::Write, Resource::Topic(topic))?;
         if client.engine().topics.get(topic).is_err() {

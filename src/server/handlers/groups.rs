@@ -1,4 +1,4 @@
-//! Groups as administrators see them.
+//! Handlers for group administration: listing, describing and deleting groups.
 
 use crate::group::GroupState;
 use crate::group::remote::{GroupMetadata, Members};
@@ -33,7 +33,7 @@ pub(super) fn list_groups(
     Ok(wire::ListGroupsResponseData { groups: groups.collect(), ..Default::default() })
 }
 
-/// Of classic groups.
+/// Describes classic groups.
 pub(super) fn describe_groups(
     client: &Client,
     call: &Call,
@@ -57,11 +57,14 @@ fn describe(client: &Client, call: &Call, name: &str) -> Result<DescribedGroup, 
         Some(Members::Classic(state, group)) => Ok(describe_classic(state, group)),
         Some(Members::Nobody) => Ok(in_state(GroupState::Empty)),
         _ if call.version < 6 => Ok(in_state(GroupState::Dead)),
-        _ => Err(Refused::new(ErrorCode::GroupIdNotFound, format!("there is no group {name} of the type classic"))),
+        _ => Err(Refused::new(
+            ErrorCode::GroupIdNotFound,
+            format!("group {name} does not exist, or is not of type classic"),
+        )),
     }
 }
 
-/// What members have agreed on is shown while it holds.
+/// Describes a classic group. Its protocol, subscriptions and assignments are included only while it is stable.
 fn describe_classic(state: GroupState, group: GroupMetadata) -> DescribedGroup {
     let is_stable = state == GroupState::Stable;
     let agreed = |bytes: Vec<u8>| if is_stable { bytes.into() } else { Default::default() };

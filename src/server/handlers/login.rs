@@ -1,4 +1,4 @@
-//! SASL on one connection, and what the connection may ask for meanwhile.
+//! SASL authentication of one connection, and the check of which requests are allowed in each phase.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -16,15 +16,16 @@ pub(in crate::server) struct Login {
 }
 
 enum Phase {
-    /// The listener has no SASL.
+    /// The listener does not use SASL.
     NotNeeded,
-    /// The client has until then. The exchange is there once it has named a mechanism.
+    /// The client must authenticate by this deadline. The exchange is set once the client has chosen a mechanism.
     Outside(Instant, Option<Exchange>),
-    /// It is in: until then if sessions end (KIP-368), and while its user's password has this fingerprint.
+    /// The client is authenticated. Holds the session's expiry, if any (KIP-368), and the fingerprint of the password
+    /// that was used.
     Inside(Option<Instant>, Vec<u8>),
 }
 
-/// An answer, and whether the connection goes on after it.
+/// A response, and an error if the connection must be closed after sending it.
 type Outcome = (Answer, Result<(), Closing>);
 
 impl Login {
@@ -36,32 +37,34 @@ impl Login {
         Login { phase: Phase::Outside(deadline, None), with_plain, chain: None }
     }
 
-    /// With the certificates that the client has shown, if it has.
+    /// Attaches the client's certificate chain, if it presented one.
     pub(in crate::server) fn with_chain(self, chain: Option<Box<Chain>>) -> Self {
         Login { chain, ..self }
     }
 
-    /// When the client has to be in, if it is not.
+    /// Returns the deadline for authentication, or `None` if none is pending.
     pub(in crate::server) fn deadline(&self) -> Option<Instant> {
         if let Phase::Outside(deadline, _) = self.phase { Some(deadline) } else { None }
     }
 
-    /// Refuses a call that is not served to this client now.
+    /// Fails if the client may not send a request of this type in its current authentication phase.
     pub(in crate::server) fn admit(&self, client: &Client, api: Api) -> Result<(), Closing> {
         let reason = match (&self.phase, api) {
             (Phase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => return Ok(()),
             (Phase::Outside(..), _) => "the client has not authenticated with SASL",
-            (Phase::Inside(Some(end), _), _) if *end < Instant::now() => "the client has not authenticated again",
+            (Phase::Inside(Some(end), _), _) if *end < Instant::now() => {
+                "the SASL session expired and the client did not re-authenticate"
+            }
             (Phase::Inside(..), _) => return self.check_password(client),
         };
         Err(Closing::because(reason))
     }
 
-    /// Refuses a client whose certificate or password does not hold any more.
+    /// Fails if the client's certificate or password is no longer valid after a reload.
     pub(in crate::server) fn check_again(&self, client: &Client) -> Result<(), Closing> {
         match self.chain.as_ref().zip(client.node.access.tls()) {
             Some((chain, tls)) if !chain.is_accepted_by(&tls) => {
-                Err(Closing::because("the client's certificate is not accepted any more"))
+                Err(Closing::because("the client's certificate is no longer trusted"))
             }
             _ => self.check_password(client),
         }
@@ -71,11 +74,11 @@ impl Login {
         let Phase::Inside(_, proved) = &self.phase else { return Ok(()) };
         match client.principal().is_some_and(|user| client.node.access.users().fingerprint(user) == Some(proved)) {
             true => Ok(()),
-            false => Err(Closing::because("the user was removed, or has a new password")),
+            false => Err(Closing::because("the user was removed, or the password was changed")),
         }
     }
 
-    /// Takes a `SaslHandshake` or a `SaslAuthenticate`.
+    /// Handles a `SaslHandshake` or `SaslAuthenticate` request.
     pub(in crate::server) async fn step(
         &mut self,
         client: &Arc<Client>,
@@ -109,7 +112,7 @@ impl Login {
             Phase::Inside(..) => Instant::now() + client.node.config.get_authentication_timeout(),
             Phase::NotNeeded | Phase::Outside(_, Some(_)) => return Err(unexpected()),
         };
-        let reason = "the client's SASL mechanism is not offered: SCRAM is, and PLAIN with TLS";
+        let reason = "unsupported SASL mechanism: use SCRAM, or PLAIN over TLS";
         let exchange = Exchange::begin(mechanism, self.with_plain);
         let exchange = exchange.ok_or_else(|| Refused::new(ErrorCode::UnsupportedSaslMechanism, reason))?;
         self.phase = Phase::Outside(deadline, Some(exchange));
@@ -145,5 +148,8 @@ impl Login {
 }
 
 fn unexpected() -> Refused {
-    Refused::new(ErrorCode::IllegalSaslState, "this SASL request comes out of order, or the listener has no SASL")
+    Refused::new(
+        ErrorCode::IllegalSaslState,
+        "unexpected SASL request: it is out of order, or the listener does not use SASL",
+    )
 }

@@ -1,4 +1,4 @@
-//! Members of classic groups join, get their assignment, stay and leave.
+//! Handlers for classic group membership: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
 
 use uuid::Uuid;
 
@@ -13,7 +13,7 @@ use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
-/// Most bytes of all that a member says of itself.
+/// Maximum size in bytes of a member's ids, subscription and other metadata together.
 pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;
 
 pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
@@ -43,7 +43,8 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Closing
     }))
 }
 
-/// The group and what is asked of it, or the answer to a request that is refused.
+/// Decodes and validates a `JoinGroup` request. Returns the group id and the join, or the error response if it is
+/// rejected.
 fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer>, Closing> {
     let (asked, Request { client, call, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
     check_count([asked.protocols.len()])?;
@@ -59,17 +60,19 @@ fn refuse_join(call: &Call, Refused { error_code, .. }: Refused, member_id: Kafk
     Answer::to(call, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
 }
 
-/// Asked before and after a wait: the rules can change meanwhile.
+/// Checks that the client may read the group. This is called before and after a wait, because the ACLs can change
+/// meanwhile.
 fn may_read(client: &Client, group: &str) -> Result<(), Refused> {
     client.check(Operation::Read, Resource::Group(group))
 }
 
-/// Refuses a member that could not be recorded: that would stop its whole group.
+/// Rejects a member whose metadata is too large to be stored, which would otherwise stall its whole group.
 pub(super) fn check_member<'a>(len: usize, mut names: impl Iterator<Item = &'a KafkaString>) -> Result<(), Refused> {
     if len <= MEMBER_LEN_MAX && names.all(|name| name.len() <= ID_LEN_MAX) {
         return Ok(());
     }
-    let reason = format!("a member may take {MEMBER_LEN_MAX} bytes to describe itself, and {ID_LEN_MAX} for a name");
+    let reason =
+        format!("member metadata is limited to {MEMBER_LEN_MAX} bytes in total and {ID_LEN_MAX} bytes per name");
     Err(Refused::new(ErrorCode::InvalidRequest, reason))
 }
 
@@ -120,7 +123,7 @@ fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResp
 
 pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
     let ((group, sync), Request { client, call, body }) = (request.apart(read_sync).await?, request);
-    // The group has compared them with its own when it answers.
+    // Echo the protocol type and name. The coordinator checks them against the group's before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
     let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
     if let Err(Refused { error_code, .. }) = may_read(&client, &group) {
@@ -151,10 +154,11 @@ fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Closing> {
     Ok((asked.group_id.to_string(), sync))
 }
 
-/// A call that a group has taken, and who is woken when it has its answer.
+/// A request that the coordinator has accepted, and the waiter that is woken when its response is ready.
 type Asked = Result<(Arc<group::Call>, Arc<Waiter>), Refusal>;
 
-/// Asks on a thread that may wait for the disk. The group may keep `len` bytes; until it has them, they count as the request's.
+/// Submits a request to the coordinator on a blocking thread. The group may retain `len` bytes; until then they are
+/// charged to the request.
 async fn ask(
     client: &Arc<Client>,
     group: &str,
@@ -170,7 +174,7 @@ async fn ask(
     asked.await
 }
 
-/// Waits for the other members without a thread.
+/// Waits for the coordinator's response, which may depend on other members, without occupying a thread.
 async fn answered(asked: Asked) -> Result<group::Answer, Refusal> {
     let (call, waiter) = asked?;
     loop {

@@ -1,4 +1,4 @@
-//! Which topics there are. The one node leads all their partitions.
+//! Handlers for topic metadata. The single node is the leader of every partition.
 
 use super::cluster::this_node;
 use super::{LARGE, Request, Underway};
@@ -11,19 +11,20 @@ use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{Partition, Topic, check_topic_name, is_internal};
 
-/// Most partitions in one answer to `DescribeTopicPartitions`: Kafka's `max.request.partition.size.limit`.
+/// Maximum number of partitions in a `DescribeTopicPartitions` response: Kafka's `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
-/// Most topics that one request has created. For the others the client asks again.
+/// Maximum number of topics that one request auto-creates. The client retries for the rest.
 const CREATED_MAX: usize = 100;
 
 pub(super) type FoundTopic = Result<Arc<Topic>, Refused>;
 
-/// A topic for a client that wants to do something with it. One that may not does not learn whether it is there.
+/// Authorizes `operation` and looks up the topic. Authorization comes first, so that an unauthorized client cannot
+/// learn whether the topic exists.
 pub(super) fn find_topic(client: &Client, operation: Operation, name: &str) -> FoundTopic {
     client.check(operation, Resource::Topic(name))?;
     if check_topic_name(name).is_err() {
-        return Err(ErrorCode::UnknownTopicOrPartition.into()); // a message would repeat the name for each partition
+        return Err(ErrorCode::UnknownTopicOrPartition.into()); // no message: it would repeat the name per partition
     }
     Ok(client.engine().topics.get(name)?)
 }
@@ -33,18 +34,19 @@ pub(super) fn find_topic_by_id(client: &Client, operation: Operation, id: KafkaU
     client.check(operation, Resource::Topic(topic.name())).map(|()| topic)
 }
 
-/// All that the client may know of, by name.
+/// Returns all topics that the client may describe, sorted by name.
 pub(super) fn visible_topics(client: &Client) -> impl Iterator<Item = Arc<Topic>> {
     let all = client.engine().topics.all();
     all.into_iter().filter(|topic| client.may(Operation::Describe, Resource::Topic(topic.name())))
 }
 
-/// The leader epoch of what is appended now.
+/// Returns the partition's current leader epoch.
 pub(super) fn latest_epoch(partition: &Partition) -> i32 {
     partition.leader_epoch_at(i64::MAX).unwrap_or(0)
 }
 
-/// A request that creates topics waits with the other changes, and keeps no question waiting.
+/// Handles `Metadata`. A request that auto-creates topics runs in the queue for administrative changes, so that it does
+/// not delay queries.
 pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Closing> {
     let creates = request.body.len() <= LARGE && {
         let asked: wire::MetadataRequestData = request.decode()?;
@@ -77,7 +79,7 @@ fn answer(
         };
         found.map_or_else(missing, describe)
     };
-    // In version 0 an empty list stands for all.
+    // In version 0, an empty list means all topics.
     let topics = match request.topics.filter(|asked| !asked.is_empty() || 0 < call.version) {
         Some(asked) => {
             let key = |topic: &wire::MetadataRequestTopic| {
@@ -105,7 +107,7 @@ fn is_to_be_created(client: &Client, name: &str) -> bool {
         && client.engine().topics.get(name).is_err()
 }
 
-/// Each topic that is created takes one of `creations`.
+/// Looks up a topic, auto-creating it if that is allowed. Each creation uses up one element of `creations`.
 fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> FoundTopic {
     client.check(Operation::Describe, Resource::Topic(name))?;
     check_topic_name(name)?;
@@ -140,7 +142,7 @@ fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::Meta
     }
 }
 
-/// The same in pages (KIP-966).
+/// Handles `DescribeTopicPartitions`, the paginated form of `Metadata` (KIP-966).
 pub(super) fn describe_topic_partitions(
     client: &Client,
     _: &Call,

@@ -1,7 +1,7 @@
-//! What clients ask for: one file for each subject, and one function for each of Kafka's calls.
+//! Request handlers: one file per subject, and one function per Kafka API.
 //!
-//! Most are plain functions from a request to its answer, which run on a thread that may wait. Those that wait for other clients
-//! are futures, and take no thread meanwhile.
+//! Most handlers are plain functions from a request to a response, and run on a blocking thread. Handlers that wait for
+//! other clients are futures, and occupy no thread while they wait.
 
 mod cluster;
 mod commits;
@@ -36,13 +36,13 @@ use super::protocol::{Answer, Api, Call, Closing, KafkaString, RequestBody, Resp
 use super::threads::Lane::{self, Changes, Members, Questions, Reports};
 use crate::sync::Arc;
 
-/// An answer on its way. It is dropped if its client goes.
+/// A response that is being computed. The future is dropped if the client disconnects.
 pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Closing>> + Send>>;
 
-/// Requests above this size are decoded in lanes that have one place.
+/// Requests larger than this many bytes are decoded one at a time.
 const LARGE: usize = 64 << 10;
 
-/// Begins with a request. What a producer sends is in the log when this returns.
+/// Dispatches a request to its handler. For `Produce`, the records have been appended to the log when this returns.
 pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> Result<Underway, Closing> {
     client.engine().check_open().map_err(Closing::because)?;
     let request = Request { client: Arc::clone(client), call, body };
@@ -67,7 +67,9 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::FindCoordinator => request.on(Members, cluster::find_coordinator),
         Api::DescribeLogDirs => request.on(Questions, cluster::describe_log_dirs),
         Api::ListPartitionReassignments => request.on(Questions, cluster::list_partition_reassignments),
-        Api::SaslHandshake | Api::SaslAuthenticate => Err(Closing::because("SASL is the connection's own business")),
+        Api::SaslHandshake | Api::SaslAuthenticate => {
+            Err(Closing::because("SASL requests must be handled by the connection"))
+        }
 
         Api::Metadata => metadata::metadata(request),
         Api::DescribeTopicPartitions => request.on(Questions, metadata::describe_topic_partitions),
@@ -101,7 +103,8 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
     }
 }
 
-/// Whether a call can wait for as long as other clients like. It keeps nothing of its request meanwhile.
+/// Returns whether a request of this type can wait for other clients for an arbitrary time. Such a handler retains no
+/// request memory while it waits.
 pub(super) fn waits_for_others(api: Api) -> bool {
     matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup)
 }
@@ -118,7 +121,8 @@ impl Request<'_> {
         self.call.decode(Bytes::copy_from_slice(self.body))
     }
 
-    /// Calls `decode`, which returns nothing larger than the request. The other connections do not wait for a large one.
+    /// Calls `decode`, which must return nothing larger than the request. A large request is decoded without stalling
+    /// other connections.
     async fn apart<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
         match LARGE < self.body.len() {
             true => self.client.node.lanes.run_here(Lane::Decoding, || decode(self)).await,
@@ -126,7 +130,7 @@ impl Request<'_> {
         }
     }
 
-    /// Has it decoded and answered on a thread that may wait.
+    /// Decodes the request and runs `handler` on a blocking thread of `queue`.
     fn on<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         lane: Lane,
@@ -141,7 +145,8 @@ impl Request<'_> {
 
 type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Closing> + Send>;
 
-/// Not generic, so that the machinery of a task is compiled once for all calls.
+/// Returns a future that runs `work` on a blocking thread. It is not generic, so that the task machinery is compiled
+/// only once.
 fn later(client: Arc<Client>, lane: Lane, work: Work) -> Underway {
     Box::pin(async move { client.wait_for(lane, work).await? })
 }
@@ -150,7 +155,7 @@ fn at_once(answer: Answer) -> Underway {
     Box::pin(ready(Ok(answer)))
 }
 
-/// A time of a request. A negative one is none.
+/// Converts a request's timeout in milliseconds. A negative value becomes zero.
 fn millis(count: i32) -> Duration {
     Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }

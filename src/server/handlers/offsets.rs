@@ -1,4 +1,4 @@
-//! Places in a partition: offsets by time, the ends of leader epochs, and the log's start.
+//! Handlers for partition offsets: `ListOffsets`, `OffsetForLeaderEpoch` and `DeleteRecords`.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -17,10 +17,11 @@ use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
-/// A topic's name, and what is looked for in each of its partitions.
+/// A topic's name, and the offset lookup requested for each of its partitions.
 type Wanted = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), Refused>)>);
 
-/// Waits, without a thread, until readers see what producers with `acks=1` were told is there.
+/// Handles `ListOffsets`. It first waits, without occupying a thread, until records that were acknowledged with
+/// `acks=1` are visible to readers.
 pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closing> {
     let ((topics, level), Request { client, call, .. }) = (request.apart(plan).await?, request);
     let wanted = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, wanted)| wanted.as_ref().ok());
@@ -30,7 +31,7 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closi
     unseen.iter().for_each(Recorded::hurry);
     Ok(Box::pin(async move {
         for recorded in unseen {
-            let _ = kept(&recorded).await; // a log that has failed shows what it has
+            let _ = kept(&recorded).await; // a failed log reports its current offsets
         }
         client.wait_for(Lane::Questions, move |_| answer(&call, level, topics)).await?
     }))
@@ -49,7 +50,7 @@ fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Closing>
         let (topic, counts) = (find_topic(&request.client, Operation::Describe, name), &counts[name]);
         let wanted = |asked: &wire::ListOffsetsPartition| {
             let partition = partition_in_epoch(&topic, asked.partition_index, asked.current_leader_epoch)?;
-            // Rule: Kafka's `ReplicaManager.fetchOffset`.
+            // A duplicate partition is invalid, as in Kafka's `ReplicaManager.fetchOffset`.
             if 1 < counts[&asked.partition_index] {
                 return Err(ErrorCode::InvalidRequest.into());
             }
@@ -103,7 +104,7 @@ fn list_offset(
     Ok(())
 }
 
-/// All that a partition has taken so far. Readers may not see the last of it yet.
+/// Returns a handle for waiting until everything appended to the partition so far is visible to readers.
 fn appended(partition: &Arc<Partition>) -> Option<Recorded> {
     Some(Recorded::new(Arc::clone(partition), partition.log_end().ok()?))
 }
@@ -139,7 +140,7 @@ pub(super) fn delete_records(
         let partitions = asked.partitions.iter().map(|asked| {
             let start = partition_in_epoch(&topic, asked.partition_index, -1).and_then(|partition| {
                 client.engine().check_change(partition.name().topic())?;
-                let _ = appended(&partition).map(|all| all.wait()); // a log that has failed shows what it has
+                let _ = appended(&partition).map(|all| all.wait()); // a failed log reports its current offsets
                 match asked.offset {
                     ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
                     -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
@@ -158,7 +159,7 @@ pub(super) fn delete_records(
     Ok(wire::DeleteRecordsResponseData { topics: topics.collect(), ..Default::default() })
 }
 
-/// A partition for a client that believes it to be in this leader epoch; -1 if it has no opinion.
+/// Looks up a partition and validates the client's leader epoch. An epoch of -1 skips the validation.
 pub(super) fn partition_in_epoch(
     topic: &FoundTopic,
     number: i32,

@@ -1,4 +1,4 @@
-//! Records from producers.
+//! The `Produce` handler.
 
 use tokio::time::{Instant, timeout_at};
 
@@ -20,10 +20,10 @@ use crate::types::{Durability, NO_TIMESTAMP};
 
 const ACKS_ALL: i16 = -1;
 
-/// The first version with batches in zstd.
+/// The first `Produce` version that allows zstd batches.
 const WITH_ZSTD: i16 = 7;
 
-/// Why a batch is not acknowledged, and which of its records are at fault.
+/// The error for a rejected batch, and the errors of the individual records that caused it.
 struct Failure(Refused, Vec<wire::BatchIndexAndErrorMessage>);
 
 impl From<Refused> for Failure {
@@ -66,7 +66,8 @@ impl PendingBatch {
 
 type Taken = Result<PendingBatch, Failure>;
 
-/// Appends the batches of a request, and answers when the promise of their topics holds.
+/// Appends the batches of a request. The returned future responds once they are as durable as `acks` and their topics
+/// require.
 pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Closing> {
     let mut request = ProduceRequest::read(&call, body)?;
     let mut taken = Vec::new();
@@ -77,15 +78,16 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
         }
     }
     if request.acks == 0 {
-        // No answer can say it: a client that loses its connection looks for the partition anew.
+        // With acks=0 there is no response to carry an error. Closing the connection makes the client refresh its
+        // metadata.
         if let Some(failure) = taken.into_iter().find_map(Result::err) {
             let code = ErrorCode::from(failed(failure).error_code);
-            return Err(Closing::because(format_args!("records with acks=0 were refused: {code:?}")));
+            return Err(Closing::because(format_args!("records sent with acks=0 were rejected: {code:?}")));
         }
         return Ok(Box::pin(async { Ok(Answer::default()) }));
     }
     let deadline = Instant::now() + millis(request.timeout_ms);
-    // After all appends, so that the partitions of a request are synced together.
+    // Request the syncs after all appends, so that the partitions of a request are synced together.
     for pending in taken.iter().flatten().filter(|pending| pending.is_awaited(&request)) {
         pending.recorded().hurry();
     }
@@ -125,7 +127,7 @@ async fn take(
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
         _ => client.node.lanes.run_here(Lane::Batches, || append(client, request, partition, batch)).await,
     };
-    // Otherwise a full store is an error after which clients try again, which is how they block.
+    // Under other policies, a full directory is a retriable error. Clients then block by retrying.
     if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
@@ -153,7 +155,7 @@ fn append(
     partition: &Arc<Partition>,
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
-    // The topic's own limit follows from a setting that clients can choose.
+    // Limit decompression by a server setting, because clients can choose the topic's own limit.
     let inflated_max = client.node.config.get_queued_max_request_bytes();
     let id = request.transactional_id.as_deref();
     partition.take_batch(batch, id.is_some(), inflated_max, |checked| match id {

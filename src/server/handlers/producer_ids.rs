@@ -1,4 +1,4 @@
-//! Ids of producers, by which repeated batches are found.
+//! The `InitProducerId` handler. Producer ids let the log detect duplicate batches.
 
 use super::transactions;
 use crate::server::access::{Operation, Resource};
@@ -13,7 +13,7 @@ pub(super) fn init_producer_id(
     let given = if let Some(id) = &request.transactional_id {
         transactions::init(client, call, id, &request).map(|producer| (producer.id, producer.epoch))
     } else if client.may(Operation::Write, Resource::AnyTopic) {
-        // A new one each time, as Kafka gives it: a producer that asks again begins anew.
+        // As in Kafka, an idempotent producer gets a new id on every request, which restarts its sequence numbers.
         client.engine().producer_ids.next().map(|id| (id, 0)).map_err(Refused::by_coordinator)
     } else {
         Err(ErrorCode::ClusterAuthorizationFailed.into())

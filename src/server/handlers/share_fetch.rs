@@ -1,6 +1,7 @@
-//! Records for members of share groups, and what they say of them (KIP-932, KIP-1206, KIP-1222).
+//! The `ShareFetch` and `ShareAcknowledge` handlers (KIP-932, KIP-1206, KIP-1222).
 //!
-//! A fetch is answered as soon as there is a record, whatever its `min_bytes`. Acknowledgements are answered when they are durable.
+//! A fetch responds as soon as a record is available, regardless of `min_bytes`. The response to acknowledgements waits
+//! until they are durable.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -28,21 +29,22 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::wait::Waiter;
 
-/// The epochs of a session's first and last request.
+/// The share session epochs of a session's first and last request.
 const OPENS: i32 = 0;
 const CLOSES: i32 = -1;
 
 /// Kafka's `ShareAcquireMode`.
 const BATCH_OPTIMIZED: i8 = 0;
 
-/// Sessions of one connection. Kafka's clients have one.
+/// Maximum number of share sessions per connection. Kafka's clients use one.
 const SESSIONS_MAX: usize = 8;
 
-/// Most bytes and records of an answer, but for its last batch. Small batches are copied into it.
+/// Maximum bytes and records per response; the last batch may exceed them. They bound memory, because small batches are
+/// copied into the response.
 const BYTES_MAX: usize = 4 << 20;
 const COUNT_MAX: usize = 10_000;
 
-/// What a request of either kind asks for.
+/// The fields of a `ShareFetch` or `ShareAcknowledge` request.
 struct Asked {
     group: Option<KafkaString>,
     member: Option<KafkaString>,
@@ -50,11 +52,11 @@ struct Asked {
     may_renew: bool,
     named: BTreeMap<Key, Vec<Acknowledgement>>,
     forgotten: Vec<Key>,
-    /// What a fetch wants, and how long it waits for that.
+    /// For `ShareFetch`: the limits on acquired records, and the maximum wait.
     fetch: Option<(Demand, Duration)>,
 }
 
-/// A request whose acknowledgements are in the log.
+/// A request whose acknowledgements have been appended to the log, but may not be durable yet.
 struct Begun {
     session: Arc<Session>,
     parts: BTreeMap<Key, Part>,
@@ -62,7 +64,7 @@ struct Begun {
     fetch: Option<(Demand, Duration)>,
 }
 
-/// What a partition gets.
+/// The response for one partition.
 #[derive(Default)]
 struct Part {
     fetched: Refused,
@@ -70,7 +72,7 @@ struct Part {
     taken: Taken,
 }
 
-/// `ShareFetch` and `ShareAcknowledge`, which is the same without records.
+/// Handles `ShareFetch` and `ShareAcknowledge`, which is the same request without the fetch.
 pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> {
     let (body, Request { client, call, .. }) = (bytes::Bytes::copy_from_slice(request.body), request);
     let (lane, same) = (if LARGE < body.len() { Lane::Large } else { Lane::Members }, call.clone());
@@ -94,7 +96,7 @@ pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> 
     }))
 }
 
-/// The two requests have the same fields in different types.
+/// Extracts the fields that the two request types have in common.
 macro_rules! asked {
     ($request:ident) => {{
         check_count($request.topics.iter().map(|topic| topic.partitions.len()))?;
@@ -136,7 +138,8 @@ fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
     let (mut parts, mut acks) = (BTreeMap::<_, Part>::new(), Vec::new());
     for (key, said) in asked.named {
         let part = parts.entry(key).or_default();
-        // The member does not name it again, so one that the rules refuse for now is a part of the session, too.
+        // Add the partition to the session even if the ACLs currently deny it, because the member will not name it
+        // again.
         if asked.fetch.is_some()
             && let Some(topic) = client.engine().topics.find_by_id(key.0)
             && let Ok(partition) = topic.partition(key.1)
@@ -155,12 +158,13 @@ fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
     if asked.epoch == CLOSES {
         session.close();
     }
-    // Who renews locks is busy, and has to learn at once whether they hold.
+    // A member that renews locks is busy and needs the result immediately, so do not fetch.
     let fetch = asked.fetch.filter(|(demand, _)| 0 < demand.count && !asked.may_renew);
     Ok(Begun { session, parts, acks, fetch })
 }
 
-/// Rule: Kafka's `SharePartitionManager.newContext` and `acknowledgeSessionUpdate`.
+/// Finds or opens the request's share session, following Kafka's `SharePartitionManager.newContext` and
+/// `acknowledgeSessionUpdate`.
 fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused> {
     let [group, member] = [&asked.group, &asked.member].map(|id| id.as_ref().map_or("", KafkaString::as_str));
     let (members, name) = (&client.node.share_members, member_name(client, group, member)?);
@@ -173,7 +177,10 @@ fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused>
         );
     }
     if asked.fetch.is_none() {
-        return Err(Refused::new(ErrorCode::InvalidShareSessionEpoch, "a share session begins with a fetch"));
+        return Err(Refused::new(
+            ErrorCode::InvalidShareSessionEpoch,
+            "a share session must be opened with ShareFetch",
+        ));
     }
     if asked.named.values().any(|said| !said.is_empty()) {
         return Err(Refused::new(ErrorCode::InvalidRequest, "a new share session has no records to acknowledge"));
@@ -181,7 +188,7 @@ fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused>
     let (session, mut own) = (members.open_session(name), client.share_sessions.lock());
     own.retain(|session| session.is_open());
     if SESSIONS_MAX <= own.len() {
-        let message = format!("a connection has {SESSIONS_MAX} share sessions at most");
+        let message = format!("a connection can have at most {SESSIONS_MAX} share sessions");
         return Err(Refused::new(ErrorCode::ShareSessionLimitReached, message));
     }
     own.push(Arc::clone(&session));
@@ -193,7 +200,7 @@ fn find_partition(client: &Client, (id, number): Key) -> Result<Arc<Partition>, 
 }
 
 impl Begun {
-    /// Waits until the acknowledgements are durable, for all of them at the same time.
+    /// Waits concurrently until all acknowledgements are durable.
     async fn settle(&mut self) {
         let settled = poll_fn(|context| {
             self.acks.retain_mut(|(key, ack)| {
@@ -206,11 +213,13 @@ impl Begun {
         settled.await;
     }
 
-    /// Takes records. Waits for some, unless there is a new error to be told. The rules are asked at each look: they can change.
+    /// Acquires records, waiting for some unless there is a new error to report. The ACLs are checked on every attempt,
+    /// because they can change.
     async fn take(&mut self, client: &Arc<Client>) -> Result<Result<(), Refused>, Closing> {
         let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
-        // A refusal is in every answer. If it ended every wait, the member would ask without a pause.
+        // A persistent error is repeated in every response. If it ended every wait, the member would poll in a busy
+        // loop.
         let told = self.session.refused();
         let may_wait = self.parts.iter().all(|(key, part)| {
             (part.fetched.error_code == 0 || told.contains(key)) && part.acknowledged.error_code == 0
@@ -229,7 +238,7 @@ impl Begun {
             for (key, outcome) in found {
                 let part = self.parts.entry(key).or_default();
                 match outcome {
-                    Ok(taken) => (part.taken, part.fetched) = (taken, Refused::default()), // it may have been refused before
+                    Ok(taken) => (part.taken, part.fetched) = (taken, Refused::default()), // clears an earlier error
                     Err(refused) => part.fetched = refused,
                 }
             }
@@ -276,10 +285,10 @@ fn write_acknowledged(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key
     Answer::to(call, &response)
 }
 
-/// Not by the library, which would copy the batches.
+/// Encodes a `ShareFetch` response by hand, because the protocol crate would copy the batches.
 fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Closing> {
     let mut writing = Writing::new(call);
-    writing.fields().i32(0); // nobody is throttled
+    writing.fields().i32(0); // throttle_time_ms
     write_error(&mut writing, &refused)?;
     writing.fields().i32(lock_ms);
     writing.fields().array_count(by_topic(parts).count())?;
@@ -289,7 +298,7 @@ fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Par
         parts.iter().try_for_each(|((_, number), part)| write_part(&mut writing, *number, part))?;
         writing.fields().end_of_struct(&[])?;
     }
-    writing.fields().array_count(0)?; // there are no other nodes
+    writing.fields().array_count(0)?; // node_endpoints: none
     writing.fields().end_of_struct(&[])?;
     writing.finish()
 }
@@ -299,8 +308,8 @@ fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Clo
     write_error(writing, &part.fetched)?;
     write_error(writing, &part.acknowledged)?;
     let mut fields = writing.fields();
-    fields.i32(-1); // no other leader,
-    fields.i32(-1); // and no epoch of one
+    fields.i32(-1); // current_leader.leader_id: none
+    fields.i32(-1); // current_leader.leader_epoch: none
     fields.end_of_struct(&[])?;
     fields.array_count(part.taken.len())?;
     part.taken.batches().for_each(|batch| writing.add(batch));

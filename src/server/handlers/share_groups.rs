@@ -1,4 +1,4 @@
-//! Who is in a share group (KIP-932).
+//! Handlers for share group membership (KIP-932).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::server::protocol::{
 };
 use crate::share::remote::{DescribedMember, Heartbeat, MemberName};
 
-/// Longest id of a member, in bytes. Kafka's clients have 22.
+/// Maximum length of a member id in bytes. Kafka's clients use 22.
 const MEMBER_ID_LEN_MAX: usize = 255;
 
 pub(super) fn share_group_heartbeat(client: &Client, call: &Call, request: Asked) -> Result<Response, Closing> {
@@ -53,13 +53,13 @@ fn heartbeat(client: &Client, call: &Call, asked: Asked) -> Result<Response, Ref
     })
 }
 
-/// The member that a client says it is, if it may be one.
+/// Authorizes access to the group, validates the member id, and returns both as a member name.
 pub(super) fn member_name(client: &Client, group: &str, id: &str) -> Result<MemberName, Refused> {
     client.check(Operation::Read, Resource::Group(group))?;
     if id.is_empty() || MEMBER_ID_LEN_MAX < id.len() {
         return Err(Refused::new(
             ErrorCode::InvalidRequest,
-            format!("the id of a member has 1 to {MEMBER_ID_LEN_MAX} bytes"),
+            format!("a member id must have 1 to {MEMBER_ID_LEN_MAX} bytes"),
         ));
     }
     Ok(MemberName { group: group.to_owned(), id: id.to_owned() })

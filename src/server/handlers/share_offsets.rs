@@ -1,4 +1,4 @@
-//! Where share groups are in their partitions, for administrators (KIP-932, KIP-1226).
+//! Handlers that describe, alter and delete the offsets of share groups (KIP-932, KIP-1226).
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(super) fn describe_share_group_offsets(
     Ok(wire::DescribeShareGroupOffsetsResponseData { groups: groups.collect(), ..Default::default() })
 }
 
-/// What is not there has no offsets, which is no error.
+/// Describes one group's offsets. An unknown group, topic or partition has no offsets, which is not an error.
 fn describe(
     client: &Client,
     call: &Call,
@@ -99,8 +99,8 @@ pub(super) fn alter_share_group_offsets(
     Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
 }
 
-/// Makes the group if it is not there. An offset outside of the log becomes the nearest in it: above the end, records that are still
-/// to come would count as done.
+/// Sets a group's start offsets, creating the group if necessary. Each offset is clamped to the log's range, because an
+/// offset past the end would mark future records as finished.
 fn alter(
     client: &Client,
     request: wire::AlterShareGroupOffsetsRequestData,
@@ -131,7 +131,7 @@ fn alter(
     let topics = topics.collect();
     match engine.coordinator.begin_share_group(group).and_then(|()| engine.shares.reset(group, &offsets)) {
         Err(error) if matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }) => {
-            Err(Refused::new(ErrorCode::GroupIdNotFound, format!("{group} is no share group")))
+            Err(Refused::new(ErrorCode::GroupIdNotFound, format!("{group} is not a share group")))
         }
         outcome => outcome.map(|()| topics).map_err(Refused::by_coordinator),
     }
@@ -166,7 +166,7 @@ fn id_of(topic: &Result<Arc<Topic>, Refused>) -> KafkaUuid {
     KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
 }
 
-/// An answer has both the list and the error.
+/// Splits a result into the list and the error, because a response has a field for each.
 fn split<T>(outcome: Result<Vec<T>, Refused>) -> (Vec<T>, Refused) {
     outcome.map_or_else(|refused| (Vec::new(), refused), |list| (list, Refused::default()))
 }

@@ -1,4 +1,4 @@
-//! Topics are created, grown and deleted. Each change is durable when it is answered.
+//! Handlers that create and delete topics and add partitions. Each change is durable before the response is sent.
 
 use std::collections::HashSet;
 
@@ -11,9 +11,9 @@ use crate::server::protocol::{
 };
 use crate::topic::MAX_PARTITIONS;
 
-/// What one request may still do.
+/// The limits on the partitions that one request may still create.
 struct Allowance {
-    /// Names that it has more than once: nobody knows which is meant.
+    /// Topic names that occur more than once in the request, and are rejected as ambiguous.
     repeated: HashSet<KafkaString>,
     partitions: usize,
     validate_only: bool,
@@ -26,13 +26,14 @@ impl Allowance {
         Allowance { repeated, partitions: THINGS_MAX, validate_only }
     }
 
-    /// Counts new partitions of a topic. Returns whether they are to be made.
+    /// Charges a topic's new partitions to the budget. Returns `false` if the request only validates.
     fn take(&mut self, name: &KafkaString, partitions: i32) -> Result<bool, Refused> {
         if self.repeated.contains(name) {
             return Err(Refused::new(ErrorCode::InvalidRequest, "the request names this topic more than once"));
         }
-        let too_many =
-            || Refused::new(ErrorCode::PolicyViolation, format!("one request makes at most {THINGS_MAX} partitions"));
+        let too_many = || {
+            Refused::new(ErrorCode::PolicyViolation, format!("one request can create at most {THINGS_MAX} partitions"))
+        };
         self.partitions = self.partitions.checked_sub(partitions.unsigned_abs() as usize).ok_or_else(too_many)?;
         Ok(!self.validate_only)
     }
@@ -75,27 +76,29 @@ fn create(
     if allowance.take(&asked.name, num_partitions)? {
         result.topic_id = KafkaUuid::from_uuid(engine.create_topic(name, num_partitions, config)?.id());
         if 1 < asked.replication_factor {
-            tracing::warn!("topic {name} has one copy, and not {} as a client asked", asked.replication_factor);
+            tracing::warn!(
+                "topic {name} has a single replica, although the client requested {}",
+                asked.replication_factor
+            );
         }
     }
     Ok(result)
 }
 
-/// How many partitions are asked for, if they can all be on this node.
+/// Returns the requested partition count, after checking that this node can host all replicas.
 fn partition_count(client: &Client, asked: &wire::CreatableTopic) -> Result<i32, Refused> {
     let config = &client.node.config;
     if asked.assignments.is_empty() {
         let is_accepted = config.get_any_replication_factor() && 0 < asked.replication_factor;
         if !matches!(asked.replication_factor, -1 | 1) && !is_accepted {
-            let reason =
-                "there is one broker, so the replication factor is 1; any.replication.factor=true accepts more";
+            let reason = "the replication factor must be 1, because there is one broker; set any.replication.factor=true \
+                 to accept higher values";
             return Err(Refused::new(ErrorCode::InvalidReplicationFactor, reason));
         }
         return Ok(if asked.num_partitions == -1 { config.get_num_partitions() } else { asked.num_partitions });
     }
     if (asked.num_partitions, asked.replication_factor) != (-1, -1) {
-        let reason =
-            "with an assignment of replicas, the number of partitions and the replication factor have to be -1";
+        let reason = "with a replica assignment, the number of partitions and the replication factor must be -1";
         return Err(Refused::new(ErrorCode::InvalidRequest, reason));
     }
     let count = i32::try_from(asked.assignments.len()).unwrap_or(i32::MAX);
@@ -105,7 +108,7 @@ fn partition_count(client: &Client, asked: &wire::CreatableTopic) -> Result<i32,
 }
 
 fn not_assigned_here(client: &Client) -> Refused {
-    let reason = format!("each new partition has to be assigned to broker {} and no other", client.node.id);
+    let reason = format!("each new partition must be assigned to broker {} only", client.node.id);
     Refused::new(ErrorCode::InvalidReplicaAssignment, reason)
 }
 
@@ -127,8 +130,9 @@ fn grow(client: &Client, asked: &wire::CreatePartitionsTopic, allowance: &mut Al
     let present = find_topic(client, Operation::Alter, name)?.partition_count();
     client.engine().check_change(name)?;
     if !(present + 1..=MAX_PARTITIONS).contains(&asked.count) {
-        let reason =
-            format!("the partition count of topic {name} is {present}: ask for more, and at most {MAX_PARTITIONS}");
+        let reason = format!(
+            "topic {name} already has {present} partitions: request more than that, and at most {MAX_PARTITIONS}"
+        );
         return Err(Refused::new(ErrorCode::InvalidPartitions, reason));
     }
     if let Some(assignments) = asked.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
@@ -160,7 +164,9 @@ pub(super) fn delete_topics(
                 (None, false) => {
                     find_topic_by_id(client, Operation::Delete, topic_id).map(|topic| text(&**topic.name()))
                 }
-                _ => Err(Refused::new(ErrorCode::InvalidRequest, "name a topic or its id, and not both")),
+                _ => {
+                    Err(Refused::new(ErrorCode::InvalidRequest, "specify either a topic name or a topic id, not both"))
+                }
             };
             let name = found.clone().ok().or(name);
             let id = (!topic_id.is_nil()).then(|| *topic_id.inner());

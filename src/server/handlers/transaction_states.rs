@@ -1,4 +1,4 @@
-//! What tools are told of transactions and producers.
+//! Handlers that list and describe transactions and producers for administrative tools.
 
 use std::collections::HashSet;
 
@@ -123,7 +123,7 @@ pub(super) fn list_transactions(
         ..Default::default()
     });
     let (transaction_states, names) = (wanted.collect(), TransactionState::ALL.map(name_of));
-    // Kafka has one more, in which nothing stays here.
+    // `PrepareEpochFence` is a valid Kafka state, although no transaction here is ever in it.
     let unknown = states.into_iter().filter(|state| !names.contains(state) && state.as_str() != "PrepareEpochFence");
     Ok(wire::ListTransactionsResponseData {
         transaction_states,

@@ -1,8 +1,10 @@
-//! Transactions, by Kafka's first protocol: a producer adds a partition before it writes to it.
+//! Handlers for transactions. They use Kafka's transaction protocol version 1, in which a producer adds a partition
+//! before writing to it.
 //!
 //! Records and offsets are acknowledged only when they are durable, so that the transaction can survive any restart.
 //!
-//! No call waits for another one of its `transactional.id`, or for a backup: it is told to come again.
+//! A request never waits for another request with the same `transactional.id`, or for a backup. It gets a retriable
+//! error instead.
 
 use super::commits::{check_commit_size, to_commit};
 use super::members::identity;
@@ -22,7 +24,7 @@ use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
 
-/// InitProducerId with a `transactional.id`.
+/// Handles `InitProducerId` with a `transactional.id`.
 pub(super) fn init(
     client: &Client,
     call: &Call,
@@ -42,7 +44,7 @@ pub(super) fn init(
         .map_err(|error| refused(call, error))
 }
 
-/// Adds all of them or none.
+/// Adds partitions to a transaction, either all of them or none.
 pub(super) fn add_partitions_to_txn(
     client: &Client,
     call: &Call,
@@ -147,7 +149,7 @@ fn commit(
     check_commit_size(group, offsets.len())?;
     let member = Some(identity(&request.member_id, &request.group_instance_id, request.generation_id));
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
-    // Clients say -1 of a partition in which they have no position.
+    // Clients send offset -1 for a partition in which they have no position.
     let offsets: &Vec<_> = &offsets.iter().filter(|(_, at)| 0 <= at.offset()).cloned().collect();
     let commit = TransactionalCommit { group, member, may_be_nameless: true, offsets };
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
@@ -155,7 +157,7 @@ fn commit(
     let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
     let committed = engine.transactions.within(id, producer, partition.name(), append);
     match committed.or_else(|error| unless_aborted(call, error).map(|()| Ok(None)))? {
-        // Rule: Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
+        // Follows Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
         Err(Refusal::GroupIdNotFound | Refusal::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
         Err(refusal) => Err(refusal.into()),
         Ok(None) => Ok(()),
@@ -167,7 +169,7 @@ fn commit(
     }
 }
 
-/// Answers when the markers are durable.
+/// Commits or aborts a transaction, and responds once the markers are durable.
 pub(super) fn end_txn(
     client: &Client,
     call: &Call,
@@ -184,7 +186,7 @@ pub(super) fn end_txn(
     Ok(wire::EndTxnResponseData { error_code: Refused::of(ended).error_code, ..Default::default() })
 }
 
-/// Appends a batch that comes with a `transactional.id`, if the transaction is open and has the partition.
+/// Appends a batch that was sent with a `transactional.id`. The transaction must be open and include the partition.
 pub(super) fn append(
     engine: &Engine,
     id: &str,
@@ -205,8 +207,9 @@ fn allowed<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, Refused>
     client.check(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
 }
 
-/// Offsets for a transaction that the coordinator has aborted are dropped, and its commit fails. After an error of these calls
-/// librdkafka asks for no new epoch, and would meet the same error in each transaction.
+/// Ignores the error for offsets sent to a transaction that the coordinator has aborted. The offsets are dropped, and
+/// the commit fails later. If these requests failed instead, librdkafka would not request a new epoch and would fail
+/// the same way in every transaction.
 fn unless_aborted(call: &Call, error: Error) -> Result<(), Refused> {
     if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) { Ok(()) } else { Err(refused(call, error)) }
 }
@@ -215,14 +218,15 @@ fn refused(call: &Call, error: Error) -> Refused {
     in_other_words(call, &error).unwrap_or_else(|| Refused::by_coordinator(error))
 }
 
-/// An error of the coordinator by the code that clients know for this call, where that is not its own.
+/// Maps a coordinator error to the code that clients expect for this API and version. Returns `None` if the error's own
+/// code applies.
 pub(super) fn in_other_words(call: &Call, error: &Error) -> Option<Refused> {
     use Api::{AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
     let code = match (error.kind(), (call.api, call.version)) {
         (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {
             ErrorCode::InvalidProducerEpoch
         }
-        // Clients abort after it, and ask for a new epoch (KIP-360).
+        // This code makes clients abort and request a new epoch (KIP-360).
         (ErrorKind::TransactionAbortable { .. }, (AddPartitionsToTxn | EndTxn, _)) => ErrorCode::UnknownProducerId,
         (ErrorKind::ConcurrentTransactions { .. }, (Produce, _)) => ErrorCode::NotEnoughReplicas,
         (ErrorKind::ConcurrentTransactions { .. }, (TxnOffsetCommit, _)) => ErrorCode::CoordinatorLoadInProgress,

@@ -1,6 +1,7 @@
-//! One client's connection: requests come in, answers go out in the same order.
+//! One client connection, which reads requests and sends their responses in the same order.
 //!
-//! A producer's requests overlap, so that many wait for one sync. All others go one after the other, as in Kafka.
+//! `Produce` requests are pipelined, so that many can share one sync. All other requests are processed one at a time,
+//! as in Kafka.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,7 +21,7 @@ use crate::server::handlers::{self, Login, Underway};
 use crate::server::protocol::{Answer, Api, Call, Closing};
 use crate::sync::Arc;
 
-/// Requests of a producer that wait for the disk at the same time.
+/// Maximum number of `Produce` requests per connection that wait for a sync at the same time.
 const OVERLAPPING_MAX: usize = 16;
 
 pub(super) struct Connection<'m, S> {
@@ -29,9 +30,9 @@ pub(super) struct Connection<'m, S> {
     login: Login,
     memory: &'m Memory,
     frames: Frames<'m>,
-    /// In the order of the requests, each with the memory that it holds.
+    /// The pending responses in request order, each with the memory that its request holds.
     underway: VecDeque<(Underway, Portion<'m>)>,
-    /// What those ask for.
+    /// The API of the pending requests.
     api: Api,
 }
 
@@ -41,8 +42,9 @@ impl<'m, S: Socket> Connection<'m, S> {
         Connection { stream, client, login, memory, frames, underway, api: Api::ApiVersions }
     }
 
-    /// Serves the client until it goes, breaks a rule, or `ending` turns true. What it has asked for by then is done and answered,
-    /// unless that waits for others.
+    /// Serves the client until it disconnects, violates the protocol or a limit, or `shutdown` becomes `true`. On
+    /// shutdown or end of input, requests already received are completed and answered, except those that wait for other
+    /// clients.
     pub(super) async fn serve(mut self, mut ending: watch::Receiver<bool>) -> Result<(), Closing> {
         let mut ending = pin!(async move { drop(ending.wait_for(|ending| *ending).await) });
         let (mut is_over, mut since) = (false, Instant::now());
@@ -73,44 +75,46 @@ impl<'m, S: Socket> Connection<'m, S> {
                 () = &mut timer, if deadline.is_some() => {
                     return deadline.and_then(|(_, reason)| reason).map_or(Ok(()), |reason| Err(Closing::because(reason)));
                 }
-                // Also while the client waits for an answer: one that is gone waits for nothing.
+                // Keep reading while a response is pending, to notice a client that has disconnected.
                 read = self.frames.read(&mut self.stream), if !is_over && reads => {
                     is_over = !read?;
                     if !was_within_request {
                         since = Instant::now();
                     } else if let Some(began) = grows_since {
-                        since += began.elapsed(); // the wait for memory is not the client's fault
+                        since += began.elapsed(); // time spent waiting for memory does not count
                     }
                 }
             }
         }
     }
 
-    /// Whether more is read now. A request that has to wait anyway does not take of the memory that all share.
+    /// Returns whether to read from the socket now. A request that could not start yet anyway must not take shared
+    /// memory.
     fn reads(&self) -> bool {
         let may_grow = self.underway.is_empty() || self.api == Api::Produce;
         self.frames.len() < FREE || may_grow && self.frames.is_within_request()
     }
 
-    /// When the connection is closed if nothing more comes after `since`, and what is wrong then, if anything.
+    /// Returns when to close the connection if nothing arrives after `since`, and the reason to log. An idle timeout
+    /// has no reason.
     fn deadline(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
         let config = &self.client.node.config;
         if let Some(deadline) = self.login.deadline() {
             Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
         } else if self.frames.is_within_request() && self.reads() && !self.frames.is_full() {
-            let reason = "the rest of a request did not come within socket.transfer.timeout.ms";
+            let reason = "the rest of a request did not arrive within socket.transfer.timeout.ms";
             Some((since + config.get_socket_transfer_timeout(), Some(reason)))
         } else {
-            // Behind a full buffer nobody sees that a client has gone.
+            // While the buffer is full, a disconnect cannot be detected, so the idle timeout applies too.
             let is_idle = self.underway.is_empty() || !self.reads();
             is_idle.then(|| (since + config.get_connections_max_idle(), None))
         }
     }
 
-    /// Begins with the next request, if it is there and need not wait.
+    /// Starts the next request if it is complete and need not wait for earlier ones. Returns whether it started one.
     async fn begin_next(&mut self) -> Result<bool, Closing> {
         let config = &self.client.node.config;
-        // Strangers get nothing of what all share.
+        // Unauthenticated clients may not use the shared memory pool.
         let size_max = if self.client.principal().is_some() { config.get_socket_request_max_bytes() } else { FREE / 2 };
         let Some(frame) = self.frames.first(size_max)? else { return Ok(false) };
         let (call, at) = Call::read(frame)?;
@@ -122,7 +126,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         self.login.admit(&self.client, call.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = call.api {
             if FREE / 2 < frame.len() {
-                return Err(Closing::because(format_args!("a SASL request has more than {} bytes", FREE / 2)));
+                return Err(Closing::because(format_args!("a SASL request exceeds {} bytes", FREE / 2)));
             }
             let body = Bytes::copy_from_slice(&frame[at..]);
             self.frames.pop();
@@ -148,12 +152,12 @@ impl<'m, S: Socket> Connection<'m, S> {
         let node = &self.client.node;
         let covered = self.memory.try_cover_answer(answer.memory(node.engine.topics.reads_from_maps()));
         let limits = [
-            covered.is_none().then_some(Duration::ZERO), // the socket takes it now, or never
+            covered.is_none().then_some(Duration::ZERO), // no memory to buffer it: send immediately or fail
             self.login.deadline().map(|deadline| deadline - Instant::now()),
         ];
         let patience = limits.into_iter().flatten().fold(node.config.get_socket_transfer_timeout(), Duration::min);
         let sent = timeout(patience, socket::send(&mut self.stream, answer));
-        Ok(sent.await.map_err(|_| Closing::because("the client does not read its answers in time"))??)
+        Ok(sent.await.map_err(|_| Closing::because("the client did not read its responses in time"))??)
     }
 }
 
@@ -162,7 +166,7 @@ async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
     changes
 }
 
-/// The answers that are there, from the first on, as one.
+/// Removes the leading responses that are ready, and concatenates them for one write.
 fn poll_answers(
     underway: &mut VecDeque<(Underway, Portion<'_>)>,
     context: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! How many may be connected at the same time, and how often one address may connect.
+//! Limits on the number of open connections and on each address's connection rate.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,15 +10,15 @@ use crate::config::ServerConfig;
 use crate::sync::{Arc, Mutex};
 use crate::sys::handles_allowed;
 
-/// Connections by the address that they come from.
+/// Counts connections per client IP address.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     open: Mutex<HashMap<IpAddr, usize>>,
-    /// When the present second began, and the connections that other machines have made in it.
+    /// The start of the current one-second window, and the connection attempts in it from each non-loopback address.
     new: Mutex<(Option<Instant>, HashMap<IpAddr, usize>)>,
 }
 
-/// The place of a connection, until it is dropped.
+/// Counts one connection against the limits until it is dropped.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,
@@ -26,12 +26,13 @@ pub(super) struct Place {
 }
 
 impl Places {
-    /// A place for somebody from this address, if there is one.
+    /// Returns a permit for a connection from this address, or `None` if a limit is reached.
     pub(super) fn take(self: &Arc<Self>, from: IpAddr, config: &ServerConfig, now: Instant) -> Option<Place> {
         let mut places = self.open.lock();
         let taken: usize = places.values().sum();
         let by_same = places.get(&from).copied().unwrap_or(0);
-        // Each takes a handle, and one more while it sends from a file. The others are for the log.
+        // A connection uses one file descriptor, and a second one during `sendfile`. Reserve the remaining third for
+        // the log.
         if config.get_max_connections().min(handles_allowed() / 3) <= taken
             || (!from.is_loopback() && config.get_max_connections_per_ip() <= by_same)
             || (!from.is_loopback() && config.get_max_connection_creation_rate() < self.count_new(from, now))
@@ -42,7 +43,7 @@ impl Places {
         Some(Place { places: Arc::clone(self), from })
     }
 
-    /// Counts an attempt to connect, and returns how many its address has made in this second.
+    /// Counts a connection attempt, and returns the number of attempts from this address in the current second.
     fn count_new(&self, from: IpAddr, now: Instant) -> usize {
         let (since, counts) = &mut *self.new.lock();
         if since.is_none_or(|since| since + Duration::from_secs(1) <= now) {
@@ -69,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_as_many_places_as_the_settings_say() {
+    fn total_and_per_ip_connection_limits_are_enforced() {
         let places = Arc::<Places>::default();
         let config = ServerConfig::new().max_connections(4).max_connections_per_ip(2);
         let take = |from: &str| places.take(from.parse().unwrap(), &config, Instant::now());
         let from_one = [take("192.0.2.1").unwrap(), take("192.0.2.1").unwrap()];
-        assert!(take("192.0.2.1").is_none(), "it has its two");
+        assert!(take("192.0.2.1").is_none(), "max.connections.per.ip should be reached");
         let local = [take("127.0.0.1").unwrap(), take("127.0.0.1").unwrap()];
-        assert!(take("127.0.0.1").is_none(), "all four are taken");
+        assert!(take("127.0.0.1").is_none(), "max.connections should be reached");
         drop(from_one);
         take("192.0.2.1").unwrap();
         drop(local);
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_connects_too_often_keeps_only_itself_out() {
+    fn connection_rate_limit_affects_only_the_offending_address() {
         let (places, start) = (Arc::<Places>::default(), Instant::now());
         let config = ServerConfig::new().max_connection_creation_rate(2);
         let admitted = |from: &str, millis| {

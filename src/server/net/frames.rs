@@ -1,6 +1,6 @@
-//! Requests out of the bytes of a connection.
+//! Splitting of a connection's byte stream into length-prefixed requests.
 //!
-//! The buffer grows as bytes come, whatever size was announced. An idle connection has none.
+//! The buffer grows as bytes arrive, regardless of the announced size. An idle connection has no buffer.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -13,29 +13,29 @@ use tokio::time::{Instant, timeout_at};
 use super::memory::{FREE, Memory, Portion};
 use crate::server::protocol::{Api, Closing};
 
-/// What a request is preceded by: its size.
+/// Length in bytes of the size prefix of a request.
 const SIZE_LEN: usize = 4;
 
-/// The largest request but a producer's. Decoded, it can take fifty times as much.
+/// Maximum size of any request other than `Produce`. Decoding can expand it fiftyfold.
 const DECODED_MAX: usize = 4 << 20;
 
-/// While memory is short, a request that holds some has to grow by so many bytes in so much time.
+/// While shared memory is exhausted, a request that holds some of it must receive this many bytes within this time.
 const PACE_MIN: (usize, Duration) = (16 << 10, Duration::from_secs(3));
 
 thread_local! {
-    /// A buffer of [`FREE`] bytes for the next connection that has something to read on this thread.
+    /// A buffer of [`FREE`] bytes, reused by the next connection that reads on this thread.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// What was read of a connection, and is not done with.
+/// The bytes that have been read from a connection but not consumed yet.
 #[derive(Debug)]
 pub(super) struct Frames<'m> {
     bytes: Vec<u8>,
-    /// Where the first request begins in them.
+    /// The index in `bytes` at which the first request starts.
     start: usize,
     memory: &'m Memory,
     portion: Portion<'m>,
-    /// The length that a large request has to reach next, and by when.
+    /// The length that a large request must reach next, and the deadline for that.
     due: Option<(usize, Instant)>,
 }
 
@@ -44,7 +44,7 @@ impl<'m> Frames<'m> {
         Frames { bytes: Vec::new(), start: 0, memory, portion: Portion::default(), due: None }
     }
 
-    /// The first request without its size, if all of it is there.
+    /// Returns the first request without its size prefix, or `None` if it is incomplete.
     pub(super) fn first(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Closing> {
         let Some(size) = self.size() else { return Ok(None) };
         let rest = &mut self.bytes[self.start + SIZE_LEN..];
@@ -54,30 +54,34 @@ impl<'m> Frames<'m> {
             return Ok(rest.get_mut(..size));
         }
         Err(Closing::because(match size >> 16 {
-            0x1603 => "the client speaks TLS, and this listener does not".to_owned(),
-            _ => format!("a request announces {size} bytes, and {size_max} are allowed"),
+            0x1603 => "the client is using TLS, but this listener is not".to_owned(),
+            _ => format!("a request of {size} bytes exceeds the limit of {size_max} bytes"),
         }))
     }
 
-    /// Is done with the [first](Frames::first) request. Returns its part of the memory, for what was made of it.
+    /// Consumes the [first](Frames::first) request. Returns its memory reservation, which then covers the decoded
+    /// request.
     pub(super) fn pop(&mut self) -> Portion<'m> {
         self.start += SIZE_LEN + self.size().unwrap_or(0);
         self.give_back();
-        std::mem::take(&mut self.portion) // a large request has its buffer to itself
+        std::mem::take(&mut self.portion) // a large request never shares its buffer
     }
 
-    /// Whether a part of the first request is there, and not all.
+    /// Returns whether the first request has been received only in part.
     pub(super) fn is_within_request(&self) -> bool {
         0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_LEN + size)
     }
 
-    /// Whether the buffer has to grow before more is read. That can take until others give memory back.
+    /// Returns whether the buffer must grow before more can be read. Growing may wait for other connections to release
+    /// memory.
     pub(super) fn is_full(&self) -> bool {
         0 < self.len() && self.len() == self.bytes.capacity()
     }
 
-    /// Reads what has come, after [`first`](Frames::first) has accepted the size, or lets a [full](Frames::is_full) buffer grow.
-    /// False if the client has closed. Nothing is lost if the future is dropped.
+    /// Reads the available bytes, or grows a [full](Frames::is_full) buffer. Returns `false` if the client has closed
+    /// the connection.
+    ///
+    /// [`first`](Frames::first) must have accepted the request's size before. This method is cancel safe.
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Closing> {
         self.bytes.drain(..std::mem::take(&mut self.start));
         if let Some(size) = self.size().filter(|_| self.is_full()) {
@@ -100,7 +104,9 @@ impl<'m> Frames<'m> {
             match timeout_at(due.1, self.fill(stream)).await {
                 Ok(is_open) => return Ok(is_open),
                 Err(_) if self.memory.is_short() => {
-                    return Err(Closing::because("a large request has stalled, and others need its memory"));
+                    return Err(Closing::because(
+                        "a large request has stalled while other connections need its memory",
+                    ));
                 }
                 Err(_) => self.due = None,
             }
@@ -120,7 +126,7 @@ impl<'m> Frames<'m> {
         .await
     }
 
-    /// Lets go of the buffer if nothing is left in it.
+    /// Releases the buffer if it is empty.
     fn give_back(&mut self) {
         if self.len() == 0 {
             let mut bytes = std::mem::take(&mut self.bytes);
@@ -132,12 +138,12 @@ impl<'m> Frames<'m> {
         }
     }
 
-    /// Bytes that are not done with.
+    /// Returns the number of unconsumed bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() - self.start
     }
 
-    /// What the first request announces. A negative size counts as a huge one.
+    /// Returns the announced size of the first request. A negative size is treated as a huge one.
     fn size(&self) -> Option<usize> {
         self.bytes[self.start..].first_chunk().map(|size| u32::from_be_bytes(*size) as usize)
     }

@@ -1,4 +1,4 @@
-//! Where a server listens, how its clients are let in there, and what they are told about it.
+//! Listeners: their bound addresses, security protocols and advertised addresses.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::{fmt, io};
@@ -9,7 +9,7 @@ use crate::config::{ClientAuth, ServerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::server::client::Address;
 
-/// Connections that the system keeps until they are accepted.
+/// The `listen` backlog: the number of connections that the OS queues until they are accepted.
 const BACKLOG: u32 = 4096;
 
 /// Kafka's security protocol.
@@ -25,7 +25,7 @@ impl fmt::Display for Security {
     }
 }
 
-/// A socket that has its address, and where clients reach it.
+/// A bound socket, with its advertised address and security protocol.
 #[derive(Debug)]
 pub(in crate::server) struct Listener {
     socket: TcpSocket,
@@ -35,7 +35,7 @@ pub(in crate::server) struct Listener {
 }
 
 impl Listener {
-    /// Takes all addresses that the settings name.
+    /// Binds all configured listeners.
     pub(in crate::server) fn open_all(config: &ServerConfig) -> Result<Vec<Self>> {
         let listeners = parse("listeners", config.get_listeners())?;
         let mut advertised = vec![None; listeners.len()];
@@ -47,7 +47,9 @@ impl Listener {
                 }
                 let named = listeners.iter().position(|(own, _)| own.is_some() && *own == name);
                 let in_order = listeners.get(index).filter(|(own, _)| own.is_none() || name.is_none()).map(|_| index);
-                let place = named.or(in_order).ok_or_else(|| refused("only addresses for what listeners has"))?;
+                let place = named
+                    .or(in_order)
+                    .ok_or_else(|| refused("only addresses that correspond to an entry of listeners"))?;
                 advertised[place] = Some(address);
             }
         }
@@ -58,8 +60,8 @@ impl Listener {
         let has_tls = all.iter().any(|listener| listener.security.has_tls);
         let has_sasl = all.iter().any(|listener| listener.security.has_sasl);
         if (Security { has_tls, has_sasl }) != security(None, config)? {
-            let expected =
-                "a protocol with TLS for the certificate and with SASL for the credentials, which would have no effect";
+            let expected = "a listener with TLS if a certificate is set, and one with SASL if credentials are set; \
+                 otherwise they have no effect";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
         Ok(all)
@@ -72,13 +74,13 @@ impl Listener {
         let is_guarded =
             security.has_tls && (security.has_sasl || config.get_ssl_client_auth() == ClientAuth::Required);
         if !wanted.ip().is_loopback() && !is_guarded && !config.get_open_to_everyone() {
-            let expected = "an address of this machine alone, such as 127.0.0.1; for other machines set up TLS and \
-                            authentication, or say open.to.everyone=true";
+            let expected = "a loopback address such as 127.0.0.1; to accept other machines, set up TLS and authentication, or \
+             set open.to.everyone=true";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
         if advertised.is_none() && wanted.ip().is_unspecified() {
-            let expected = "the name under which clients reach this machine, because it listens at all its addresses; \
-                            with several listeners as NAME://HOST:PORT";
+            let expected = "the host name by which clients reach this machine, because the server listens on all addresses; \
+             use NAME://HOST:PORT if there are several listeners";
             return Err(invalid("advertised.listeners", "unset", expected));
         }
         let socket = bind(wanted).map_err(refused)?;
@@ -98,7 +100,7 @@ impl Listener {
         self.advertised.to_string()
     }
 
-    /// Lets clients connect. Needs the server's runtime.
+    /// Starts listening. Must be called within the server's Tokio runtime.
     pub(super) fn listen(self) -> Result<(TcpListener, Address, Security)> {
         let socket = self.socket.listen(BACKLOG).map_err(|error| cannot_listen(&self.local.to_string(), error))?;
         Ok((socket, self.advertised, self.security))
@@ -107,13 +109,13 @@ impl Listener {
 
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(cfg!(unix))?; // for a restart; on Windows it would let others take the port
+    socket.set_reuseaddr(cfg!(unix))?; // for restarts; on Windows it would allow port hijacking
     socket.set_keepalive(true)?;
     socket.bind(address)?;
     Ok(socket)
 }
 
-/// The protocol of a listener. One without a name has all that is set up.
+/// Returns the security protocol of a listener. An unnamed listener uses TLS and SASL if they are configured.
 fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
     let set_up =
         Security { has_tls: config.get_ssl_identity().is_some(), has_sasl: config.get_credentials_file().is_some() };
@@ -126,8 +128,8 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
         "SASL_PLAINTEXT" => (false, true),
         "SASL_SSL" => (true, true),
         _ => {
-            let expected = "names that are PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or that \
-                            listener.security.protocol.map turns into one of these";
+            let expected = "listener names that are PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or that \
+             listener.security.protocol.map maps to one of these";
             return Err(invalid("listeners", config.get_listeners(), expected));
         }
     };
@@ -135,16 +137,20 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<Security> {
         return Err(invalid(
             "ssl.certificate.location",
             "unset",
-            "the server's certificate, because a listener has TLS",
+            "the server's certificate file, because a listener uses TLS",
         ));
     }
     if has_sasl && !set_up.has_sasl {
-        return Err(invalid("credentials.file", "unset", "the file of users, because a listener has SASL"));
+        return Err(invalid(
+            "credentials.file",
+            "unset",
+            "the path of a credentials file, because a listener uses SASL",
+        ));
     }
     Ok(Security { has_tls, has_sasl })
 }
 
-/// Names and addresses as Kafka writes them: `PLAINTEXT://host:9092,[::1]:9093`. No host is every host.
+/// Parses listeners in Kafka's syntax, such as `PLAINTEXT://host:9092,[::1]:9093`. An empty host means all interfaces.
 fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, Address)>> {
     let one = |part: &str| {
         let (name, address) = part.split_once("://").map_or((None, part), |(name, address)| (Some(name), address));
@@ -153,15 +159,15 @@ fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, Address)>> {
         let host = if host.is_empty() { "0.0.0.0" } else { host };
         Some((name.map(str::to_ascii_uppercase), Address { host: host.to_owned(), port: port.parse().ok()? }))
     };
-    // Kafka's files name one for its nodes among themselves.
+    // Skip the `CONTROLLER` listener that Kafka's configuration files define for traffic between nodes.
     let all: Option<Vec<_>> =
         text.split(',').map(str::trim).filter(|part| !part.starts_with("CONTROLLER://")).map(one).collect();
     all.filter(|all| !all.is_empty())
-        .ok_or_else(|| invalid(key, text, "HOST:PORT or NAME://HOST:PORT, with commas in between"))
+        .ok_or_else(|| invalid(key, text, "a comma-separated list of HOST:PORT or NAME://HOST:PORT"))
 }
 
 fn cannot_listen(address: &str, error: io::Error) -> Error {
-    Error::illegal_state(format!("cannot listen at {address}")).caused_by(error)
+    Error::illegal_state(format!("cannot listen on {address}")).caused_by(error)
 }
 
 fn invalid(key: &str, value: &str, expected: &'static str) -> Error {

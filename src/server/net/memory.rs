@@ -1,20 +1,21 @@
-//! What all connections may take of the memory together: `queued.max.request.bytes`.
+//! The memory pool that all connections share, limited by `queued.max.request.bytes`.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// What each connection may have without asking, in bytes.
+/// Bytes that each connection may use without reserving them from the pool.
 pub(super) const FREE: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(super) struct Memory {
     bytes: Semaphore,
-    /// Lets one connection go beyond. Else all could be held by half requests, which wait for each other.
+    /// Lets one connection exceed the limit. Otherwise partial requests could hold all memory and deadlock.
     overdraft: Semaphore,
-    /// Answers have as much again: they cannot wait for it, and busy producers must not cost them their connection.
+    /// A separate budget of the same size for responses. They cannot wait for memory, so busy producers must not be
+    /// able to exhaust it.
     answers: Semaphore,
 }
 
-/// A connection's part, until it is dropped.
+/// Memory reserved by one connection, which is released on drop.
 #[derive(Debug, Default)]
 pub(super) struct Portion<'m> {
     bytes: Vec<SemaphorePermit<'m>>,
@@ -27,12 +28,12 @@ impl Memory {
         Memory { bytes: all(), overdraft: Semaphore::new(1), answers: all() }
     }
 
-    /// Whether the next large request has to wait.
+    /// Returns whether the pool is exhausted, so that the next large request must wait.
     pub(super) fn is_short(&self) -> bool {
         self.overdraft.available_permits() == 0
     }
 
-    /// Waits until `portion` is good for `len` bytes.
+    /// Waits until `reservation` covers `len` bytes.
     pub(super) async fn cover<'m>(&'m self, portion: &mut Portion<'m>, len: usize) {
         let covered: usize = portion.bytes.iter().map(SemaphorePermit::num_permits).sum();
         let missing = beyond_free(len.saturating_sub(covered));
@@ -46,7 +47,7 @@ impl Memory {
         }
     }
 
-    /// Counts an answer of `len` bytes, if there is room for it.
+    /// Reserves memory for a response of `len` bytes, or returns `None` if the budget is exhausted.
     pub(super) fn try_cover_answer(&self, len: usize) -> Option<SemaphorePermit<'_>> {
         self.answers.try_acquire_many(beyond_free(len)).ok()
     }

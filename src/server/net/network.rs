@@ -1,4 +1,4 @@
-//! New connections: accepted, counted, and encrypted where their listener says so.
+//! The accept loop, which enforces the connection limits and performs the TLS handshake.
 
 use std::future::Future;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use crate::server::log_rate_limiter::Seldom;
 use crate::server::protocol::Closing;
 use crate::sync::Arc;
 
-/// Time after an error of the system at which a connection is accepted again.
+/// Delay before accepting again after `accept` has failed.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(500);
 
-/// What the connections of all listeners share.
+/// The state shared by the connections of all listeners.
 pub(in crate::server) struct Network {
     node: Arc<Node>,
     places: Arc<Places>,
@@ -37,11 +37,12 @@ impl Network {
         Arc::new(Network { node: Arc::clone(node), places: Arc::default(), memory, ending })
     }
 
-    /// The task that accepts a listener's connections, and ends when the server and they have ended.
+    /// Starts listening and returns the listener's accept loop. The future completes once the server has shut down and
+    /// all of these connections have closed.
     pub(in crate::server) fn accept(self: Arc<Self>, listener: Listener) -> Result<impl Future<Output = ()>, Error> {
         let local = listener.local_addr();
         let (socket, advertised, security) = listener.listen()?;
-        tracing::info!("listening at {local} with {security}; clients are told {advertised}");
+        tracing::info!("listening on {local} with {security}, advertised as {advertised}");
         Ok(self.accept_all(socket, Arc::new(advertised), security))
     }
 
@@ -63,7 +64,8 @@ impl Network {
             let Some(place) = self.places.take(from, config, Instant::now()) else {
                 static REFUSALS: Seldom = Seldom::new();
                 if REFUSALS.is_due() {
-                    tracing::warn!(%peer, "connection refused: max.connections, max.connections.per.ip, max.connection.creation.rate or a third of `ulimit -n` is reached");
+                    tracing::warn!(%peer, "connection rejected: reached max.connections, max.connections.per.ip, \
+                     max.connection.creation.rate or a third of `ulimit -n`");
                 }
                 continue;
             };
@@ -75,7 +77,7 @@ impl Network {
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream, client: Arc<Client>, security: Security, _place: Place) {
-        let _ = stream.set_nodelay(true); // it works without
+        let _ = stream.set_nodelay(true); // only an optimization
         let (peer, deadline) = (client.peer, Instant::now() + self.node.config.get_authentication_timeout());
         let served = if security.has_tls {
             Box::pin(self.serve_encrypted(stream, client, security, deadline)).await
@@ -102,7 +104,7 @@ impl Network {
     ) -> Result<(), Closing> {
         let failed =
             |reason: &dyn std::fmt::Display| Closing::because(format_args!("the TLS handshake failed: {reason}"));
-        let tls = self.node.access.tls().ok_or_else(|| failed(&"there is no certificate"))?;
+        let tls = self.node.access.tls().ok_or_else(|| failed(&"no server certificate is configured"))?;
         let mut ending = self.ending.clone();
         let accepted = tokio::select! {
             accepted = timeout_at(deadline, tls.acceptor().accept(stream)) => accepted.map_err(|error| failed(&error))?,
@@ -119,7 +121,8 @@ impl Network {
     }
 }
 
-/// Without SASL a client is `principal`, whom the connection itself shows.
+/// Returns the authenticator for a new connection. Without SASL, the client is authenticated as `principal`, which
+/// comes from the transport.
 fn login(client: &Client, principal: &str, security: Security, deadline: Instant) -> Login {
     if security.has_sasl {
         return Login::by(deadline, security.has_tls || client.node.config.get_sasl_plain_without_tls());

@@ -1,4 +1,5 @@
-//! How an answer gets into a socket. On Linux, and without TLS, records go there from their file without a copy.
+//! Writing of responses to a socket. On Linux without TLS, records are sent from their file with `sendfile`, without a
+//! copy.
 
 use std::future::Future;
 use std::io;
@@ -12,7 +13,8 @@ use crate::log::InFile;
 use crate::server::protocol::Answer;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {
-    /// Sends bytes from their file, as far as that works, and returns how many. The rest is to be written as usual.
+    /// Sends as much of a file region as possible without copying, and returns the number of bytes sent. The caller
+    /// writes the rest normally.
     fn send_file(&mut self, _bytes: InFile) -> impl Future<Output = usize> + Send {
         async { 0 }
     }

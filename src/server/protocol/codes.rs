@@ -1,4 +1,4 @@
-//! How a request fails: with one of Kafka's errors, or with the end of its connection.
+//! The two ways in which a request fails: a Kafka error code in the response, or closing the connection.
 
 use std::{fmt, io};
 
@@ -8,13 +8,13 @@ use crate::group::Refusal;
 use crate::primitive::{Malformed, TooLong};
 use crate::server::log_rate_limiter::Seldom;
 
-/// Most characters of a message: it can repeat what the client has sent.
+/// Maximum number of characters in an error message, which may echo client input.
 const MESSAGE_MAX: usize = 1000;
 
-/// Why a connection is closed. Kafka's protocol has no answer to what cannot be understood.
+/// The reason for closing a connection. Kafka's protocol has no error response for a request that cannot be parsed.
 #[derive(Debug)]
 pub(in crate::server) enum Closing {
-    /// The client has gone, which is no news.
+    /// The client disconnected, which is not logged.
     Gone,
     Because(String),
 }
@@ -27,7 +27,7 @@ impl Closing {
 
 impl From<Malformed> for Closing {
     fn from(error: Malformed) -> Self {
-        Closing::because(format_args!("a request is malformed: {error}"))
+        Closing::because(format_args!("malformed request: {error}"))
     }
 }
 
@@ -46,7 +46,7 @@ impl From<io::Error> for Closing {
     }
 }
 
-/// An error in an answer. The default is what an answer says when all went well.
+/// The error code and message of a response. The default value means success.
 #[derive(Clone, Debug, Default)]
 pub(in crate::server) struct Refused {
     pub(in crate::server) error_code: i16,
@@ -63,12 +63,13 @@ impl Refused {
         Refused { error_code, error_message: Some(text(message)) }
     }
 
-    /// What an answer says of an outcome.
+    /// Returns the error of `outcome`, or the success value if it is `Ok`.
     pub(in crate::server) fn of<T>(outcome: Result<T, impl Into<Refused>>) -> Self {
         outcome.err().map(Into::into).unwrap_or_default()
     }
 
-    /// For an error of a coordinator. Members know no errors of the disk: they look for the coordinator, and ask again.
+    /// Converts an error of a coordinator. Group members do not handle storage errors, so those become
+    /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
     pub(in crate::server) fn by_coordinator(error: Error) -> Self {
         let refused = Refused::from(error);
         match ErrorCode::from(refused.error_code) {
@@ -89,9 +90,9 @@ impl From<ErrorCode> for Refused {
 impl From<Error> for Refused {
     fn from(error: Error) -> Self {
         match error.kind() {
-            // The client looks for who has the partition now, and tries again.
+            // This code makes the client refresh its metadata and retry.
             ErrorKind::Closed => Refused::new(ErrorCode::NotLeaderOrFollower, error),
-            // Paths are for the operator.
+            // Log the file path for the operator, but do not send it to the client.
             kind if error.file().is_some() => {
                 static FAILURES: Seldom = Seldom::new();
                 if FAILURES.is_due() {

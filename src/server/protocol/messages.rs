@@ -1,4 +1,4 @@
-//! Kafka's messages, and which versions of them this server takes. The crate that encodes them is named here and nowhere else.
+//! Kafka's message types, and the versions that this server supports. Only this file names the crate that encodes them.
 
 use std::ops::RangeInclusive;
 
@@ -13,17 +13,17 @@ pub(in crate::server) trait RequestBody: Sized {
     fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing>;
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub(in crate::server) trait ResponseBody {
     fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Closing>;
 }
 
 macro_rules! apis {
     ($($key:literal $api:ident in $versions:expr, $request:ident => $response:ident;)*) => {
-        /// What can be asked for, by Kafka's names and numbers.
+        /// The supported APIs, with Kafka's names and API keys.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(i16)]
-        #[expect(clippy::enum_variant_names, reason = "they are Kafka's")]
+        #[expect(clippy::enum_variant_names, reason = "the names are Kafka's")]
         pub(in crate::server) enum Api {
             $($api = $key,)*
         }
@@ -120,8 +120,9 @@ apis! {
 }
 
 impl Api {
-    /// The versions that clients are told of. librdkafka looks for version 0 of these two before it compresses (KAFKA-18659) or
-    /// authenticates, and then uses a later one.
+    /// Returns the versions advertised in `ApiVersions`. librdkafka requires version 0 of `Produce` to be listed before
+    /// it compresses (KAFKA-18659), and version 0 of `SaslHandshake` before it authenticates. It then uses later
+    /// versions.
     pub(in crate::server) fn offered(self) -> RangeInclusive<i16> {
         match self {
             Api::Produce | Api::SaslHandshake => 0..=*self.versions().end(),
@@ -136,12 +137,12 @@ impl Api {
 
 fn malformed(api: Api, version: i16, error: &dyn std::error::Error) -> Closing {
     Closing::because(format_args!(
-        "a request {api:?} of version {version} is malformed: {}",
+        "malformed {api:?} request of version {version}: {}",
         error.source().unwrap_or(error)
     ))
 }
 
-/// Text for a message.
+/// Converts a string to the protocol's string type.
 pub(in crate::server) fn text(text: impl Into<String>) -> KafkaString {
     KafkaString::from(text.into())
 }

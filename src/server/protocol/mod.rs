@@ -1,4 +1,5 @@
-//! Requests and answers as bytes. A library encodes the messages; own code has the headers, and the two that carry records.
+//! Encoding of requests and responses. A protocol crate encodes most messages. The headers and the messages that carry
+//! records are handled here.
 
 mod codes;
 mod messages;
@@ -12,7 +13,8 @@ pub(super) use produce_request::ProduceRequest;
 pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};
 pub(super) use response::{Answer, Writing};
 
-/// Decodes a request. Where the server has its own decoder, the library has to find the same. For the fuzzer.
+/// Decodes a request, for the fuzzer. For `Produce`, it asserts that the server's own decoder agrees with the protocol
+/// crate.
 #[cfg(feature = "_fuzzing")]
 pub(crate) fn decode_request(frame: &[u8]) {
     let Ok((call, at)) = Call::read(frame) else { return };
@@ -21,7 +23,8 @@ pub(crate) fn decode_request(frame: &[u8]) {
         return drop(call.api.decode(body, call.version));
     }
     let Ok(own) = ProduceRequest::read(&call, &body) else { return };
-    let twin: wire::ProduceRequestData = call.decode(body.clone()).expect("the library reads what the server reads");
+    let twin: wire::ProduceRequestData =
+        call.decode(body.clone()).expect("the protocol crate should decode every request that the server decodes");
     let batches = own.topics.iter().flat_map(|topic| &topic.batches).map(|(number, at)| (*number, &body[at.clone()]));
     let twins = twin.topic_data.iter().flat_map(|topic| &topic.partition_data);
     assert!(batches.eq(twins.map(|data| (data.index, data.records.as_deref().unwrap_or_default()))));

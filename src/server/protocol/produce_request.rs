@@ -1,5 +1,5 @@
-//! A producer's request. It is read here, and not by the library, so that batches stay where they are and can be changed there, and
-//! so that the largest of all requests takes no memory by its counts.
+//! A decoder for `Produce` requests. Unlike the protocol crate, it leaves the batches in the request buffer, where they
+//! can be modified in place, and it never allocates according to a count that the client sent.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ pub(in crate::server) struct ProduceRequest {
 #[derive(Debug)]
 pub(in crate::server) struct ProduceTopic {
     pub(in crate::server) name: String,
-    /// Partitions, and where in the body their batches are.
+    /// Each partition's number, and the byte range of its batches in the request body.
     pub(in crate::server) batches: Vec<(i32, Range<usize>)>,
 }
 

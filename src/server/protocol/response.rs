@@ -1,4 +1,4 @@
-//! Answers: bytes that were made for them, and slices of the log that are sent as they are.
+//! Encoded responses, which consist of owned bytes and of log slices that are sent without copying.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -11,26 +11,26 @@ use super::request_header::Call;
 use crate::log::{Fetched, InFile};
 use crate::primitive::{Encoding, Writer};
 
-/// Slices up to this size are copied: that costs less than a piece of its own.
+/// Slices up to this size are copied, which is cheaper than a separate chunk.
 const COPIED_MAX: usize = 1024;
 
-/// From this size on it pays to open a slice's file.
+/// Minimum slice size for which opening the file for `sendfile` pays off.
 const FROM_FILE_MIN: usize = 64 << 10;
 
-/// Bytes, and where they lie if they are better sent from there.
+/// A chunk of a response, with its file region if it should be sent with `sendfile`.
 type Piece = (Bytes, Option<InFile>);
 
-/// What is still to be sent to a client, sizes and headers included. The default is no answer at all.
+/// The unsent bytes of a response, including the size prefix and header. The default value is empty and sends nothing.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Answer {
     pieces: VecDeque<Piece>,
     len: usize,
-    /// How much of it was slices of the log at first.
+    /// The number of bytes that were log slices when the response was built.
     borrowed: usize,
 }
 
 impl Answer {
-    /// An answer that is one message.
+    /// Encodes `body` as the response to the request with this header.
     pub(in crate::server) fn to(call: &Call, body: &impl ResponseBody) -> Result<Self, Closing> {
         let mut bytes = BytesMut::with_capacity(128);
         body.write_to(&mut bytes, call.version)?;
@@ -39,17 +39,17 @@ impl Answer {
         Ok(Answer { borrowed: 0, ..writing.finish()? })
     }
 
-    /// Bytes of memory that it takes before it is sent. Slices of the log take none if they `are_mapped`.
+    /// Returns the heap memory that the unsent response uses. Log slices do not count if they `are_mapped`.
     pub(in crate::server) fn memory(&self, are_mapped: bool) -> usize {
         if are_mapped { self.len - self.borrowed } else { self.len }
     }
 
-    /// Where the next [chunk](Buf::chunk) lies, once, if it is better sent from there.
+    /// Takes the file region of the next [chunk](Buf::chunk), if that chunk should be sent with `sendfile`.
     pub(in crate::server) fn take_in_file(&mut self) -> Option<InFile> {
         self.pieces.front_mut()?.1.take()
     }
 
-    /// Puts the next answer behind this one, to be sent with it.
+    /// Appends the next response, so that both are sent together.
     pub(in crate::server) fn append(&mut self, mut next: Answer) {
         self.pieces.append(&mut next.pieces);
         self.len += next.len;
@@ -89,34 +89,34 @@ impl Buf for Answer {
     }
 }
 
-/// An answer that is being put together.
+/// Builds a response from encoded fields and log slices.
 pub(in crate::server) struct Writing {
     encoding: Encoding,
-    /// All that was made for it, beginning with room for the size.
+    /// The encoded fields, starting with a placeholder for the size prefix.
     own: Vec<u8>,
-    /// What goes in between, and before which byte of `own`.
+    /// The slices to insert, each with the index in `own` before which it belongs.
     slices: Vec<(usize, Piece)>,
 }
 
 impl Writing {
-    /// Begins with the header.
+    /// Creates a builder and writes the response header.
     pub(in crate::server) fn new(call: &Call) -> Self {
         let (encoding, mut own) = (call.encoding(), Vec::with_capacity(128));
         own.extend([0; 4]);
         own.extend(call.correlation_id.to_be_bytes());
-        // A client that asks for versions may not know that there are newer headers.
+        // `ApiVersions` always uses the old header, because the client does not know the server's versions yet.
         if encoding == Encoding::Flexible && call.api != Api::ApiVersions {
             own.push(0); // no tagged fields
         }
         Writing { encoding, own, slices: Vec::new() }
     }
 
-    /// Writes the next fields.
+    /// Returns a writer that appends fields.
     pub(in crate::server) fn fields(&mut self) -> Writer<'_> {
         Writer::new(&mut self.own, self.encoding)
     }
 
-    /// Adds bytes that are somewhere already.
+    /// Appends existing bytes, copying them only if they are small.
     pub(in crate::server) fn add(&mut self, slice: Bytes) {
         match slice.len() {
             0..=COPIED_MAX => self.own.extend_from_slice(&slice),
@@ -124,7 +124,7 @@ impl Writing {
         }
     }
 
-    /// Adds the first `len` bytes of the batches of a fetch.
+    /// Appends the first `len` bytes of the fetched batches.
     pub(in crate::server) fn add_fetched(&mut self, fetched: &Fetched, mut len: usize) {
         for (slice, in_file) in fetched.slices_in_files() {
             if len < slice.len() {
@@ -141,7 +141,8 @@ impl Writing {
     pub(in crate::server) fn finish(mut self) -> Result<Answer, Closing> {
         let borrowed: usize = self.slices.iter().map(|(_, (slice, _))| slice.len()).sum();
         let len = self.own.len() + borrowed;
-        let size = i32::try_from(len - 4).map_err(|_| Closing::because(format_args!("an answer has {len} bytes")))?;
+        let size = i32::try_from(len - 4)
+            .map_err(|_| Closing::because(format_args!("a response of {len} bytes is too large to send")))?;
         self.own[..4].copy_from_slice(&size.to_be_bytes());
         let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
         for (at, slice) in self.slices {
