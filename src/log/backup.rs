@@ -18,12 +18,12 @@
 use std::io;
 use std::path::Path;
 
-use super::checkpoint::Checkpoint;
-use super::decision::Judge;
+use super::flush::checkpoint::Checkpoint;
 use super::log::Log;
-use super::producer_snapshot::{encode_snapshot, snapshot_name};
-use super::producer_state::ProducerStates;
-use super::side_file::copy_file;
+use super::producer::snapshot::{encode_snapshot, snapshot_name};
+use super::producer::state::ProducerStates;
+use super::recovery::decision::Judge;
+use super::recovery::quarantine::copy_file;
 use super::view::View;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{End, ScanOffsets, Segment, SegmentFile, scan_whole, segment_path};

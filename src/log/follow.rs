@@ -16,9 +16,9 @@
 
 use std::io;
 
-use super::checkpoint::Checkpoint;
-use super::leftovers::LeftoverPlan;
+use super::flush::checkpoint::Checkpoint;
 use super::log::{Log, LogPlace, Start};
+use super::recovery::swap_files::LeftoverPlan;
 use super::view::View;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{End, SWAP, ScanOffsets, Segment, SegmentFile, SegmentFollower, scan_whole, with_suffix};

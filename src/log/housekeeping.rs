@@ -1,8 +1,8 @@
 //! What happens to a log beside appends and fetches, and which parts of it exclude each other.
 
 use super::clean::Cleaning;
+use super::flush::seal::Anchor;
 use super::lock_order::{Ordered, OrderedGuard, Place};
-use super::seal::Anchor;
 use crate::sync::{AtomicI64, Ordering};
 use crate::types::Offset;
 

@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use super::clean::UnfinishedOffsets;
+use super::flush::group_commit::Syncing;
+use super::flush::seal::{Anchor, Seal};
 use super::follow::Following;
 use super::housekeeping::Housekeeping;
-use super::inherited::Inherited;
 use super::leader_epochs::LeaderEpochs;
 use super::lock_order::{Ordered, Place};
-use super::open_transactions::OpenTransactions;
-use super::producers::Producers;
+use super::producer::aborted_txns::TransactionList;
+use super::producer::manager::Producers;
+use super::producer::ongoing_txns::OpenTransactions;
 use super::reader_view::ReaderView;
-use super::seal::{Anchor, Seal};
-use super::sync::Syncing;
-use super::transactions::TransactionList;
-use super::usage::Usage;
+use super::recovery::unverified_tail::Inherited;
+use super::retention::usage::Usage;
 use super::view::View;
 use super::writer::Writer;
 use crate::config::TopicConfig;

@@ -30,103 +30,54 @@
 //!
 //! It neither spawns threads nor asks for the time, and knows nothing of topics and groups.
 
-mod aborted_index;
 mod backup;
-mod batch_check;
-mod checkpoint;
-mod checkpoint_owner;
 mod clean;
 mod counts;
-mod cut;
-mod decision;
 mod decode;
-mod deletions;
+mod fetch;
+mod flush;
 mod follow;
 mod housekeeping;
-#[cfg(feature = "server")]
-mod in_file;
-mod inflated;
-mod inherited;
-#[cfg(test)]
-mod inherited_tests;
-#[cfg(test)]
-mod interleaved_tests;
-mod known_parts;
 mod leader_epochs;
-mod leftovers;
-#[cfg(test)]
-mod leftovers_tests;
 mod lock_order;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod log;
-mod lookup;
-mod made_records;
-mod open_transactions;
-mod partition_recovery;
-#[cfg(test)]
-mod preallocate_tests;
-mod producer_snapshot;
-mod producer_state;
-mod producers;
-#[cfg(test)]
-mod producers_tests;
-mod read;
-mod read_ahead;
-#[cfg(test)]
-mod read_failure_tests;
-mod readable;
+mod producer;
 mod reader_view;
-mod record_batches;
-mod record_queue;
-mod records;
-mod recover;
-mod recover_killed;
-mod residency;
+mod recovery;
 mod retention;
-mod room;
-mod seal;
 mod settings;
-mod side_file;
-mod slice;
-mod stale_tail;
-mod sync;
-mod sync_together;
 #[cfg(test)]
 mod tests;
-mod transactions;
-#[cfg(test)]
-mod transactions_tests;
-mod usage;
 mod view;
-mod workspace;
 mod writer;
 
-pub(crate) use checkpoint::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint};
 pub(crate) use clean::{Cleanable, Cleaned, CleaningMemory, Pace, UnfinishedOffsets, Urgency};
 pub(crate) use counts::LogCounts;
-pub(crate) use decision::{Found, Judge};
-pub(crate) use follow::PARTITION_METADATA;
-#[cfg(feature = "server")]
-pub(crate) use in_file::InFile;
-pub(crate) use inflated::Inflating;
-pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
-pub(crate) use leftovers::LeftoverPlan;
-pub(crate) use log::{Log, LogPlace};
-pub use lookup::{OffsetSpec, TimestampOffset};
+pub(crate) use decode::buffer_pool::Inflating;
+pub(crate) use decode::completed_fetch::RecordQueue;
 #[cfg(feature = "kafka")]
-pub(crate) use made_records::ReceivedRecords;
-pub use partition_recovery::{Cut, DamagedFile, PartitionRecovery};
-pub(crate) use producer_snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
-pub use read::Fetched;
-pub(crate) use read::{FetchBudget, Stop};
-pub(crate) use read_ahead::ReadAhead;
-pub use record_batches::{BatchRecords, RecordBatches};
-pub(crate) use record_queue::RecordQueue;
-pub use records::{Records, RecordsIter};
-pub(crate) use recover::LeftBy;
-pub(crate) use retention::{OldestSegment, Removed};
-pub(crate) use side_file::{CORRUPT, copy_file, keep_end, set_aside};
-pub(crate) use sync::Turn;
-pub use transactions::AbortedTransaction;
-pub(crate) use usage::Usage;
+pub(crate) use decode::memory_records::ReceivedRecords;
+pub use decode::record_batches::{BatchRecords, RecordBatches};
+pub use decode::records::{Records, RecordsIter};
+#[cfg(feature = "server")]
+pub(crate) use fetch::file_region::InFile;
+pub use fetch::list_offsets::{OffsetSpec, TimestampOffset};
+pub use fetch::read::Fetched;
+pub(crate) use fetch::read::{FetchBudget, Stop};
+pub(crate) use fetch::read_ahead::ReadAhead;
+pub(crate) use flush::checkpoint::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint};
+pub(crate) use flush::group_commit::Turn;
+pub(crate) use follow::PARTITION_METADATA;
+pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
+pub(crate) use log::{Log, LogPlace};
+pub use producer::aborted_txns::AbortedTransaction;
+pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
+pub(crate) use recovery::decision::{Found, Judge};
+pub(crate) use recovery::quarantine::{CORRUPT, copy_file, keep_end, set_aside};
+pub(crate) use recovery::recover::LeftBy;
+pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
+pub(crate) use recovery::swap_files::LeftoverPlan;
+pub(crate) use retention::delete_segments::{OldestSegment, Removed};
+pub(crate) use retention::usage::Usage;
 pub(crate) use writer::Appended;

@@ -4,7 +4,7 @@
 //! capacity and the distance of its index entries, holds until the next one; a smaller `segment.bytes` holds at once.
 
 use super::log::{Log, LogPlace};
-use super::usage::Usage;
+use super::retention::usage::Usage;
 use crate::config::TopicConfig;
 use crate::segment::{Room, SegmentPlace};
 use crate::sync::{Arc, Guard};

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use super::super::log::Log;
-use super::super::read::Unreadable;
-use super::super::view::View;
 use crate::error::Result;
+use crate::log::fetch::read::Unreadable;
+use crate::log::log::Log;
+use crate::log::view::View;
 use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};

@@ -25,7 +25,7 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     let view = log.view.load_full();
     let of_three: Vec<_> = log.finished(&view).take(3).collect();
     let segments = of_three.iter().map(|(segment, _)| Arc::clone(segment)).collect();
-    let group = replacing::Group { segments, next_base: of_three[2].1 };
+    let group = swap::Group { segments, next_base: of_three[2].1 };
     drop(of_three);
     drop(view);
     log.allow_gaps_below(group.next_base).unwrap();

@@ -32,21 +32,21 @@
 //! batch. Who holds a slice of a segment that was replaced keeps it.
 
 mod cleanable;
-mod cleaning;
-mod copying;
+mod cleaner;
 #[cfg(test)]
 mod crash_tests;
-mod finished;
+mod filter;
+mod finished_jobs;
+mod key_scan;
 mod offset_map;
 mod output;
-mod replacing;
-mod run;
 mod spilled_keys;
-mod survey;
+mod state;
+mod swap;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use cleanable::Cleanable;
-pub(super) use cleaning::Cleaning;
-pub(crate) use finished::{UnfinishedOffsets, Urgency};
-pub(crate) use run::{Cleaned, CleaningMemory, Pace};
+pub(crate) use cleaner::{Cleaned, CleaningMemory, Pace};
+pub(crate) use finished_jobs::{UnfinishedOffsets, Urgency};
+pub(super) use state::Cleaning;

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::super::log::Log;
-use super::run::{Halt, Pace};
+use super::cleaner::{Halt, Pace};
+use crate::log::log::Log;
 use crate::record::Batch;
 use crate::segment::{Replacement, Segment, SegmentFile};
 use crate::sync::Arc;

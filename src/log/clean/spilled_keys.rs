@@ -18,8 +18,8 @@ use std::path::Path;
 
 use zerocopy::IntoBytes;
 
+use super::cleaner::CleaningMemory;
 use super::offset_map::{KeyHasher, OffsetMap, SLOT_LEN, Slot, hash_of, slot_of};
-use super::run::CleaningMemory;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
 use crate::types::Offset;

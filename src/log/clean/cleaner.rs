@@ -1,0 +1,199 @@
+//! One cleaning, from the choice of its part to the checkpoint.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::fetch::read::Unreadable;
+use crate::log::log::Log;
+use crate::record::{Batch, Malformed};
+use crate::segment::{Damage, ReadFailure, ScanOffsets, Segment, scan_until};
+use crate::sync::Arc;
+use crate::sys::{DiskFile, OpenMode};
+use crate::types::{FilePos, Offset, Timestamp};
+
+/// How much memory a cleaning may take for the keys that it compares.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CleaningMemory {
+    /// `log.cleaner.dedupe.buffer.size`.
+    pub(crate) bytes: usize,
+    /// `log.cleaner.io.buffer.load.factor`.
+    pub(crate) load_factor: f64,
+}
+
+/// Told of the bytes that a cleaning has read or written; it may take its time to return. False: the cleaning is to end.
+pub(crate) type Pace<'a> = dyn Fn(usize) -> bool + 'a;
+
+/// What a cleaning did.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cleaned {
+    /// Bytes of batches that were read, those twice that were looked at in both passes.
+    pub(crate) bytes_read: u64,
+    /// Bytes of batches that were written.
+    pub(crate) bytes_written: u64,
+    /// Bytes by which the log is smaller.
+    pub(crate) bytes_removed: u64,
+    /// Records that are gone.
+    pub(crate) records_removed: u64,
+}
+
+impl std::ops::AddAssign for Cleaned {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes_read += other.bytes_read;
+        self.bytes_written += other.bytes_written;
+        self.bytes_removed += other.bytes_removed;
+        self.records_removed += other.records_removed;
+    }
+}
+
+/// Why a cleaning ends before its time.
+#[derive(Debug)]
+pub(super) enum Halt {
+    /// The log is being closed, or segments went meanwhile.
+    Over,
+    Failed(Error),
+    /// A batch is not what was written; where it is, the caller knows.
+    Malformed(Malformed),
+}
+
+impl From<Error> for Halt {
+    fn from(error: Error) -> Self {
+        Halt::Failed(error)
+    }
+}
+
+impl From<Malformed> for Halt {
+    fn from(malformed: Malformed) -> Self {
+        Halt::Malformed(malformed)
+    }
+}
+
+impl Log {
+    /// Cleans what may be cleaned at `now`, if there is anything, and looks for tombstones that are due in what is clean.
+    ///
+    /// # Errors
+    ///
+    /// `CorruptRecord` for a batch that is not what was written: nothing is written in its place, and as long as it is there
+    /// the log is not cleaned. `UnsupportedCompression`; what the disk answers. The log stays what it is, in every case.
+    pub(crate) fn clean(&self, memory: CleaningMemory, now: Timestamp, pace: &Pace<'_>) -> Result<Cleaned> {
+        let mut cleaned = Cleaned::default();
+        let Some(_busy) = self.housekeeping.cleaning().begin() else { return Ok(cleaned) };
+        match self.clean_into(&mut cleaned, memory, now, pace) {
+            Ok(()) | Err(Halt::Over) => Ok(cleaned),
+            Err(Halt::Failed(error)) => Err(error),
+            Err(Halt::Malformed(malformed)) => Err(self.malformed(None, 0, malformed)), // there is always a place
+        }
+    }
+
+    fn clean_into(
+        &self,
+        cleaned: &mut Cleaned,
+        memory: CleaningMemory,
+        now: Timestamp,
+        pace: &Pace<'_>,
+    ) -> std::result::Result<(), Halt> {
+        self.finish_replacing()?;
+        self.seal_rolled()?;
+        let Some(cleanable) = self.cleanable(now)? else { return Ok(()) };
+        let survey = self.survey(&cleanable, memory, pace)?;
+        cleaned.bytes_read += survey.bytes;
+        self.allow_gaps_below(survey.end)?;
+        let view = self.view.load_full();
+        let mut copying = self.begin_copying(survey, now)?;
+        let segments = self.finished(&view).take_while(|(segment, _)| segment.base() < copying.end());
+        let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
+        drop(view);
+        while !segments.is_empty() {
+            let count = self.clean_group(&segments, &mut copying, cleaned, pace)?;
+            segments.drain(..count); // what is replaced can go
+        }
+        self.transactions.forget_cleaned(copying.end());
+        self.note_cleaned(copying.end())?;
+        Ok(())
+    }
+
+    /// Whether the cleaning goes on after `bytes` more. Its end may be asked for while `pace` takes its time.
+    pub(super) fn goes_on(&self, pace: &Pace<'_>, bytes: usize) -> bool {
+        !self.housekeeping.cleaning().is_stopped() && pace(bytes) && !self.housekeeping.cleaning().is_stopped()
+    }
+
+    /// Opens the file of a finished segment for [`scan_for_cleaning`](Log::scan_for_cleaning).
+    pub(super) fn open_for_cleaning(&self, segment: &Arc<Segment>) -> std::result::Result<Arc<dyn DiskFile>, Halt> {
+        self.place.disk.open(&segment.path(), OpenMode::Read).map_err(|error| self.not_read(segment, error))
+    }
+
+    /// Shows every batch of a finished segment to `visit`, with its position, until that breaks. Reads the file by system
+    /// calls: a device that fails is an error, also where nobody has read for years.
+    pub(super) fn scan_for_cleaning(
+        &self,
+        (segment, file): (&Arc<Segment>, &dyn DiskFile),
+        pace: &Pace<'_>,
+        mut visit: impl FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, Halt>,
+    ) -> std::result::Result<(), Halt> {
+        let end = segment.written().file_pos;
+        let offsets = ScanOffsets { base: segment.base(), from: segment.base(), gaps_below: self.gaps_below() };
+        let mut halt = None;
+        let found = scan_until(file, (0, end), offsets, |file_pos, batch| {
+            if !self.goes_on(pace, batch.size()) {
+                halt = Some(Halt::Over);
+                return ControlFlow::Break(());
+            }
+            visit(file_pos, batch).unwrap_or_else(|stopped| {
+                halt = Some(self.at(segment, file_pos, stopped));
+                ControlFlow::Break(())
+            })
+        });
+        let found = found.map_err(|error| self.not_read(segment, error))?;
+        match (halt, found.damage) {
+            (Some(halt), _) => Err(halt),
+            (None, Some(Damage::Malformed(malformed))) => {
+                Err(self.malformed(Some((segment, found.next_offset)), found.valid_end, malformed).into())
+            }
+            (None, Some(damage)) => {
+                let corrupt = Unreadable::Corrupt(found.next_offset, found.valid_end, damage.to_string());
+                Err(self.unreadable(segment, segment.base(), corrupt).into())
+            }
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Says where something is malformed.
+    pub(super) fn at(&self, segment: &Arc<Segment>, file_pos: FilePos, halt: Halt) -> Halt {
+        match halt {
+            Halt::Malformed(malformed) => {
+                Halt::Failed(self.malformed(Some((segment, segment.base())), file_pos, malformed))
+            }
+            halt => halt,
+        }
+    }
+
+    #[cold]
+    fn malformed(&self, place: Option<(&Arc<Segment>, Offset)>, file_pos: FilePos, malformed: Malformed) -> Error {
+        let kind = match malformed {
+            Malformed::UnsupportedCompression(codec) => ErrorKind::UnsupportedCompression { codec },
+            malformed => ErrorKind::CorruptRecord {
+                offset: place.map_or(0, |(_, offset)| offset),
+                reason: malformed.to_string(),
+            },
+        };
+        let error = Error::new(kind).in_partition(self.partition());
+        match place {
+            Some((segment, _)) => error.at_file(&segment.path()).at_file_pos(u64::from(file_pos)),
+            None => error,
+        }
+    }
+
+    /// What becomes of a failed read: the segment may have gone meanwhile.
+    pub(super) fn not_read(&self, segment: &Arc<Segment>, error: io::Error) -> Halt {
+        let is_gone = !self.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
+        if is_gone { Halt::Over } else { self.unreadable(segment, segment.base(), Unreadable::Io(error)).into() }
+    }
+
+    /// As [`not_read`](Log::not_read), where damage can be met as well.
+    pub(super) fn not_found(&self, segment: &Arc<Segment>, failure: ReadFailure) -> Halt {
+        match failure {
+            ReadFailure::Io(error) => self.not_read(segment, error),
+            damage => self.unreadable(segment, segment.base(), Unreadable::of(damage, segment.base())).into(),
+        }
+    }
+}

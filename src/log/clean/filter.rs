@@ -1,0 +1,346 @@
+//! The second pass: what stays of each batch.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow;
+
+use foldhash::fast::RandomState;
+
+use super::cleanable::millis;
+use super::cleaner::{Cleaned, Halt, Pace};
+use super::finished_jobs::UnfinishedOffsets;
+use super::key_scan::Survey;
+use super::offset_map::OffsetMap;
+use super::output::Output;
+use super::swap::Group;
+use crate::log::log::Log;
+use crate::log::producer::aborted_txns::{Fate, read_marker};
+use crate::log::producer::manager::LastOfProducer;
+use crate::record::{Batch, BatchHeader, ControlType, Record, Thinned, Thinner, Thinning};
+use crate::segment::{Segment, bad_offsets, follows};
+use crate::sync::Arc;
+use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
+
+/// What decides about the records of a cleaning, from its first segment to its last.
+pub(super) struct Copying {
+    survey: Survey,
+    /// If set, exactly these records stay, and keys and tombstones have no meaning.
+    unfinished: Option<UnfinishedOffsets>,
+    /// The offsets of the survey, minus its first, in order: of the dirty records these stay.
+    survivors: Vec<u32>,
+    /// Survivors that lie before the present batch.
+    passed: usize,
+    /// The number of the next record, where the survey has numbered them.
+    number: u32,
+    now: Timestamp,
+    /// Tombstones whose delete horizon is not after this time are removed.
+    expiry_time: Timestamp,
+    /// When the tombstones that are met for the first time may go.
+    horizon: Timestamp,
+    /// The last batch of each producer.
+    producers: HashMap<i64, LastOfProducer, RandomState>,
+    /// Producers that had records in a transaction since their last marker.
+    in_transaction: HashSet<i64, RandomState>,
+    thinner: Thinner,
+}
+
+/// A batch, and where it is in its group.
+struct Placed<'a> {
+    file_pos: FilePos,
+    batch: &'a Batch<'a>,
+    is_last: bool,
+}
+
+impl Copying {
+    /// End (exclusive) of what is known.
+    pub(super) fn end(&self) -> Offset {
+        self.survey.end
+    }
+
+    /// About how many bytes of a segment stay, which ends in front of `next_base`: records count as equally large.
+    pub(super) fn expected_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
+        let (base, bytes) = (segment.base(), u64::from(segment.written().file_pos));
+        let expected =
+            |staying: u64, all: u64| (u128::from(bytes) * u128::from(staying)).div_ceil(u128::from(all)) as u64;
+        if let Some(superseded) = &self.survey.superseded {
+            let numbers = superseded.numbers(base);
+            let staying = numbers.clone().filter(|number| !superseded.has(*number)).count();
+            return if numbers.is_empty() { bytes } else { expected(staying as u64, numbers.len() as u64) };
+        }
+        if base < self.survey.first_dirty {
+            return bytes;
+        }
+        let before = |offset: Offset| {
+            let relative = u32::try_from(offset.min(self.survey.end) - self.survey.first_dirty).unwrap_or(u32::MAX);
+            self.survivors.partition_point(|survivor| *survivor < relative) as u64
+        };
+        let unknown = next_base.saturating_sub(self.survey.end).max(0) as u64;
+        expected(before(next_base) - before(base) + unknown, (next_base - base).max(1) as u64)
+    }
+
+    /// Whether one of the survivors lies in a range of dirty offsets. Ranges are asked for in order.
+    fn has_survivor(&mut self, first: Offset, last: Offset) -> bool {
+        if let Some(unfinished) = &self.unfinished {
+            return 0 < unfinished.count(first..last + 1);
+        }
+        let relative = |offset: Offset| u32::try_from(offset - self.survey.first_dirty).unwrap_or(u32::MAX);
+        let (first, last) = (relative(first), relative(last));
+        while self.survivors.get(self.passed).is_some_and(|survivor| *survivor < first) {
+            self.passed += 1;
+        }
+        self.survivors.get(self.passed).is_some_and(|survivor| *survivor <= last)
+    }
+
+    /// Whether no later record has the key of this one, which has `number` if there are numbers.
+    fn is_latest(&mut self, record: &Record<'_>, number: u32) -> bool {
+        let Some(key) = record.key() else { return false }; // nobody can ask for it
+        if let Some(superseded) = &self.survey.superseded {
+            return !superseded.has(number);
+        }
+        if self.survey.first_dirty <= record.offset() {
+            return self.has_survivor(record.offset(), record.offset());
+        }
+        self.survey.last.get(self.survey.last.hash(key)).is_none()
+    }
+
+    /// Whether the header has to stay: it has the last sequence number of a producer that is remembered, or its last epoch.
+    ///
+    /// Rule: Kafka's `Cleaner.cleanInto`.
+    fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
+        let last = header.producer_id().and_then(|producer_id| self.producers.get(&producer_id));
+        last.is_some_and(|last| match last.data_offset {
+            Some(offset) => header.last_offset() == offset,
+            None => header.is_control() && header.producer_epoch() == last.epoch,
+        })
+    }
+
+    /// Whether nothing stays of a batch, as far as its header tells.
+    fn is_gone(&mut self, header: &BatchHeader, is_last: bool) -> bool {
+        let is_plain_and_known = !header.is_control()
+            && !header.is_transactional()
+            && self.survey.first_dirty <= header.base_offset()
+            && header.last_offset() < self.survey.end;
+        is_plain_and_known
+            && !is_last
+            && !self.is_last_of_producer(header)
+            && !self.has_survivor(header.base_offset(), header.last_offset())
+    }
+
+    /// Whether a marker is needed no more: nothing of its transaction was met. Rule: Kafka's
+    /// `CleanedTransactionMetadata.onControlBatchRead`.
+    fn ends_nothing(&mut self, marker: &Batch<'_>) -> Result<bool, Halt> {
+        Ok(match read_marker(marker)? {
+            None => true,
+            Some(ControlType::Abort | ControlType::Commit) => {
+                !marker.producer_id().is_some_and(|producer_id| self.in_transaction.remove(&producer_id))
+            }
+            Some(ControlType::Other(_)) => false,
+        })
+    }
+}
+
+impl Log {
+    pub(super) fn begin_copying(&self, survey: Survey, now: Timestamp) -> Result<Copying, Halt> {
+        let survivors = survey.last.offsets();
+        let horizon = now.saturating_add(millis(self.config().get_delete_retention()));
+        let producers = self.last_of_producers(now)?;
+        let (in_transaction, thinner) = (HashSet::default(), Thinner::default());
+        Ok(Copying {
+            survey,
+            unfinished: None,
+            survivors,
+            passed: 0,
+            number: 0,
+            now,
+            expiry_time: self.place.usage.expiry_time(now),
+            horizon,
+            producers,
+            in_transaction,
+            thinner,
+        })
+    }
+
+    /// Begins a pass that keeps only the `unfinished` records below `end`.
+    pub(super) fn begin_removing_finished(
+        &self,
+        unfinished: &UnfinishedOffsets,
+        end: Offset,
+        now: Timestamp,
+    ) -> Result<Copying, Halt> {
+        let survey = Survey { last: OffsetMap::new(0, 0, 0.5), first_dirty: 0, end, bytes: 0, superseded: None };
+        Ok(Copying { unfinished: Some(unfinished.clone()), ..self.begin_copying(survey, now)? })
+    }
+
+    /// Writes what stays of the first of `segments`, each with the base of the next one, and puts it in their place: of as many
+    /// as make one segment together. Returns how many.
+    ///
+    /// Rule: Kafka's `Cleaner.groupSegmentsBySize`, which goes by the bytes that they have before.
+    pub(super) fn clean_group(
+        &self,
+        segments: &[(Arc<Segment>, Offset)],
+        copying: &mut Copying,
+        cleaned: &mut Cleaned,
+        pace: &Pace<'_>,
+    ) -> Result<usize, Halt> {
+        let Some((first, _)) = segments.first() else { return Ok(0) };
+        let mut output = Output::new(self, first, pace);
+        let before = *cleaned;
+        let mut group = Group { segments: Vec::new(), next_base: first.base() };
+        for (number, (segment, next_base)) in segments.iter().enumerate() {
+            if number > 0 {
+                output.skip()?; // what is alone can stay as it is
+            }
+            group.segments.push(Arc::clone(segment));
+            group.next_base = *next_base;
+            let next = segments.get(number + 1).filter(|(next, end)| {
+                let expected = copying.expected_bytes(segment, *next_base) + copying.expected_bytes(next, *end);
+                let has_batches = next.written().file_pos > 0; // the last one says where the group ends
+                has_batches
+                    && output.len() + expected <= u64::from(self.segment_bytes())
+                    && end - 1 - first.base() <= Offset::from(i32::MAX)
+            });
+            self.clean_segment(segment, next.is_none(), copying, &mut output, cleaned, pace)?;
+            if next.is_none() {
+                break;
+            }
+        }
+        let count = group.segments.len();
+        let replacements = output.finish(segments.get(count - 1).map_or(first, |(last, _)| last))?;
+        if replacements.is_empty() {
+            *cleaned = Cleaned { bytes_read: cleaned.bytes_read, ..before };
+            return Ok(count);
+        }
+        let (before, after) = self.replace(&group, replacements, copying.now)?;
+        cleaned.bytes_written += after;
+        cleaned.bytes_removed += before.saturating_sub(after);
+        Ok(count)
+    }
+
+    pub(super) fn clean_segment(
+        &self,
+        segment: &Arc<Segment>,
+        is_last: bool,
+        copying: &mut Copying,
+        output: &mut Output<'_>,
+        cleaned: &mut Cleaned,
+        pace: &Pace<'_>,
+    ) -> Result<(), Halt> {
+        if copying.survey.first_dirty <= segment.base() {
+            output.is_cold = false;
+            return self.copy_dirty(segment, is_last, copying, output, cleaned, pace);
+        }
+        if let Some(superseded) = &copying.survey.superseded {
+            copying.number = superseded.numbers(segment.base()).start;
+        }
+        let (end, file) = (segment.written().file_pos, self.open_for_cleaning(segment)?);
+        let is_cold = file.is_cold();
+        output.is_cold &= is_cold;
+        self.scan_for_cleaning((segment, &*file), pace, |file_pos, batch| {
+            cleaned.bytes_read += batch.size() as u64;
+            let is_last = is_last && file_pos + batch.size() as FilePos == end;
+            self.copy(Placed { file_pos, batch, is_last }, copying, output, cleaned)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        if is_cold {
+            // Nobody has read it for long: the cache is for those who read the end of logs.
+            let _ = file.drop_cache();
+        }
+        Ok(())
+    }
+
+    /// Of a segment that the first pass has read, only batches with something that stays are looked at once more.
+    fn copy_dirty(
+        &self,
+        segment: &Arc<Segment>,
+        is_last: bool,
+        copying: &mut Copying,
+        output: &mut Output<'_>,
+        cleaned: &mut Cleaned,
+        pace: &Pace<'_>,
+    ) -> Result<(), Halt> {
+        let end = segment.written();
+        let reader = segment.reader().map_err(|error| self.not_read(segment, error))?;
+        let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
+        while let Some(header) = headers.at(file_pos).map_err(|failure| self.not_found(segment, failure))? {
+            if !follows(header, expected, self.gaps_below()) {
+                return Err(self.at(segment, file_pos, bad_offsets(header).into()));
+            }
+            expected = header.next_offset();
+            let next = file_pos + header.size() as FilePos;
+            let is_last = is_last && next == end.file_pos;
+            if copying.is_gone(header, is_last) {
+                cleaned.records_removed += header.record_count() as u64;
+                output.skip()?;
+                file_pos = next;
+                continue;
+            }
+            if !self.goes_on(pace, header.size()) {
+                return Err(Halt::Over);
+            }
+            cleaned.bytes_read += header.size() as u64;
+            let bytes = reader.batch_bytes(file_pos, header).map_err(|error| self.not_read(segment, error))?;
+            let batch = Batch::first(&bytes).map_err(|malformed| self.at(segment, file_pos, malformed.into()))?;
+            let Some(batch) = batch else { break };
+            let checked = batch.verify_crc().map_err(Halt::from);
+            let placed = Placed { file_pos, batch: &batch, is_last };
+            checked
+                .and_then(|()| self.copy(placed, copying, output, cleaned))
+                .map_err(|halt| self.at(segment, file_pos, halt))?;
+            file_pos = next;
+        }
+        Ok(())
+    }
+
+    /// Writes what stays of a batch whose checksum holds.
+    fn copy(
+        &self,
+        Placed { file_pos, batch, is_last }: Placed<'_>,
+        copying: &mut Copying,
+        output: &mut Output<'_>,
+        cleaned: &mut Cleaned,
+    ) -> Result<(), Halt> {
+        let mut numbers = copying.number..;
+        copying.number = copying.number.saturating_add(batch.record_count().unsigned_abs());
+        let fate = if batch.is_control() { Fate::Counts } else { self.fate(batch)? };
+        // Aborted records go wherever they are: what is written anew has no index of aborted transactions.
+        if fate == Fate::Undecided || (fate == Fate::Counts && copying.end() <= batch.base_offset()) {
+            return output.keep(file_pos, batch);
+        }
+        let is_marker_of_nothing = batch.is_control() && copying.ends_nothing(batch)?;
+        let is_due = batch.delete_horizon().is_some_and(|horizon| horizon <= copying.expiry_time);
+        if batch.is_transactional() && !batch.is_control() {
+            copying.in_transaction.extend(batch.producer_id());
+        }
+        // Only a producer's last batch says when that was. A time without a record would hide records from Kafka, which looks
+        // for the first one since some moment in a single segment.
+        let without_time = is_last.then_some(NO_TIMESTAMP);
+        let thinning = Thinning {
+            keeps_header: if copying.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
+            // Of what lies behind the survey nobody knows yet which tombstones stay.
+            horizon: (batch.last_offset() < copying.end() && (copying.unfinished.is_none() || batch.is_control()))
+                .then_some(copying.horizon),
+            is_marker_of_nothing,
+        };
+        let mut thinner = std::mem::take(&mut copying.thinner);
+        let mut count = 0;
+        let thinned = thinner.thin(batch, thinning, |record| {
+            let number = numbers.next().unwrap_or(u32::MAX);
+            let stays = match fate {
+                _ if batch.is_control() => !(is_marker_of_nothing && is_due),
+                Fate::Aborted => false,
+                _ if copying.end() <= record.offset() => true,
+                _ if copying.unfinished.is_some() => copying.has_survivor(record.offset(), record.offset()),
+                _ => copying.is_latest(record, number) && (record.value().is_some() || !is_due),
+            };
+            count += u64::from(!stays);
+            stays
+        });
+        match thinned? {
+            Thinned::Whole => output.keep(file_pos, batch)?,
+            Thinned::Part(thinned) => output.write(&thinned)?,
+            Thinned::Nothing => output.skip()?,
+        }
+        cleaned.records_removed += count;
+        copying.thinner = thinner;
+        Ok(())
+    }
+}

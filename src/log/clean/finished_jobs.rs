@@ -1,0 +1,364 @@
+//! Removal of finished jobs from the middle of a queue's log.
+//!
+//! Retention deletes a prefix of the log, so one unfinished job would keep every later segment. Here the segments that consist
+//! largely of finished jobs are rewritten without them. The rewrite is the one of compaction: offsets do not change, and a crash
+//! leaves either the old segments or the new one.
+
+use std::collections::HashMap;
+use std::ops::{ControlFlow, Range};
+
+use super::cleaner::{Cleaned, Halt};
+use super::filter::Copying;
+use super::output::Output;
+use super::swap::Group;
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::log::Log;
+use crate::record::{Batch, BatchHeader, Inflater};
+use crate::segment::{Replacement, Segment};
+use crate::sync::Arc;
+use crate::types::{FilePos, Offset, Timestamp};
+
+/// A segment that keeps at most this many bytes is merged into an adjacent rewrite, so that remnants do not accumulate.
+const REMNANT_BYTES: u64 = 64 << 10;
+
+/// Segments are merged until the result has this size. It fits into the part of the default reserve that a rewrite may use.
+const MERGED_BYTES: u64 = 256 << 10;
+
+/// The offsets of a log that at least one share group has not durably finished.
+#[derive(Clone, Debug)]
+pub(crate) struct UnfinishedOffsets {
+    /// Sorted, disjoint and not adjacent.
+    ranges: Arc<[Range<Offset>]>,
+    /// [`Log::share_rewinds`] from before the groups were inspected.
+    pub(in crate::log) rewinds: u64,
+}
+
+impl UnfinishedOffsets {
+    /// Creates the union of `ranges`.
+    pub(crate) fn new(mut ranges: Vec<Range<Offset>>, rewinds: u64) -> Self {
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, merged| {
+            let joins = next.start <= merged.end;
+            if joins {
+                merged.end = merged.end.max(next.end);
+            }
+            joins
+        });
+        UnfinishedOffsets { ranges: ranges.into(), rewinds }
+    }
+
+    /// Returns the first unfinished offset.
+    pub(in crate::log) fn start(&self) -> Offset {
+        self.ranges.first().map_or(0, |range| range.start)
+    }
+
+    /// Counts the unfinished offsets in `offsets`.
+    pub(super) fn count(&self, offsets: Range<Offset>) -> Offset {
+        let first = self.ranges.partition_point(|range| range.end <= offsets.start);
+        let overlapping = self.ranges.iter().skip(first).take_while(|range| range.start < offsets.end);
+        overlapping.map(|range| range.end.min(offsets.end) - range.start.max(offsets.start)).sum()
+    }
+
+    pub(super) fn contains(&self, offset: Offset) -> bool {
+        0 < self.count(offset..offset.saturating_add(1))
+    }
+}
+
+/// How much a rewrite must gain to be worth its I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// The periodic retention check.
+    Routine,
+    /// The disk or the store is full.
+    Full,
+}
+
+impl Urgency {
+    /// Both limits are proportional to what is copied, which bounds the write amplification.
+    fn is_worthwhile(self, estimate: Estimate) -> bool {
+        let least = match self {
+            Urgency::Routine => (estimate.kept / 2).max(64 << 10),
+            Urgency::Full => (estimate.kept / 4).max(4 << 10),
+        };
+        least <= estimate.freed
+    }
+}
+
+/// The expected result of a rewrite, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Estimate {
+    kept: u64,
+    freed: u64,
+    has_transactions: bool,
+}
+
+/// The last estimate of each segment by its base, with the size and the number of unfinished offsets that it was made for.
+pub(super) type Estimates = HashMap<Offset, ((FilePos, Offset), Estimate)>;
+
+/// Adjacent segments that are rewritten into one.
+struct Rewrite {
+    group: Group,
+    estimate: Estimate,
+}
+
+impl Rewrite {
+    /// Appends `next` if it follows directly and the result stays small. Otherwise returns it.
+    fn merge(&mut self, next: Rewrite) -> Option<Rewrite> {
+        let base = |rewrite: &Rewrite| rewrite.group.segments.first().map_or(0, |first| first.base());
+        let fits = self.estimate.kept + next.estimate.kept <= MERGED_BYTES
+            && next.group.next_base - base(self) <= Offset::from(i32::MAX);
+        if self.group.next_base != base(&next) || !fits {
+            return Some(next);
+        }
+        self.group.segments.extend(next.group.segments);
+        self.group.next_base = next.group.next_base;
+        self.estimate.kept += next.estimate.kept;
+        self.estimate.freed += next.estimate.freed;
+        self.estimate.has_transactions |= next.estimate.has_transactions;
+        None
+    }
+}
+
+impl Log {
+    /// Rewrites segments without their finished records, as far as `retention.ms` or `retention.bytes` lets those go.
+    /// Returns the bytes by which the log has shrunk.
+    ///
+    /// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
+    /// removing the latest record of a key would revive an older one.
+    ///
+    /// # Errors
+    ///
+    /// The first corrupt batch or I/O error. Other segments are still rewritten.
+    pub(crate) fn remove_finished(
+        &self,
+        unfinished: &UnfinishedOffsets,
+        urgency: Urgency,
+        now: Timestamp,
+    ) -> Result<u64> {
+        let is_writable = self.failure.get().is_none() && self.view.damaged().is_empty();
+        let offsets = self.log_start()..self.log_end();
+        let has_finished = unfinished.count(offsets.clone()) < offsets.end - offsets.start;
+        if !self.is_queue() || self.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+            return Ok(0);
+        }
+        let Some(_busy) = self.housekeeping.cleaning().begin() else { return Ok(0) };
+        let mut removal = Removal { log: self, unfinished, urgency, now, freed: 0, failure: None };
+        if let Err(halt) = removal.run() {
+            removal.note(halt);
+        }
+        removal.failure.map_or(Ok(removal.freed), Err)
+    }
+}
+
+/// One call of [`Log::remove_finished`].
+struct Removal<'a> {
+    log: &'a Log,
+    unfinished: &'a UnfinishedOffsets,
+    urgency: Urgency,
+    now: Timestamp,
+    freed: u64,
+    failure: Option<Error>,
+}
+
+impl Removal<'_> {
+    fn run(&mut self) -> std::result::Result<(), Halt> {
+        let log = self.log;
+        let active = Arc::clone(log.view.load().active());
+        let estimate =
+            self.estimate(&active).filter(|estimate| self.is_expired(&active, *estimate, self.excess_bytes()));
+        drop(active);
+        if estimate.is_some_and(|estimate| self.urgency.is_worthwhile(estimate))
+            && let Err(error) = log.roll_now()
+        {
+            self.note(error.into());
+        }
+        // Only segments below the high watermark can be rewritten, and that may wait for a sync.
+        let active_base = log.view.load().active().base();
+        if let Err(error) = log.sync_to(active_base).and_then(|()| log.seal_rolled()) {
+            self.note(error.into());
+        }
+        let (plain, transactional) = self.plan();
+        let Some(end) = plain.iter().chain(&transactional).map(|rewrite| rewrite.group.next_base).max() else {
+            return Ok(());
+        };
+        log.finish_replacing()?;
+        log.allow_gaps_below(end)?;
+        let mut copying = log.begin_removing_finished(self.unfinished, end, self.now)?;
+        for rewrite in plain {
+            if let Err(halt) = self.rewrite(&rewrite.group, &mut copying) {
+                self.note(halt);
+            }
+        }
+        for rewrite in transactional {
+            self.rewrite(&rewrite.group, &mut copying)?;
+            log.transactions.forget_cleaned(rewrite.group.next_base);
+        }
+        Ok(())
+    }
+
+    /// Remembers the first failure that more space would not cure.
+    fn note(&mut self, halt: Halt) {
+        if let Halt::Failed(error) = halt
+            && *error.kind() != ErrorKind::StorageFull
+        {
+            self.failure.get_or_insert(error);
+        }
+    }
+
+    /// Chooses the rewrites.
+    ///
+    /// Those without transactions are independent, and the smallest come first, to make room for the larger ones. Those with
+    /// transactions come in log order and leave none out, because a marker may be dropped only after all records of its
+    /// transaction.
+    fn plan(&mut self) -> (Vec<Rewrite>, Vec<Rewrite>) {
+        let (log, urgency) = (self.log, self.urgency);
+        let view = log.view.load_full();
+        let last_unfinished = self.unfinished.ranges.last().map_or(0, |range| range.start);
+        let (mut rewrites, mut excess) = (Vec::<Rewrite>::new(), self.excess_bytes());
+        let (mut can_merge, mut skipped_from) = (false, Offset::MAX);
+        for (segment, next_base) in log.finished(&view).take_while(|(segment, _)| segment.base() < last_unfinished) {
+            let Some(estimate) = self.estimate(segment) else {
+                skipped_from = skipped_from.min(segment.base());
+                continue;
+            };
+            let is_expired = self.is_expired(segment, estimate, excess);
+            if !is_expired && estimate.has_transactions {
+                skipped_from = skipped_from.min(segment.base());
+            }
+            if !is_expired || segment.written().file_pos == 0 {
+                continue;
+            }
+            let is_selected = urgency.is_worthwhile(estimate) || estimate.kept <= REMNANT_BYTES;
+            if is_selected {
+                excess = excess.saturating_sub(estimate.freed);
+            }
+            let next = Rewrite { group: Group { segments: vec![Arc::clone(segment)], next_base }, estimate };
+            match rewrites.last_mut().filter(|_| can_merge && is_selected) {
+                Some(last) => {
+                    let unmerged = last.merge(next);
+                    rewrites.extend(unmerged);
+                }
+                None => rewrites.push(next),
+            }
+            can_merge = is_selected;
+        }
+        let bases: Vec<_> = view.segments().iter().map(|segment| segment.base()).collect();
+        log.housekeeping.cleaning().estimates().retain(|base, _| bases.binary_search(base).is_ok());
+
+        let (mut transactional, mut plain): (Vec<_>, Vec<_>) =
+            rewrites.into_iter().partition(|rewrite| rewrite.estimate.has_transactions);
+        plain.retain(|rewrite| urgency.is_worthwhile(rewrite.estimate));
+        plain.sort_by_key(|rewrite| rewrite.estimate.kept);
+        transactional.retain(|rewrite| rewrite.group.next_base <= skipped_from);
+        let last = transactional.iter().rposition(|rewrite| urgency.is_worthwhile(rewrite.estimate));
+        transactional.truncate(last.map_or(0, |last| last + 1));
+        (plain, transactional)
+    }
+
+    /// Returns the bytes by which the log exceeds `retention.bytes`.
+    fn excess_bytes(&self) -> u64 {
+        self.log.config().get_retention_bytes().map_or(0, |limit| self.log.size().saturating_sub(limit))
+    }
+
+    /// Returns whether the retention settings let the finished records of a segment go.
+    fn is_expired(&self, segment: &Arc<Segment>, estimate: Estimate, excess: u64) -> bool {
+        (0 < excess && estimate.freed <= excess) || self.log.is_too_old_to_keep(segment, self.now)
+    }
+
+    /// Returns the estimate for a segment, or `None` if it cannot be read.
+    fn estimate(&mut self, segment: &Arc<Segment>) -> Option<Estimate> {
+        let end = segment.written();
+        let version = (end.file_pos, self.unfinished.count(segment.base()..end.offset));
+        let cleaning = self.log.housekeeping.cleaning();
+        if let Some((_, estimate)) = cleaning.estimates().get(&segment.base()).filter(|(known, _)| *known == version) {
+            return Some(*estimate);
+        }
+        let estimate = self.measure(segment).map_err(|halt| self.note(halt)).ok()?;
+        cleaning.estimates().insert(segment.base(), (version, estimate));
+        Some(estimate)
+    }
+
+    /// Walks the batch headers of a segment. Only batches that are partly finished are read.
+    fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<Estimate, Halt> {
+        let log = self.log;
+        let reader = segment.reader().map_err(|error| log.not_read(segment, error))?;
+        let (mut headers, mut file_pos) = (reader.headers(segment.written()), 0);
+        let (mut estimate, mut inflater) = (Estimate::default(), Inflater::default());
+        while let Some(header) = headers.at(file_pos).map_err(|failure| log.not_found(segment, failure))? {
+            let size = header.size() as u64;
+            let unfinished = self.unfinished.count(header.base_offset()..header.next_offset());
+            let is_whole = Offset::from(header.record_count()) <= unfinished;
+            let kept = if header.is_control() || is_whole {
+                size
+            } else if unfinished == 0 {
+                0
+            } else {
+                let bytes = reader.batch_bytes(file_pos, header).map_err(|error| log.not_read(segment, error))?;
+                self.kept_of(&bytes, header, &mut inflater).map_err(|halt| log.at(segment, file_pos, halt))?
+            };
+            estimate.kept += kept;
+            estimate.freed += size - kept;
+            estimate.has_transactions |= header.is_transactional() || header.is_control();
+            file_pos += header.size() as FilePos;
+        }
+        Ok(estimate)
+    }
+
+    /// Returns the share of a batch's size that its unfinished records account for.
+    fn kept_of(&self, bytes: &[u8], header: &BatchHeader, inflater: &mut Inflater) -> std::result::Result<u64, Halt> {
+        let size = header.size() as u64;
+        let Some(batch) = Batch::first(bytes)? else { return Ok(size) };
+        batch.verify_crc()?;
+        let (mut kept, mut all) = (0_u64, 0_u64);
+        batch.for_each_record(inflater, |record| {
+            let headers = record.headers().map(|header| header.value());
+            let fields = [record.key(), record.value()].into_iter().chain(headers);
+            let len = 8 + fields.flatten().map(|field| field.len() as u64).sum::<u64>();
+            all += len;
+            kept += if self.unfinished.contains(record.offset()) { len } else { 0 };
+            ControlFlow::<()>::Continue(())
+        })?;
+        Ok(size.saturating_mul(kept).checked_div(all).map_or(size, |kept| kept.min(size)))
+    }
+
+    fn rewrite(&mut self, group: &Group, copying: &mut Copying) -> std::result::Result<(), Halt> {
+        let log = self.log;
+        let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
+        // A group that begins or is reset meanwhile needs records that count as finished here.
+        let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
+        let mut output = Output::new(log, first, &is_current);
+        for segment in &group.segments {
+            if !Arc::ptr_eq(segment, first) {
+                output.skip()?; // only a single segment can stay as it is
+            }
+            let is_last = Arc::ptr_eq(segment, last);
+            log.clean_segment(segment, is_last, copying, &mut output, &mut Cleaned::default(), &is_current)?;
+        }
+        let replacements = output.finish(last)?;
+        if replacements.is_empty() {
+            return Ok(());
+        }
+        if !is_current(0) {
+            replacements.into_iter().for_each(Replacement::discard);
+            return Err(Halt::Over);
+        }
+        let (before, after) = log.replace(group, replacements, self.now)?;
+        self.freed += before.saturating_sub(after);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_ranges_count_once() {
+        let unfinished = UnfinishedOffsets::new(vec![20..Offset::MAX, 3..6, 4..5, 6..8, 12..13, 25..Offset::MAX], 0);
+        assert_eq!(unfinished.start(), 3);
+        let expected = |offset| matches!(offset, 3..8 | 12 | 20..);
+        for (from, to) in (0..30).flat_map(|from| (from..30).map(move |to| (from, to))) {
+            assert_eq!(unfinished.count(from..to), (from..to).filter(|offset| expected(*offset)).count() as Offset);
+        }
+    }
+}

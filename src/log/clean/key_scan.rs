@@ -1,0 +1,140 @@
+//! The first pass: the last offset of every key in the dirty part of a log.
+
+use std::ops::ControlFlow;
+
+use super::cleanable::Cleanable;
+use super::cleaner::{CleaningMemory, Halt, Pace};
+use super::offset_map::{Full, OffsetMap};
+use super::spilled_keys::{SpilledKeys, Superseded};
+use crate::log::log::Log;
+use crate::log::producer::aborted_txns::Fate;
+use crate::record::{Batch, Inflater, Record};
+use crate::segment::{CLEANED, SegmentFile, with_suffix};
+use crate::types::Offset;
+
+/// What the first pass found.
+#[derive(Debug)]
+pub(super) struct Survey {
+    /// The last offset of every key from `first_dirty` to `end`.
+    pub(super) last: OffsetMap,
+    pub(super) first_dirty: Offset,
+    /// Exclusive: nothing is known of what lies behind, and all of it stays.
+    pub(super) end: Offset,
+    /// Bytes that were read.
+    pub(super) bytes: u64,
+    /// Known instead of the offsets where there are more keys than the memory holds: `first_dirty` is the end then.
+    pub(super) superseded: Option<Superseded>,
+}
+
+impl Log {
+    /// Reads the dirty part, as far as the memory goes: one key at least.
+    ///
+    /// Rule: Kafka's `Cleaner.buildOffsetMap`. Differently from Kafka, keys go to a file when that is full: otherwise a
+    /// log is read and written as many times as they fill it.
+    pub(super) fn survey(
+        &self,
+        cleanable: &Cleanable,
+        memory: CleaningMemory,
+        pace: &Pace<'_>,
+    ) -> Result<Survey, Halt> {
+        let survey = self.survey_in_memory(cleanable, memory, pace)?;
+        if survey.end == cleanable.end {
+            return Ok(survey);
+        }
+        let (end, bytes) = (survey.end, survey.bytes);
+        drop(survey); // its memory is needed
+        let survey = match self.survey_in_file(cleanable, memory, pace)? {
+            Some(survey) if end < survey.end => survey,
+            _ => self.survey_in_memory(cleanable, memory, pace)?,
+        };
+        Ok(Survey { bytes: survey.bytes + bytes, ..survey })
+    }
+
+    fn survey_in_memory(&self, cleanable: &Cleanable, memory: CleaningMemory, pace: &Pace<'_>) -> Result<Survey, Halt> {
+        let Cleanable { first_dirty, end, .. } = *cleanable;
+        let last = OffsetMap::new(first_dirty, memory.bytes, memory.load_factor);
+        let mut survey = Survey { last, first_dirty, end, bytes: 0, superseded: None };
+        let mut inflater = Inflater::default();
+        let view = self.view.load_full();
+        for (segment, _) in self.finished(&view).filter(|(segment, next)| first_dirty < *next && segment.base() < end) {
+            let (mut full, file) = (None, self.open_for_cleaning(segment)?);
+            self.scan_for_cleaning((segment, &*file), pace, |_, batch| {
+                survey.bytes += batch.size() as u64;
+                if batch.last_offset() < first_dirty {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                self.each_record(batch, &mut inflater, |record| match record.key() {
+                    Some(key) if first_dirty <= record.offset() => {
+                        full = survey.last.put(key, record.offset()).err();
+                        if full.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                    }
+                    _ => ControlFlow::Continue(()),
+                })
+            })?;
+            full = full.or_else(|| survey.last.settle().err());
+            if let Some(Full(offset)) = full {
+                survey.end = offset;
+                break;
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Reads the log from its first segment on, as far as there is room for the keys in a file; `None` if there cannot be one.
+    fn survey_in_file(
+        &self,
+        cleanable: &Cleanable,
+        memory: CleaningMemory,
+        pace: &Pace<'_>,
+    ) -> Result<Option<Survey>, Halt> {
+        let view = self.view.load_full();
+        let Some(first) = view.segments().first() else { return Ok(None) };
+        // The name of a replacement, of which there is none yet: whatever a crash leaves goes with the next open.
+        let path = with_suffix(&self.place.segment(first.base()).path(SegmentFile::Log), CLEANED);
+        let Ok(mut keys) = SpilledKeys::create(&*self.place.disk, &path, memory) else { return Ok(None) };
+        let (mut end, mut bytes, mut inflater) = (cleanable.end, 0, Inflater::default());
+        let mut written = Ok(());
+        for (segment, _) in self.finished(&view).take_while(|(segment, _)| segment.base() < cleanable.end) {
+            let file = self.open_for_cleaning(segment)?;
+            let is_cold = file.is_cold();
+            keys.begin_segment(segment.base());
+            self.scan_for_cleaning((segment, &*file), pace, |_, batch| {
+                bytes += batch.size() as u64;
+                let Some(first) = keys.number(batch.record_count()) else {
+                    end = batch.base_offset();
+                    return Ok(ControlFlow::Break(()));
+                };
+                let mut numbers = first..;
+                self.each_record(batch, &mut inflater, |record| {
+                    let (number, key) = (numbers.next().unwrap_or(first), record.key());
+                    written = key.map_or(Ok(()), |key| keys.put(key, number));
+                    if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                })
+            })?;
+            if is_cold {
+                let _ = file.drop_cache(); // as when it is copied
+            }
+            if written.is_err() || end < cleanable.end {
+                break;
+            }
+        }
+        let compared = written.and_then(|()| keys.compare(|bytes| self.goes_on(pace, bytes)));
+        let last = OffsetMap::new(end, 0, memory.load_factor);
+        Ok(compared.ok().map(|superseded| Survey { last, first_dirty: end, end, bytes, superseded: Some(superseded) }))
+    }
+
+    /// Shows `visit` the records of one batch, until that breaks, if they count: others hide none.
+    fn each_record(
+        &self,
+        batch: &Batch<'_>,
+        inflater: &mut Inflater,
+        visit: impl FnMut(&Record<'_>) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, Halt> {
+        let counts = !batch.is_control() && batch.record_count() > 0 && self.fate(batch)? == Fate::Counts;
+        if !counts {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let broken = batch.for_each_record(inflater, visit)?;
+        Ok(broken.map_or(ControlFlow::Continue(()), ControlFlow::Break))
+    }
+}

@@ -1,0 +1,172 @@
+//! Records that were fetched and are taken out a few at a time.
+
+use super::batch_check::Place;
+use super::decoder::Decode;
+use super::records::Records;
+use crate::error::Result;
+use crate::log::fetch::read::Fetched;
+use crate::record::Batch;
+use crate::types::Offset;
+
+/// What was fetched from a partition, taken out from the front. A batch is checked when its records are asked for: while the
+/// processor has them at hand, and so that what nobody asks for takes no memory.
+#[derive(Debug)]
+pub(crate) struct RecordQueue {
+    fetched: Fetched,
+    check_crcs: bool,
+    /// Those that were checked.
+    ready: Records,
+    /// Where the batches begin that were not.
+    unchecked: Place,
+}
+
+impl RecordQueue {
+    pub(crate) fn new(fetched: Fetched, check_crcs: bool) -> Self {
+        let ready = Records::empty(fetched.partition().clone(), fetched.offset());
+        RecordQueue { ready, unchecked: Place::default(), fetched, check_crcs }
+    }
+
+    /// Takes out the next `count` records. There are fewer at the end, before damage, and where memory for inflated ones
+    /// ends. None, and the [`next_offset`](Records::next_offset) has moved: only batches that are passed over were left.
+    ///
+    /// # Errors
+    ///
+    /// As [`Fetched::decode`], for what comes next.
+    pub(crate) fn take(&mut self, count: usize) -> Result<Records> {
+        self.check(count)?;
+        Ok(self.ready.split_to(count))
+    }
+
+    /// Takes out as many records, and what is left of the batch that the last of them is in.
+    ///
+    /// # Errors
+    ///
+    /// As [`take`](RecordQueue::take).
+    pub(crate) fn take_batches(&mut self, count: usize) -> Result<Records> {
+        self.check(count)?;
+        let last = count.checked_sub(1).and_then(|at| self.ready.iter().nth(at)).map(|record| record.offset());
+        let end = last.map_or(0, |last| self.end_of_batch(last));
+        let count = self.ready.iter().take_while(|record| record.offset() < end).count().max(count);
+        Ok(self.ready.split_to(count))
+    }
+
+    /// The offset behind the batch that has the record at `offset`.
+    fn end_of_batch(&self, offset: Offset) -> Offset {
+        for slice in self.fetched.parts().iter() {
+            let mut bytes = slice.bytes();
+            while let Ok(Some(batch)) = Batch::first(bytes) {
+                if offset < batch.next_offset() {
+                    return batch.next_offset();
+                }
+                bytes = bytes.get(batch.size()..).unwrap_or_default();
+            }
+        }
+        offset
+    }
+
+    /// Has `count` records ready, as far as there are so many.
+    fn check(&mut self, count: usize) -> Result<()> {
+        if self.ready.len() < count {
+            let from = (self.unchecked, self.ready.next_offset());
+            self.unchecked = Decode::new(&self.fetched, self.check_crcs, from).add_to(&mut self.ready, count)?;
+        }
+        Ok(())
+    }
+
+    /// Whether everything was taken out.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.unchecked.is_end_of(&self.fetched)
+    }
+
+    /// Bytes that were fetched.
+    pub(crate) fn fetched_bytes(&self) -> usize {
+        self.fetched.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::config::TopicConfig;
+    use crate::log::{FetchBudget, LeftBy, Log, LogPlace};
+    use crate::record::{BatchBuilder, Compression};
+    use crate::sync::Arc;
+    use crate::sys::{FileExt, OpenFiles, RealDisk};
+    use crate::types::{Durability, TopicPartition};
+
+    /// A log in `dir` with a batch of so many records for each of `batches`.
+    fn log(dir: &std::path::Path, batches: &[(i64, Compression)]) -> Log {
+        let place = LogPlace {
+            partition: TopicPartition::new("t", 0),
+            dir: dir.into(),
+            disk: Arc::new(RealDisk::default()),
+            open_files: OpenFiles::new(4, 4),
+            usage: Arc::default(),
+            reserve: Arc::default(),
+            uses_reserve: false,
+            config: TopicConfig::new().durability(Durability::Os).internal_segment_bytes(400),
+            gaps_below: 0,
+        };
+        let (log, _) = Log::open(place, LeftBy::Crash).unwrap();
+        for (count, compression) in batches {
+            let mut builder = BatchBuilder::new();
+            (0..*count).for_each(|time| _ = builder.push(time, None, Some(&[7; 20]), std::iter::empty()));
+            log.append(builder.finish(*compression, None).unwrap(), 0).unwrap();
+        }
+        log
+    }
+
+    fn compression() -> impl Strategy<Value = Compression> {
+        let supported = Compression::ALL.into_iter().filter(|compression| compression.is_supported());
+        prop_oneof![2 => Just(Compression::None), 1 => proptest::sample::select(supported.collect::<Vec<_>>())]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn all_records_come_out_once_however_many_are_taken_at_a_time(
+            batches in vec((1_i64..8, compression()), 1..12),
+            counts in vec(1_usize..20, 1..5),
+            start in 0_i64..8,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let log = log(dir.path(), &batches);
+            let start = start.min(log.log_end() - 1);
+            let mut queue = RecordQueue::new(log.fetch(start, FetchBudget::new(1 << 20)).unwrap(), true);
+            let is_plain = batches.iter().all(|(_, compression)| *compression == Compression::None);
+            let mut next = start;
+            for count in counts.into_iter().cycle() {
+                let records = queue.take(count).unwrap();
+                let offsets: Vec<_> = records.iter().map(|record| record.offset()).collect();
+                prop_assert!(!offsets.is_empty() && offsets.len() <= count);
+                prop_assert!(offsets.iter().copied().eq(next..records.next_offset()), "{next}: {offsets:?}");
+                prop_assert!(!is_plain || offsets.len() == count || queue.is_empty(), "as many as were asked for");
+                next = records.next_offset();
+                if queue.is_empty() {
+                    break;
+                }
+            }
+            prop_assert_eq!(next, log.log_end());
+        }
+    }
+
+    #[test]
+    fn damage_comes_when_it_is_reached_and_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = log(dir.path(), &[(2, Compression::None); 3]);
+        let path = dir.path().join("00000000000000000000.log");
+        let mut bytes = std::fs::read(&path).unwrap();
+        let batch = bytes.len() / 3;
+        bytes[2 * batch + 70] ^= 1;
+        std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&bytes, 0).unwrap(); // it is mapped
+        let mut queue = RecordQueue::new(log.fetch(0, FetchBudget::new(1 << 20)).unwrap(), true);
+        assert_eq!([3, 3].map(|count| queue.take(count).unwrap().next_offset()), [3, 4]);
+        let errors = [(); 2].map(|()| queue.take(4).unwrap_err().to_string());
+        assert_eq!(errors[0], errors[1]);
+        assert!(errors[0].contains("corrupt at offset 4") && !queue.is_empty(), "{}", errors[0]);
+    }
+}

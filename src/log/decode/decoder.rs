@@ -1,0 +1,135 @@
+//! Turning what was fetched into records.
+
+use super::batch_check::{Ahead, BatchCheck, Place, Shown, Unreadable};
+use super::buffer_pool::{INFLATED_PER_DECODE, finish, take_inflater};
+use super::records::Records;
+use crate::error::Result;
+use crate::log::fetch::read::Fetched;
+use crate::record::{AT_ONCE, Batch, Compression, Inflater, Malformed, RecordIter, RecordStream};
+use crate::types::Offset;
+
+/// Checks batches one after the other, and adds their records to others.
+pub(in crate::log) struct Decode<'a> {
+    check: BatchCheck<'a>,
+    /// Where the next batch begins.
+    at: Place,
+    /// Taken when the first compressed batch is to be inflated.
+    inflater: Option<Inflater>,
+    /// What was asked for: batches are fetched whole, so the first one may have records before it.
+    from: Offset,
+    /// How many those are.
+    below: usize,
+}
+
+impl<'a> Decode<'a> {
+    /// Goes on at `at`, where a batch with `next_offset` or a later one begins, or is to be gone on with.
+    pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool, (at, next_offset): (Place, Offset)) -> Self {
+        let mut check = BatchCheck::new(fetched, check_crcs);
+        let is_first = at == Place::default();
+        if !is_first && !at.is_within {
+            check.expect(next_offset);
+        }
+        let from = if is_first { fetched.offset() } else { next_offset };
+        Decode { check, at, inflater: None, from, below: 0 }
+    }
+
+    /// Adds to `records`, which end where this begins, until there are `count` of them or nothing is left. Returns where to go
+    /// on. Compressed batches are inflated as long as there is memory for them, since none can be added to what was inflated
+    /// before.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the next batch, if there are no records before it. If there are, they come first, and gone on from
+    /// behind them it is the same error.
+    pub(in crate::log) fn add_to(mut self, records: &mut Records, count: usize) -> Result<Place> {
+        let mut is_first = records.is_empty();
+        if is_first {
+            records.begin(self.check.fetched, self.at);
+        }
+        while records.len() < count.saturating_add(self.below) || self.inflater.is_some() {
+            match self.add_next(records) {
+                Ok(true) => is_first = false,
+                Ok(false) => break,
+                Err(unreadable) if is_first => return Err(self.check.error(self.at, unreadable)),
+                Err(_) => break,
+            }
+        }
+        if let Some(inflated) = self.inflater.take().and_then(finish) {
+            records.show_inflated(inflated);
+        }
+        records.skip(self.below);
+        Ok(self.at)
+    }
+
+    /// Checks the next batch and adds its records. Returns whether there was one.
+    fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, Unreadable> {
+        let Some((batch, behind)) = self.check.batch_at(&mut self.at)? else { return Ok(false) };
+        let area = match self.check.check(&batch, (behind, self.at.slice + 1), false)? {
+            Shown::Nothing => None,
+            Shown::Plain => Some(batch.records_bytes()),
+            Shown::Compressed(_) if records.has_inflated() => return Err(Unreadable::Full),
+            Shown::Compressed(_) if self.at.is_within => return self.add_piece(records, batch),
+            Shown::Compressed(compression) => match inflate(&mut self.inflater, &batch, compression) {
+                Err(Unreadable::Malformed(Malformed::TooLarge { .. })) => return self.add_piece(records, batch),
+                area => Some(area?),
+            },
+        };
+        let mut count = 0;
+        if let Some(area) = area {
+            check_records(&batch, area, behind)?;
+            count = usize::try_from(batch.record_count()).unwrap_or(0);
+            if self.check.is_first() {
+                self.below = RecordIter::new(batch, area).take_while(|record| record.offset() < self.from).count();
+            }
+        }
+        self.at.position += batch.size();
+        self.check.expect(batch.next_offset());
+        records.extend(count, batch.next_offset());
+        Ok(true)
+    }
+
+    /// Adds the next piece of a batch that is too large to be inflated at once. Nothing is added behind it: the rest is left to
+    /// the next decode, which inflates the batch from the beginning, and keeps nothing of what was shown.
+    fn add_piece(&mut self, records: &mut Records, batch: Batch<'_>) -> std::result::Result<bool, Unreadable> {
+        let inflater = self.inflater.get_or_insert_with(take_inflater);
+        let mut stream = RecordStream::new(batch)?;
+        let mut count = stream.next(&mut inflater.out)?;
+        while stream.next_offset() <= self.from && !stream.is_at_end() {
+            count = stream.next(&mut inflater.out)?;
+        }
+        if self.check.is_first() {
+            let piece = RecordIter::resume(batch, inflater.out.as_slice(), 0, count);
+            self.below = piece.take_while(|record| record.offset() < self.from).count();
+            records.begin_within(count);
+        }
+        self.at.is_within = !stream.is_at_end();
+        self.at.position += if self.at.is_within { 0 } else { batch.size() };
+        records.extend(count, stream.next_offset());
+        Ok(false)
+    }
+}
+
+/// Checks the records of a batch while the processor fetches what lies behind it. Not inlined, so that the loop has the registers
+/// for itself.
+#[inline(never)]
+fn check_records(batch: &Batch<'_>, area: &[u8], behind: &[u8]) -> std::result::Result<(), Malformed> {
+    let mut ahead = Ahead::new(behind);
+    batch.check_records_and(area, || ahead.bring_near())
+}
+
+/// Inflates a batch, behind those that were inflated before. Returns its records.
+fn inflate<'a>(
+    inflater: &'a mut Option<Inflater>,
+    batch: &Batch<'_>,
+    compression: Compression,
+) -> std::result::Result<&'a [u8], Unreadable> {
+    let inflater = inflater.get_or_insert_with(take_inflater);
+    let before = inflater.out.len();
+    // The first one is inflated in any case, or nobody would ever get behind it.
+    let left = if before == 0 { AT_ONCE } else { INFLATED_PER_DECODE.saturating_sub(before) };
+    match inflater.inflate(compression, batch.records_bytes(), left) {
+        Err(Malformed::TooLarge { .. }) if before != 0 => return Err(Unreadable::Full),
+        result => result?,
+    }
+    Ok(inflater.out.as_slice().get(before..).unwrap_or_default())
+}

@@ -1,0 +1,129 @@
+//! Records that are in no log.
+
+use super::records::Records;
+use crate::log::fetch::slice::Slice;
+use crate::record::{BatchBuilder, Compression, Malformed, assign};
+#[cfg(feature = "kafka")]
+use crate::types::Timestamp;
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
+
+impl Records {
+    /// Shows records that somebody made, as if they had been read; whoever reads on does so at `next_offset`. Each has a batch
+    /// of its own, since their offsets may be in any order.
+    ///
+    /// # Errors
+    ///
+    /// `TooLarge` for a record of 2 GiB, or for records of 4 GiB together.
+    pub(crate) fn made(
+        partition: &TopicPartition,
+        records: &[ConsumedRecord],
+        next_offset: Offset,
+    ) -> Result<Self, Malformed> {
+        let (mut builder, mut bytes) = (BatchBuilder::new(), Vec::new());
+        for record in records {
+            let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+            builder.clear();
+            builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), headers);
+            let batch = builder.finish(Compression::None, None)?;
+            assign(batch, record.offset, NO_EPOCH);
+            bytes.extend_from_slice(batch);
+        }
+        let slice = Slice::made(bytes).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
+        Ok(Records::of_slice(partition.clone(), slice, records.len(), next_offset))
+    }
+}
+
+/// Records of one partition that come from elsewhere, one after the other.
+#[cfg(feature = "kafka")]
+#[derive(Debug)]
+pub(crate) struct ReceivedRecords {
+    partition: TopicPartition,
+    base: Offset,
+    next: Offset,
+    count: usize,
+    batch: BatchBuilder,
+}
+
+#[cfg(feature = "kafka")]
+impl ReceivedRecords {
+    /// None yet; the first one has offset `base`.
+    pub(crate) fn new(partition: TopicPartition, base: Offset) -> Self {
+        ReceivedRecords { partition, base, next: base, count: 0, batch: BatchBuilder::new() }
+    }
+
+    pub(crate) fn partition(&self) -> &TopicPartition {
+        &self.partition
+    }
+
+    /// Whether a record with this offset can come next.
+    pub(crate) fn takes(&self, offset: Offset) -> bool {
+        self.next <= offset && offset - self.base <= Offset::from(i32::MAX)
+    }
+
+    /// Adds a record that it [takes](ReceivedRecords::takes).
+    pub(crate) fn push(
+        &mut self,
+        offset: Offset,
+        timestamp: Timestamp,
+        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        headers: &[(&str, Option<&[u8]>)],
+    ) {
+        let delta = i32::try_from(offset - self.base).unwrap_or(i32::MAX);
+        self.batch.push_at(delta, timestamp, key, value, headers.iter().copied());
+        (self.next, self.count) = (offset + 1, self.count + 1);
+    }
+
+    /// The records, as if they had been read.
+    ///
+    /// # Errors
+    ///
+    /// `TooLarge` for 2 GiB or more.
+    pub(crate) fn finish(mut self) -> Result<Records, Malformed> {
+        let batch = self.batch.finish(Compression::None, None)?;
+        assign(batch, self.base, NO_EPOCH);
+        let slice = Slice::made(batch.to_vec()).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
+        Ok(Records::of_slice(self.partition, slice, self.count, self.next))
+    }
+}
+
+/// The leader epoch of a batch that no leader has seen.
+const NO_EPOCH: i32 = -1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn made_records_are_read_as_others() {
+        let partition = TopicPartition::new("t", 1);
+        let made: Vec<_> = [7, 3, 3, i64::MAX - 1]
+            .into_iter()
+            .enumerate()
+            .map(|(number, offset)| {
+                let mut record = ConsumedRecord::new(partition.clone(), offset);
+                record.timestamp = number as i64 - 1;
+                record.key = (number != 1).then(|| vec![7; number * 100]);
+                record.value = (number != 2).then(Vec::new);
+                record.headers = vec![("h".to_owned(), None); number];
+                record
+            })
+            .collect();
+        let mut records = Records::made(&partition, &made, 9).unwrap();
+        let is_same = |records: &Records, made: &[ConsumedRecord]| {
+            assert_eq!((records.len(), records.iter().count()), (made.len(), made.len()));
+            for (record, made) in records.iter().zip(made) {
+                assert_eq!((record.offset(), record.timestamp()), (made.offset, made.timestamp));
+                assert_eq!((record.key(), record.value()), (made.key.as_deref(), made.value.as_deref()));
+                assert_eq!(record.headers().filter(|header| header.key() == "h").count(), made.headers.len());
+            }
+        };
+        is_same(&records, &made);
+        let first = records.split_to(1);
+        is_same(&first, &made[..1]);
+        is_same(&records, &made[1..]);
+        assert_eq!(records.next_offset(), 9);
+        let key = records.iter().nth(1).unwrap().key().unwrap();
+        assert_eq!(records.share(key).unwrap(), vec![7; 200]);
+        assert!(Records::made(&partition, &[], 9).unwrap().iter().next().is_none());
+    }
+}

@@ -1,0 +1,491 @@
+//! The checkpoint of a partition: how far everything is known to be durable.
+//!
+//! A text file in the manner of Kafka's checkpoints: the version, the number of lines, one `key value` a line, and a
+//! last line with the CRC-32 of all before it.
+//!
+//! ```text
+//! 0
+//! 9
+//! recovery-point 00000000000000004711
+//! log-start-offset 00000000000000000000
+//! cleaner-offset 00000000000000000000
+//! gaps-below 00000000000000000000
+//! log-end-offset 00000000000000004711
+//! active-base 00000000000000004000
+//! active-size 00000000000000081920
+//! topic-id 8XvtwWhcQ4WbGEcuGqCYmA
+//! partition 00000000000000000003
+//! crc32 1c291ca3
+//! ```
+//!
+//! The last two entries name its [owner](super::checkpoint_owner). A checkpoint of another partition counts as damaged.
+//!
+//! One without `gaps-below` is from before there was compaction: what it calls `cleaner-offset` is where gaps end, and
+//! nothing was compacted here.
+//!
+//! Numbers have 20 digits, so that every checkpoint has the same length. It is written beside and renamed, after what it
+//! speaks of was synced. It may lag behind the log, never run ahead. A log has one from the beginning, so where it is
+//! missing or damaged it was not a crash that took it: the next open then walks the whole log and takes nothing out of it
+//! on the word of an order of writes that it cannot know.
+//!
+//! # The second copy
+//!
+//! Nothing in the log tells which records were deleted, so `thalweg-checkpoint.copy` says the same. It is written behind the
+//! first one, in place, so that a power cut tears one of the two at most; and it is synced only if the log start has moved,
+//! since an older one will do for the rest. While the first one is whole, it alone counts. Where it is damaged, the copy
+//! tells where the log starts and what was durable, and where it is gone, the former. What the copy says of places in files
+//! may be out of date, and is not used. Versions that do not know it leave it alone, so each open brings it up to date.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::checkpoint_owner::{Owner, contradicts_segments, first_base};
+use crate::log::recovery::report::DamagedFile;
+use crate::segment::End;
+use crate::sys::{Disk, OpenMode, SyncPoint, damage_of, write_atomically, write_copy};
+use crate::types::{FilePos, Offset};
+
+/// Name of the file in a partition's directory.
+pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
+
+/// Name of its second copy.
+pub(crate) const CHECKPOINT_COPY: &str = "thalweg-checkpoint.copy";
+
+/// In the place of the active segment's base, where that is not known. No segment has it.
+const NO_BASE: Offset = -1;
+
+/// What the checkpoint file says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    /// All records below are durable.
+    pub(crate) recovery_point: Offset,
+    /// The first offset that clients may read.
+    pub(crate) log_start: Offset,
+    /// Compaction has been over everything below (Kafka's `firstDirty`).
+    pub(crate) cleaner_offset: Offset,
+    /// Below it there may be gaps, which compaction leaves, here or where the log comes from. At or above it every offset
+    /// has its record.
+    pub(crate) gaps_below: Offset,
+    /// The offset after the last record, when the file was written.
+    pub(crate) log_end: Offset,
+    /// Base of the active segment, when the file was written.
+    pub(crate) active_base: Offset,
+    /// Bytes in the active segment, when the file was written.
+    pub(crate) active_size: FilePos,
+}
+
+impl Checkpoint {
+    /// The place of the recovery point in the active segment, if it is known: where everything was durable when the
+    /// file was written.
+    pub(in crate::log) fn anchor(&self) -> Option<End> {
+        let end = End { offset: self.log_end, file_pos: self.active_size };
+        (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_base)).then_some(end)
+    }
+
+    /// Which of the segments with these bases is the first that may have changed since the file was written: the one
+    /// that was active. It can be the one before that of the recovery point, with nothing appended to it and room
+    /// reserved.
+    pub(crate) fn first_unfinished(&self, bases: impl Iterator<Item = Offset>) -> usize {
+        let active_base = self.active_base.min(self.recovery_point);
+        bases.take_while(|base| *base <= active_base).count().saturating_sub(1)
+    }
+
+    /// Writes the file, and then its second copy; durable when it returns.
+    pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        Stored { checkpoint: *self, owner: Owner::of(disk, dir)? }.store(disk, dir)
+    }
+
+    /// Rewrites a valid checkpoint with `topic_id`, before `partition.metadata` gets that id.
+    pub(crate) fn reassign(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
+        match read(disk, dir, CHECKPOINT_FILE)? {
+            FileState::Valid(stored) => Stored { owner: Owner::new(topic_id, dir), ..stored }.store(disk, dir),
+            _ => Ok(()),
+        }
+    }
+
+    /// Brings the second copy up to date with a valid first one. Returns the copy, if it was damaged.
+    pub(in crate::log) fn renew_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        parse_file(disk, &path(dir)).ok().flatten().flatten()?.renew_copy(disk, dir)
+    }
+
+    /// As [`store`](Checkpoint::store), over the old file, which takes no new block: deleting records has to work on a disk
+    /// that is full to the last byte. A power cut in the middle leaves a checkpoint that is seen to be damaged, and its copy.
+    pub(in crate::log) fn store_in_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let file = disk.open(&path(dir), OpenMode::Write)?;
+        let len = file.len()?;
+        // The file keeps its format, and with it its length.
+        let formats =
+            [(Owner::of(disk, dir)?, Format::Current), (None, Format::Current), (None, Format::BeforeCompaction)];
+        let mut texts = formats.into_iter().map(|(owner, format)| {
+            let stored = Stored { checkpoint: *self, owner };
+            (stored.to_text(format), stored)
+        });
+        let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
+        if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY), OpenMode::Write) {
+            copy.sync(SyncPoint::CheckpointInPlace)?; // it may be half written as well
+        }
+        disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both may have got their names just now
+        file.write_at(text.as_bytes(), 0)?;
+        file.sync(SyncPoint::CheckpointInPlace)?;
+        stored.renew_copy(disk, dir);
+        Ok(())
+    }
+
+    /// Reads the file, or what its second copy knows if it is damaged, missing or another partition's; `None` if there is neither.
+    /// The other value says what is wrong, if anything is: a log that never had a checkpoint has no damaged one.
+    pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
+        Self::choose(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
+    }
+
+    /// Like [`load`](Checkpoint::load), and also returns whether a release that did not name the owner wrote the file.
+    pub(in crate::log) fn load_and_detect_legacy(
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> io::Result<(Option<Self>, Option<&'static str>, bool)> {
+        let first = read(disk, dir, CHECKPOINT_FILE)?;
+        let is_legacy =
+            matches!(first, FileState::Valid(Stored { owner: None, .. })) && Owner::of(disk, dir)?.is_some();
+        Self::choose(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
+    }
+
+    fn choose(first: FileState, disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
+        if let FileState::Valid(Stored { checkpoint, owner: Some(_) }) = first {
+            return Ok((Some(checkpoint), None));
+        }
+        let mut second = match read(disk, dir, CHECKPOINT_COPY)? {
+            FileState::Valid(copy) => Some(copy.checkpoint.without_places()),
+            _ => None,
+        };
+        let what = match (first, &mut second) {
+            (FileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
+                "it names no partition and disagrees with its second copy, which says where the log starts"
+            }
+            (FileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
+            (FileState::Missing, None) => return Ok((None, None)),
+            (FileState::Missing, Some(copy)) => {
+                copy.recovery_point = 0; // whoever removed it wants the log looked at without it
+                "missing: its second copy says where the log starts"
+            }
+            (FileState::Damaged, Some(_)) => "damaged: its second copy says where the log starts",
+            (FileState::Damaged, None) => {
+                "damaged, without a second copy: the log starts with its first segment, and deleted records may be back"
+            }
+            (FileState::Foreign, Some(_)) => "it belongs to another log: its second copy says where the log starts",
+            (FileState::Foreign, None) => {
+                "it belongs to another log, and there is no valid second copy: the log starts with its first segment, and \
+                 deleted records may be back"
+            }
+        };
+        Ok((second, Some(what)))
+    }
+
+    /// What another owner of the log knew of it, who may have left gaps anywhere.
+    pub(crate) fn of_elsewhere(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
+        let log_end = recovery_point.max(log_start);
+        let known = Checkpoint {
+            recovery_point,
+            log_start,
+            cleaner_offset,
+            gaps_below: 0,
+            log_end,
+            active_base: 0,
+            active_size: 0,
+        };
+        Checkpoint { cleaner_offset, ..known.without_places() }
+    }
+
+    /// That of a log which has had no record.
+    pub(crate) fn of_an_empty_log() -> Self {
+        Checkpoint {
+            recovery_point: 0,
+            log_start: 0,
+            cleaner_offset: 0,
+            gaps_below: 0,
+            log_end: 0,
+            active_base: 0,
+            active_size: 0,
+        }
+    }
+
+    /// Whether it is the log's own, and the last: what lies behind its recovery point was written in the order that we know.
+    pub(crate) fn has_places(&self) -> bool {
+        self.active_base != NO_BASE
+    }
+
+    /// What still holds when files may have changed since.
+    fn without_places(self) -> Self {
+        Checkpoint { cleaner_offset: 0, gaps_below: Offset::MAX, active_base: NO_BASE, active_size: 0, ..self }
+    }
+}
+
+/// The content of a checkpoint file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Stored {
+    checkpoint: Checkpoint,
+    /// `None` in the files of earlier releases, and for a log without a topic id.
+    owner: Option<Owner>,
+}
+
+/// The entries that a checkpoint file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Current,
+    /// The format of version 0.1.0, which has no `gaps-below`.
+    BeforeCompaction,
+}
+
+/// The result of reading one of the two files.
+enum FileState {
+    Missing,
+    Damaged,
+    /// Well formed, but it describes another log.
+    Foreign,
+    Valid(Stored),
+}
+
+impl Stored {
+    fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let points = [SyncPoint::Checkpoint, SyncPoint::CheckpointName];
+        write_atomically(disk, &path(dir), self.to_text(Format::Current).as_bytes(), points)?;
+        self.renew_copy(disk, dir);
+        Ok(())
+    }
+
+    /// Brings the second copy up to date. If that cannot be done now, the next checkpoint does it: the first copy is whole.
+    /// Returns the file, if it was damaged.
+    fn renew_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
+        let found = parse_file(disk, &path).ok().flatten();
+        let former = found.as_ref().and_then(Option::as_ref);
+        if former == Some(self) || (found.is_none() && new.log_end == 0) {
+            return None; // of a new log nothing can be lost
+        }
+        let damage = match former {
+            Some(former) => {
+                (former.owner.is_some() && former.owner != self.owner).then_some("it belongs to another log")
+            }
+            None => found.is_some().then(|| damage_of(disk, &path)),
+        };
+        let is_older =
+            |former: Checkpoint| former.log_start == new.log_start && former.recovery_point <= new.recovery_point;
+        let _ = write_copy(disk, &path, self.to_text(Format::Current).as_bytes()).and_then(|file| match former {
+            Some(former) if is_older(former.checkpoint) && former.owner == self.owner => Ok(()),
+            None if new.log_start == 0 => Ok(()),
+            Some(_) => file.sync(SyncPoint::CheckpointInPlace),
+            None => {
+                file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
+            }
+        });
+        damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
+    }
+
+    /// Returns whether the whole directory seems to have been copied from another partition of the same topic: both files name
+    /// `owner`, the segments fit, and the log start hides no record.
+    fn is_renumbered(&self, owner: &Owner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        for name in [CHECKPOINT_FILE, CHECKPOINT_COPY] {
+            if parse_file(disk, &dir.join(name))?.flatten().is_some_and(|other| other.owner != self.owner) {
+                return Ok(false);
+            }
+        }
+        Ok(Owner::of(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
+            && first_base(disk, dir)? == Some(self.checkpoint.log_start)
+            && !contradicts_segments(&self.checkpoint, disk, dir)?)
+    }
+
+    /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
+    ///
+    /// The copy is durable before a deletion returns and before any segment is removed. So a higher start in the first file is
+    /// either an unfinished deletion or another partition's, unless the segments confirm it. A lower start is never right.
+    fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        let log_start = self.checkpoint.log_start;
+        if log_start <= copy.log_start {
+            return Ok(log_start < copy.log_start);
+        }
+        // Version 0.1.0 does not maintain the copy.
+        let is_from_first_release = disk.entry(&path(dir))?.len == self.to_text(Format::BeforeCompaction).len() as u64;
+        Ok(!is_from_first_release && first_base(disk, dir)?.is_some_and(|base| base <= copy.log_start))
+    }
+
+    fn to_text(&self, format: Format) -> String {
+        let Checkpoint { recovery_point, log_start, cleaner_offset, gaps_below, log_end, active_base, active_size } =
+            self.checkpoint;
+        let mut numbers = vec![("recovery-point", recovery_point), ("log-start-offset", log_start)];
+        match format {
+            Format::Current => numbers.extend([("cleaner-offset", cleaner_offset), ("gaps-below", gaps_below)]),
+            Format::BeforeCompaction => numbers.push(("cleaner-offset", gaps_below)),
+        }
+        numbers.extend([
+            ("log-end-offset", log_end),
+            ("active-base", active_base),
+            ("active-size", active_size.into()),
+        ]);
+        let mut lines: Vec<_> = numbers.into_iter().map(|(key, value)| format!("{key} {value:020}")).collect();
+        if let Some(Owner { topic_id, partition }) = &self.owner {
+            lines.extend([format!("topic-id {topic_id}"), format!("partition {partition:020}")]);
+        }
+        let text = format!("0\n{}\n{}\n", lines.len(), lines.join("\n"));
+        format!("{text}crc32 {:08x}\n", crc32fast::hash(text.as_bytes()))
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        let entry = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+        let value = |key: &str| entry(key)?.parse().ok().filter(|value: &Offset| 0 <= *value);
+        let (format, cleaner_offset, gaps_below) = match value("gaps-below") {
+            Some(gaps_below) => (Format::Current, value("cleaner-offset")?, gaps_below),
+            None => (Format::BeforeCompaction, 0, value("cleaner-offset")?),
+        };
+        let checkpoint = Checkpoint {
+            recovery_point: value("recovery-point")?,
+            log_start: value("log-start-offset")?,
+            cleaner_offset,
+            gaps_below,
+            log_end: value("log-end-offset")?,
+            active_base: value("active-base")?,
+            active_size: FilePos::try_from(value("active-size")?).ok()?,
+        };
+        let owner = match entry("topic-id") {
+            Some(id) => Some(Owner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? }),
+            None => None,
+        };
+        // Version, count, CRC and order in one go.
+        Some(Stored { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
+    }
+}
+
+fn path(dir: &Path) -> PathBuf {
+    dir.join(CHECKPOINT_FILE)
+}
+
+/// Reads the checkpoint file `name` and checks that it describes the log in `dir`.
+fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<FileState> {
+    let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(FileState::Missing) };
+    let Some(stored) = parsed else { return Ok(FileState::Damaged) };
+    let is_own = match &stored.owner {
+        Some(owner) => owner.owns(disk, dir)? || stored.is_renumbered(owner, disk, dir)?,
+        None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
+    };
+    Ok(if is_own { FileState::Valid(stored) } else { FileState::Foreign })
+}
+
+/// What the file at `path` says: `None` if it is missing, and within if it is damaged.
+fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Stored>>> {
+    let file = match disk.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut content = vec![0; 1024]; // longer than any such file
+    let read = file.read_at(&mut content, 0)?;
+    let text = content.get(..read).and_then(|text| std::str::from_utf8(text).ok());
+    Ok(Some(text.and_then(Stored::from_text)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::Ordering;
+    use crate::sys::{FaultyDisk, RealDisk};
+
+    const SAMPLE: Checkpoint = Checkpoint {
+        recovery_point: 4711,
+        log_start: 3,
+        cleaner_offset: 15,
+        gaps_below: 17,
+        log_end: 4712,
+        active_base: 4000,
+        active_size: 81920,
+    };
+
+    fn sample_text() -> String {
+        let owner = Some(Owner { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
+        Stored { checkpoint: SAMPLE, owner }.to_text(Format::Current)
+    }
+
+    #[test]
+    fn round_trip() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Checkpoint::load(&RealDisk::default(), dir.path()).unwrap(), (None, None));
+        SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
+        assert_eq!(Checkpoint::load(&RealDisk::default(), dir.path()).unwrap(), (Some(SAMPLE), None));
+    }
+
+    #[test]
+    fn one_copy_is_enough_and_damage_is_told() {
+        let spoil: [fn(&Path); 5] = [
+            |path| std::fs::remove_file(path).unwrap(),
+            |path| std::fs::write(path, "").unwrap(),
+            |path| std::fs::write(path, [0; 200]).unwrap(),
+            |path| std::fs::write(path, sample_text().replace("log-start-offset 0", "log-start-offset 1")).unwrap(),
+            |path| std::fs::write(path, sample_text().trim_end()).unwrap(),
+        ];
+        for (number, spoil) in spoil.into_iter().enumerate() {
+            let dir = tempfile::tempdir().unwrap();
+            let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
+            SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
+            spoil(&dir.path().join(CHECKPOINT_COPY));
+            assert_eq!(load(), (Some(SAMPLE), None), "{number}");
+            SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
+            spoil(&dir.path().join(CHECKPOINT_FILE));
+            let (found, what) = load();
+            let found = found.unwrap();
+            let recovery_point = if number == 0 { 0 } else { 4711 };
+            assert_eq!((found.log_start, found.recovery_point, found.anchor()), (3, recovery_point, None), "{number}");
+            assert!(what.unwrap().contains("second copy says"), "{number}");
+            spoil(&dir.path().join(CHECKPOINT_COPY));
+            assert_eq!(load().0, None);
+            assert_eq!(load().1.is_none(), number == 0, "only what never was is not missed");
+        }
+    }
+
+    /// Wherever it ends between the two copies, the log starts where it did, or where it was to.
+    #[test]
+    fn one_that_is_cut_short_anywhere_leaves_the_old_or_the_new_one() {
+        let new = Checkpoint { log_start: 4000, ..SAMPLE };
+        for changes in 0.. {
+            let dir = tempfile::tempdir().unwrap();
+            SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
+            let disk = FaultyDisk::default();
+            let faults = disk.faults();
+            faults.breaks.store(true, Ordering::SeqCst);
+            *faults.changes_left.lock() = Some(changes);
+            let is_stored = new.store(&disk, dir.path()).is_ok();
+            let is_enough = faults.are_changes_left();
+            let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
+            let (found, what) = load();
+            assert!(found == Some(new) || (found == Some(SAMPLE) && !is_stored), "{changes}: {found:?}");
+            assert_eq!(what, None);
+            if is_enough {
+                std::fs::write(dir.path().join(CHECKPOINT_FILE), "").unwrap();
+                assert_eq!(load().0.unwrap().log_start, 4000);
+                break;
+            }
+        }
+    }
+
+    /// What version 0.1.0 wrote before it compacted anything.
+    #[test]
+    fn one_from_before_compaction_is_read() {
+        let text = "0\n6\nrecovery-point 00000000000000004711\nlog-start-offset 00000000000000000003\n\
+                    cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
+                    active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";
+        assert_eq!(
+            Stored::from_text(text).map(|stored| stored.checkpoint),
+            Some(Checkpoint { cleaner_offset: 0, ..SAMPLE })
+        );
+    }
+
+    #[test]
+    fn no_damage_goes_unnoticed() {
+        let text = sample_text();
+        for len in 0..text.len() {
+            assert_eq!(Stored::from_text(&text[..len]), None, "cut to {len}");
+        }
+        for at in 0..text.len() {
+            for bit in 0..7 {
+                let mut bytes = text.clone().into_bytes();
+                bytes[at] ^= 1 << bit;
+                let changed = String::from_utf8(bytes).unwrap();
+                assert_eq!(Stored::from_text(&changed), None, "byte {at}, bit {bit}");
+            }
+        }
+    }
+}

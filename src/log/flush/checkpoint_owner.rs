@@ -1,0 +1,132 @@
+//! The check that a checkpoint describes the log in whose directory it lies.
+//!
+//! A checkpoint decides which records are deleted, so one that was restored into the wrong directory must not be believed. It names
+//! its topic id and partition. A checkpoint of an earlier release does not, and is compared with the segments instead.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use super::checkpoint::Checkpoint;
+use crate::log::follow::PARTITION_METADATA;
+use crate::segment::{ScanOffsets, SegmentFile, end_offset, scan_until, segment_path};
+use crate::sys::{Disk, OpenMode};
+use crate::types::{FilePos, Offset};
+
+/// Length of a topic id in Kafka's base64 form.
+const ID_LEN: usize = 22;
+
+/// The partition that a checkpoint was written for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::log) struct Owner {
+    pub(in crate::log) topic_id: String,
+    pub(in crate::log) partition: i32,
+}
+
+impl Owner {
+    /// Combines `topic_id` with the partition number in the name of `dir`.
+    pub(in crate::log) fn new(topic_id: &str, dir: &Path) -> Option<Self> {
+        Some(Owner { topic_id: topic_id.to_owned(), partition: split_name(dir)?.1 })
+    }
+
+    /// Returns the owner of the log in `dir`, or `None` if its `partition.metadata` has no topic id.
+    pub(in crate::log) fn of(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+        let id = read_id(disk, &dir.join(PARTITION_METADATA), "topic_id:")?;
+        Ok(id.and_then(|id| Owner::new(&id, dir)))
+    }
+
+    /// Returns whether `dir` is this partition's directory.
+    ///
+    /// Either `partition.metadata` or the topic file may confirm the id. The former moves with a directory that is copied to another
+    /// topic, and the latter keeps a damaged `partition.metadata` from invalidating the checkpoint.
+    pub(in crate::log) fn owns(&self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        let Some((topic, partition)) = split_name(dir) else { return Ok(true) };
+        if partition != self.partition {
+            return Ok(false);
+        }
+        let in_metadata = read_id(disk, &dir.join(PARTITION_METADATA), "topic_id:")?;
+        if in_metadata.as_ref() == Some(&self.topic_id) {
+            return Ok(true);
+        }
+        let in_topic_file = read_id(disk, &dir.with_file_name(format!("{topic}.topic")), "topic.id=")?;
+        Ok(in_topic_file.map_or(in_metadata.is_none(), |id| id == self.topic_id))
+    }
+}
+
+/// Splits the name of a partition's directory into topic and number.
+fn split_name(dir: &Path) -> Option<(&str, i32)> {
+    let (topic, number) = dir.file_name()?.to_str()?.rsplit_once('-')?;
+    Some((topic, number.parse().ok()?))
+}
+
+/// Reads the topic id that follows `key` near the start of a small text file.
+fn read_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<String>> {
+    let mut content = [0; 256];
+    let read = match disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)) {
+        Err(error) => {
+            use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
+            let is_unusable = matches!(error.kind(), NotFound | IsADirectory | PermissionDenied);
+            return if is_unusable { Ok(None) } else { Err(error) };
+        }
+        Ok(read) => read,
+    };
+    let text = String::from_utf8_lossy(content.get(..read).unwrap_or_default());
+    let id = text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
+    Ok(id.filter(|id| id.len() == ID_LEN && id.bytes().all(|byte| byte.is_ascii_graphic())).map(str::to_owned))
+}
+
+/// Returns the base offset of the first segment in `dir`.
+pub(in crate::log) fn first_base(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> {
+    Ok(disk.names(dir)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).min())
+}
+
+/// Returns whether intact batches in `dir` prove that `checkpoint` was written for another log.
+///
+/// Missing or corrupt data proves nothing. Recovery reports that as damage, for which it needs the checkpoint.
+pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    if checkpoint.active_base < checkpoint.gaps_below {
+        return Ok(false); // compaction may have rewritten the segment since
+    }
+    match compare(checkpoint, disk, dir) {
+        // The process that owns the log can remove segments meanwhile.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(false),
+        compared => compared,
+    }
+}
+
+fn compare(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    let base = checkpoint.active_base;
+    let file = match disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // The log has never rolled at `base` if an earlier segment continues past it.
+            let names = disk.names(dir)?;
+            let bases = names.iter().filter_map(|name| SegmentFile::Log.base_of(name));
+            let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };
+            return Ok(end_offset(disk, dir, earlier)?.is_some_and(|end| base < end));
+        }
+        file => file?,
+    };
+    let Some(anchor) = checkpoint.anchor().filter(|anchor| anchor.file_pos > 0) else { return Ok(false) };
+    let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
+    let mut next_base_offset = [0; 8];
+    let is_confirmed = if len == anchor.file_pos {
+        end_offset(disk, dir, base)? == Some(anchor.offset)
+    } else {
+        let read = file.read_at(&mut next_base_offset, u64::from(anchor.file_pos))?;
+        read == next_base_offset.len() && Offset::from_be_bytes(next_base_offset) == anchor.offset
+    };
+    if is_confirmed {
+        return Ok(false);
+    }
+    let mut reached = None;
+    let offsets = ScanOffsets { base, from: base, gaps_below: checkpoint.gaps_below };
+    scan_until(&*file, (0, len), offsets, |file_pos, batch| {
+        let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
+        if end.0 < anchor.offset && end.1 < anchor.file_pos {
+            return ControlFlow::Continue(());
+        }
+        reached = Some(end);
+        ControlFlow::Break(())
+    })?;
+    Ok(reached.is_some_and(|end| end != (anchor.offset, anchor.file_pos)))
+}

@@ -1,0 +1,28 @@
+//! The state of idempotent and transactional producers in one partition.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`state`] | the epoch and the latest batches of each producer, and the check of sequence numbers |
+//! | [`manager`] | loading that state on demand, and writing and deleting its snapshots |
+//! | [`snapshot`] | the format of `<offset>.snapshot` |
+//! | [`ongoing_txns`] | the open transactions, which determine the last stable offset |
+//! | [`aborted_txns`] | the aborted transactions, which `read_committed` skips |
+//! | [`txn_index`] | `<base>.txnindex`, which is written only for Kafka brokers |
+//!
+//! # Invariants
+//!
+//! - The producer state is protected by the writer lock, so a batch is checked and appended in one step.
+//! - A transaction holds back the last stable offset until its marker is below the high watermark.
+//! - Transaction outcomes are taken from the markers in the log, never from a transaction index.
+//!
+//! # After a crash
+//!
+//! Snapshots are not synced, so the newest one may be torn. The state is rebuilt from the newest valid snapshot and the batches after
+//! it, or from the whole log. Recovery deletes snapshots and transaction index entries beyond the log end offset.
+
+pub(super) mod aborted_txns;
+pub(super) mod manager;
+pub(super) mod ongoing_txns;
+pub(super) mod snapshot;
+pub(super) mod state;
+pub(super) mod txn_index;

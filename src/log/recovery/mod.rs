@@ -1,0 +1,35 @@
+//! Opening a log, and recovering it after a crash.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`recover`] | [`Log::open`](super::Log::open) and the scan from the recovery point |
+//! | [`decision`] | the classification of damage, shared with `verify` and `repair` |
+//! | [`truncate`] | truncation after the last valid batch |
+//! | [`quarantine`] | the `.corrupt` files that preserve removed bytes |
+//! | [`preallocated_tail`] | trailing zeros, which are neither data nor damage |
+//! | [`stale_tail`] | erasure of stale bytes beyond the end of a file |
+//! | [`swap_files`] | completion or rollback of an interrupted segment replacement |
+//! | [`after_kill`] | the fast path after a process kill, which trusts the page cache |
+//! | [`unverified_tail`] | the deferred check that the data trusted by that fast path is on disk |
+//! | [`report`] | what recovery found and changed |
+//!
+//! # Invariants
+//!
+//! - Records below the checkpoint's recovery point are never truncated. Damage there is reported, and left for `repair`.
+//! - Data that was found only in the page cache does not count as durable until it has been synced and verified.
+//!
+//! # After a crash
+//!
+//! A crash during recovery leaves files from which the next open recovers again. A new checkpoint is written only after the segments
+//! that it covers are durable.
+
+pub(super) mod after_kill;
+pub(super) mod decision;
+mod preallocated_tail;
+pub(super) mod quarantine;
+pub(super) mod recover;
+pub(super) mod report;
+pub(super) mod stale_tail;
+pub(super) mod swap_files;
+mod truncate;
+pub(super) mod unverified_tail;

@@ -1,0 +1,76 @@
+//! Removal of stale data beyond the end of a log, before anything is appended after a crash.
+//!
+//! A power cut can leave bytes in the last block of a file without the length that covers them. No read shows them. If a later
+//! append grows the file and a second power cut loses the rewritten block, they become part of the file again, and they are valid
+//! batches with the expected offsets. The same applies to the entries of a transaction index.
+
+use std::io;
+use std::path::Path;
+
+use crate::log::log::LogPlace;
+use crate::log::producer::txn_index::{aborted_index_base, truncate_aborted_index};
+use crate::segment::SegmentFile;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_full};
+use crate::types::Offset;
+
+/// Makes the next sync of `file`, which is at `path`, erase whatever the device holds beyond the file's length.
+///
+/// Truncating frees the blocks after the last one. Rewriting the last byte marks the last block dirty, and the kernel writes it
+/// with zeros after the end of the file.
+pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
+    if disk.entry(path)?.names > 1 {
+        return Ok(()); // shared with a backup: the first append goes to a copy
+    }
+    let (len, modified) = (file.len()?, file.modified()?);
+    let erase = || {
+        file.set_len(len)?;
+        let mut last = [0];
+        match len.checked_sub(1) {
+            Some(at) if file.read_at(&mut last, at)? == 1 => file.write_at(&last, at),
+            _ => Ok(()),
+        }
+    };
+    match erase() {
+        // Overwriting needs space only on a copy-on-write file system, which never reuses the old block.
+        Err(error) if is_full(&error) => {}
+        erased => erased?,
+    }
+    // Retention uses this time for records without a timestamp. Only the file's owner may set it.
+    let _ = file.set_modified(modified);
+    Ok(())
+}
+
+/// Erases stale bytes after the last segment of a log that an earlier release closed, perhaps after recovering it without this step.
+///
+/// A failure is only logged, because the log must stay readable.
+pub(in crate::log) fn erase_after_legacy_close(place: &LogPlace, base: Offset) {
+    let (disk, path) = (&*place.disk, place.segment(base).path(SegmentFile::Log));
+    let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
+        erase_beyond_end(disk, &*file, &path)?;
+        file.sync(SyncPoint::RecoveredSegment)
+    });
+    if let Err(error) = erased {
+        tracing::warn!("cannot erase stale bytes after the end of {}: {error}", path.display());
+    }
+}
+
+/// Removes the entries of transaction indexes whose markers a crash has taken. Other records will get those offsets.
+///
+/// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
+pub(in crate::log) fn truncate_aborted_indexes(
+    place: &LogPlace,
+    names: &[String],
+    active_base: Offset,
+    log_end: Offset,
+) {
+    for name in names.iter().filter(|name| aborted_index_base(name).is_some_and(|base| active_base <= base)) {
+        let path = place.dir.join(name);
+        match truncate_aborted_index(&*place.disk, &path, log_end) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
+                "{} may list aborts beyond the log end; remove it before a Kafka broker takes over the log: {error}",
+                path.display()
+            ),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The decision about each leftover. It only reads, so opening and read-only brokers share it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use super::content::{Content, first_offset_in, uncovered};
+use super::superseded::superseded;
+use super::{DELETED, SEGMENT_COPIES, base_of};
+use crate::log::flush::checkpoint::Checkpoint;
+use crate::segment::{CLEANED, Damage, End, SWAP, SegmentFile, end_offset, segment_path};
+use crate::sys::{Disk, OpenMode};
+use crate::types::Offset;
+
+/// The classification of the leftovers in a partition's directory.
+#[derive(Debug, Default)]
+pub(crate) struct LeftoverPlan {
+    /// The offsets of each `.log.swap` that takes the place of the segments beginning in its range.
+    pub(crate) replacements: Vec<Range<Offset>>,
+    /// A committed `.log.swap` that is corrupt, and where.
+    pub(crate) corrupt: Option<(String, End, Damage)>,
+    /// Base offsets of the segments that an earlier segment has replaced.
+    pub(crate) superseded: Vec<Offset>,
+    /// Leftovers that hold an offset which no segment holds, with the first such offset.
+    pub(crate) only_copies: Vec<(String, Offset)>,
+    /// A `.swap` with this base offset or a higher one has a `.cleaned` before it.
+    pub(super) uncommitted_from: Offset,
+}
+
+impl LeftoverPlan {
+    /// Examines the files `names` in `dir`. Reads the leftovers and the segments that they overlap.
+    pub(crate) fn of(
+        disk: &dyn Disk,
+        dir: &Path,
+        names: &[String],
+        checkpoint: Option<Checkpoint>,
+    ) -> io::Result<Self> {
+        let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
+        bases.sort_unstable();
+        let superseded = superseded(disk, dir, &bases, checkpoint.map_or(0, |checkpoint| checkpoint.gaps_below))?;
+        bases.retain(|base| !superseded.contains(base));
+        let cleaned = names.iter().filter_map(|name| base_of(name.strip_suffix(CLEANED)?));
+        let plan =
+            LeftoverPlan { superseded, uncommitted_from: cleaned.min().unwrap_or(Offset::MAX), ..Self::default() };
+        let mut planner = Planner { disk, dir, checkpoint, bases, segments: BTreeMap::new(), plan };
+        planner.choose_replacements(names)?;
+        planner.find_only_copies(names)?;
+        Ok(planner.plan)
+    }
+
+    /// Returns whether the `.log.swap` at `base` becomes a segment.
+    pub(crate) fn installs(&self, base: Offset) -> bool {
+        self.replacements.iter().any(|range| range.start == base)
+    }
+
+    /// Returns whether a replacement takes the place of the segment at `base`.
+    pub(crate) fn replaces(&self, base: Offset) -> bool {
+        self.installs(base) || self.replacements.iter().any(|range| range.contains(&base))
+    }
+}
+
+struct Planner<'a> {
+    disk: &'a dyn Disk,
+    dir: &'a Path,
+    checkpoint: Option<Checkpoint>,
+    /// Base offsets of the segments, sorted.
+    bases: Vec<Offset>,
+    /// The segments that have been read, by base offset.
+    segments: BTreeMap<Offset, Content>,
+    plan: LeftoverPlan,
+}
+
+impl Planner<'_> {
+    fn log_start(&self) -> Offset {
+        self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start)
+    }
+
+    fn durable_end(&self) -> Offset {
+        self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point)
+    }
+
+    fn choose_replacements(&mut self, names: &[String]) -> io::Result<()> {
+        let swaps = names.iter().filter_map(|name| Some((SegmentFile::Log.base_of(name.strip_suffix(SWAP)?)?, name)));
+        // The outputs of one compaction stand or fall together if an old segment continues from one into the next.
+        let mut groups: Vec<Vec<Content>> = Vec::new();
+        for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
+            let swap = Content::read(self.disk, &self.dir.join(name), base, self.log_start())?;
+            if let Some(damage) = swap.damage {
+                if base < self.plan.uncommitted_from {
+                    self.plan.corrupt.get_or_insert((name.clone(), swap.end, damage));
+                    self.plan.replacements.push(swap.range()); // a read-only broker reports it when it is read
+                }
+                continue;
+            }
+            let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.end.offset);
+            let continues = previous_end == Some(base) && self.segment_across(base)?.is_some();
+            match groups.last_mut() {
+                Some(group) if continues => group.push(swap),
+                _ if previous_end.is_some_and(|end| base < end) => {} // an older output, since merged into the previous one
+                _ => groups.push(vec![swap]),
+            }
+        }
+        for group in groups {
+            if self.should_install(&group)? {
+                self.plan.replacements.extend(group.iter().map(Content::range));
+            }
+        }
+        Ok(())
+    }
+
+    fn should_install(&mut self, group: &[Content]) -> io::Result<bool> {
+        let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(false) };
+        let range = first.base..last.end.offset;
+        // A segment that reaches beyond the group is newer than it. Only Kafka's cleaner drops the end of a later segment.
+        if self.segment_across(range.start)?.is_some() {
+            return Ok(false);
+        }
+        let has_checkpoint = self.checkpoint.is_some();
+        if self.segment_across(range.end)?.is_some_and(|base| has_checkpoint || base <= range.start) {
+            return Ok(false);
+        }
+        let old = self.segments_in(&range)?;
+        let live = range.start.max(self.log_start())..range.end;
+        if !uncovered(live.clone(), old.iter().map(Content::range).collect()).is_empty() {
+            return Ok(true); // old segments are removed only after the commit, whatever the names say
+        }
+        // Compaction adds no record, so an output with more records than the segments is older than they are.
+        let records = |files: &[Content]| files.iter().map(|file| file.records).sum::<u64>();
+        Ok(!live.is_empty() && range.start < self.plan.uncommitted_from && records(group) <= records(&old))
+    }
+
+    fn find_only_copies(&mut self, names: &[String]) -> io::Result<()> {
+        let durable_end = self.durable_end();
+        for name in names {
+            let path = self.dir.join(name);
+            let log_base = |suffix| SegmentFile::Log.base_of(name.strip_suffix(suffix)?);
+            let (base, needed) = if let Some(base) = log_base(CLEANED) {
+                (base, self.log_start()..Offset::MAX)
+            } else if let Some(base) = log_base(SWAP).filter(|base| !self.plan.installs(*base)) {
+                (base, self.log_start()..Offset::MAX)
+            } else if let Some(base) = log_base(DELETED) {
+                // Kafka's retention renames segments before it records the new log start.
+                let bases = self.bases.iter().copied().chain(self.plan.replacements.iter().map(|range| range.start));
+                (base, self.checkpoint.map_or(bases.min().unwrap_or(0), |checkpoint| checkpoint.log_start)..Offset::MAX)
+            } else if SEGMENT_COPIES.contains(&name.as_str()) {
+                let mut base_offset = [0; 8];
+                self.disk.open(&path, OpenMode::Read)?.read_at(&mut base_offset, 0)?;
+                (Offset::from_be_bytes(base_offset).max(0), self.log_start()..durable_end)
+            } else {
+                continue;
+            };
+            let content = Content::read(self.disk, &path, base, 0)?;
+            let is_whole = matches!(content.damage, None | Some(Damage::Zeros));
+            let end = if is_whole { content.end.offset } else { content.end.offset.max(durable_end) };
+            if let Some(offset) = self.first_unheld(&path, &content, base.max(needed.start)..end.min(needed.end))? {
+                self.plan.only_copies.push((name.clone(), offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first offset in `range` that the leftover at `path` holds and the log will not.
+    fn first_unheld(&mut self, path: &Path, leftover: &Content, range: Range<Offset>) -> io::Result<Option<Offset>> {
+        // A torn file may have batches anywhere up to the end of the range. Other segments are read only if it has.
+        let mut wanted = range.start..range.end.min(leftover.end.offset);
+        let mut held = self.plan.replacements.clone();
+        loop {
+            let segments = if wanted.is_empty() { Vec::new() } else { self.segments_in(&wanted)? };
+            held.extend(segments.iter().filter(|segment| !self.plan.replaces(segment.base)).map(Content::range));
+            let gaps = uncovered(range.clone(), held.clone());
+            if gaps.is_empty() {
+                return Ok(None);
+            }
+            match first_offset_in(self.disk, path, leftover.base, &gaps, self.durable_end())? {
+                // Doubling bounds the number of passes over the leftover.
+                Some(offset) if wanted.end <= offset => {
+                    wanted = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
+                }
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Reads the segments that hold offsets in `range`.
+    fn segments_in(&mut self, range: &Range<Offset>) -> io::Result<Vec<Content>> {
+        let from = self.bases.partition_point(|base| *base <= range.start).saturating_sub(1);
+        let bases: Vec<_> = self.bases.iter().skip(from).copied().take_while(|base| *base < range.end).collect();
+        let mut found = Vec::new();
+        for base in bases {
+            let path = segment_path(self.dir, base, SegmentFile::Log);
+            let known = self.segments.get(&base).copied();
+            let segment = known.map_or_else(|| Content::read(self.disk, &path, base, self.log_start()), Ok)?;
+            self.segments.insert(base, segment);
+            if range.start < segment.end.offset {
+                found.push(segment);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the base of the segment that begins before `offset` and continues past it. A segment whose end is unknown is taken
+    /// to reach the next one.
+    fn segment_across(&self, offset: Offset) -> io::Result<Option<Offset>> {
+        let at = self.bases.partition_point(|base| *base < offset);
+        let Some(base) = at.checked_sub(1).and_then(|at| self.bases.get(at)) else { return Ok(None) };
+        let end = end_offset(self.disk, self.dir, *base)?.or(self.bases.get(at).copied());
+        Ok(end.is_none_or(|end| offset < end).then_some(*base))
+    }
+}

@@ -1,0 +1,22 @@
+//! Disk space: deleting the oldest segments of a log, and accounting for the size of all logs.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`delete_segments`] | deletion by age, by size and on request |
+//! | [`deleted_ranges`] | the offsets that were deleted recently, for detecting the loss of unread records |
+//! | [`usage`] | the total size of the logs in a data directory, and its limit |
+//! | [`workspace`] | the disk space that a queue reserves, so that it can be drained on a full disk |
+//!
+//! # Invariants
+//!
+//! - Only a prefix of the log is deleted, and never a record at or above the high watermark.
+//! - A new log start offset is written to the checkpoint before readers see it, and before any file is deleted.
+//!
+//! # After a crash
+//!
+//! The log starts at either the old or the new log start offset. The next open deletes any segment files that remain below it.
+
+pub(super) mod delete_segments;
+mod deleted_ranges;
+pub(super) mod usage;
+mod workspace;

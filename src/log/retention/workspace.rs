@@ -1,0 +1,55 @@
+//! The disk space that a queue needs to be worked off when the disk is full.
+//!
+//! Finishing jobs writes share state and dead letters, and freeing a segment may first copy its unfinished jobs. Two rules keep
+//! room for that. A queue's segments are small compared with its log, and the reserve grows with the log.
+
+use crate::log::log::Log;
+use crate::types::FilePos;
+
+/// A queue's segment is not rolled early below this size.
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+
+/// The most workspace for share state. It covers the snapshots of the 100,000 waiting records that are allowed by default.
+const STATE_BYTES_MAX: u64 = 8 << 20;
+
+/// The workspace changes in multiples of this size. A smaller queue is covered by `store.reserve.bytes`.
+const STEP: u64 = 512 << 10;
+
+/// The workspace is checked whenever a segment has grown by this much.
+const CHECK_BYTES: u64 = 64 << 10;
+
+impl Log {
+    /// Returns whether finishing records is what frees the space of this log.
+    pub(crate) fn is_queue(&self) -> bool {
+        let config = self.config();
+        config.get_retention_share_hold() && config.get_cleanup_policy().deletes()
+    }
+
+    /// Returns whether a queue's active segment of `len` bytes has reached a sixteenth of the log.
+    pub(in crate::log) fn is_large_for_queue(&self, len: FilePos) -> bool {
+        let len = u64::from(len);
+        SEGMENT_BYTES_MIN <= len && self.is_queue() && !self.config().get_preallocate() && self.size() / 16 <= len
+    }
+
+    /// Returns the workspace for the current size: an eighth of the log, half for one segment and half for share state.
+    fn workspace_for_size(&self) -> u64 {
+        let size = self.size();
+        let most = self.config().get_segment_bytes() + STATE_BYTES_MAX;
+        (size / 8).min(most).max(size.min(SEGMENT_BYTES_MIN)) / STEP * STEP
+    }
+
+    /// Grows the reserve after a queue has grown by `bytes`. If there is no room for that, the next append is rejected.
+    pub(in crate::log) fn grow_workspace(&self, bytes: usize) {
+        let end = u64::from(self.view.load().active().written().file_pos);
+        let has_crossed_boundary = end % CHECK_BYTES <= bytes as u64;
+        if has_crossed_boundary && self.is_queue() {
+            self.place.reserve.grow_workspace(self.workspace_for_size());
+        }
+    }
+
+    /// Returns the workspace that the log still has a use for. Segments from a larger backlog may remain.
+    pub(crate) fn workspace(&self) -> u64 {
+        let largest = self.view.load().segments().iter().map(|segment| segment.written().file_pos).max();
+        self.workspace_for_size().max(u64::from(largest.unwrap_or(0)) / STEP * STEP)
+    }
+}

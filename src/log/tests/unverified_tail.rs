@@ -1,0 +1,209 @@
+//! What a killed process had written, and who may rely on it when.
+
+use std::fs;
+use std::path::Path;
+
+use crate::config::TopicConfig;
+use crate::log::{FetchBudget, LeftBy, Log, LogPlace, PartitionRecovery};
+use crate::record::{BatchBuilder, Compression};
+use crate::segment::{SegmentFile, segment_path};
+use crate::sync::Arc;
+use crate::sys::RealDisk;
+use crate::types::{Durability, Offset, TopicPartition};
+
+/// Bytes of a record.
+const LEN: usize = 100_000;
+
+fn config() -> TopicConfig {
+    TopicConfig::new().durability(Durability::Os).segment_bytes(64 << 20)
+}
+
+fn open_with(dir: &Path, config: TopicConfig, left_by: LeftBy) -> (Log, PartitionRecovery) {
+    let place = LogPlace {
+        partition: TopicPartition::new("t", 0),
+        dir: dir.into(),
+        disk: Arc::new(RealDisk::default()),
+        open_files: crate::sys::OpenFiles::new(4, 4),
+        usage: Arc::default(),
+        reserve: Arc::default(),
+        uses_reserve: false,
+        config,
+        gaps_below: Offset::MAX,
+    };
+    Log::open(place, left_by).unwrap()
+}
+
+fn open(dir: &Path, left_by: LeftBy) -> (Log, PartitionRecovery) {
+    open_with(dir, config(), left_by)
+}
+
+fn fill(log: &Log, count: usize) {
+    for _ in 0..count {
+        let mut builder = BatchBuilder::new();
+        builder.push(1000, None, Some(&vec![log.log_end() as u8 + 1; LEN]), std::iter::empty());
+        log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
+    }
+}
+
+/// Whether the record at `offset` can be read, and is the one that was sent.
+fn is_there(log: &Log, offset: Offset) -> bool {
+    let records = log.fetch(offset, FetchBudget::new(1)).and_then(|fetched| fetched.decode(true));
+    records.is_ok_and(|records| {
+        let first = records.iter().next();
+        first
+            .is_some_and(|record| record.offset() == offset && record.value() == Some(&vec![offset as u8 + 1; LEN][..]))
+    })
+}
+
+fn bases(log: &Log) -> Vec<Offset> {
+    log.view.load().segments().iter().map(|segment| segment.base()).collect()
+}
+
+/// The bytes in the middle of the record at `offset` are not what they were, in the cache and on the device.
+fn damage(dir: &Path, offset: u64) {
+    let path = segment_path(dir, 0, SegmentFile::Log);
+    let mut content = fs::read(&path).unwrap();
+    content[offset as usize * (LEN + 75) + LEN / 2] ^= 1;
+    fs::write(path, content).unwrap();
+}
+
+#[test]
+fn a_look_at_headers_is_enough_and_nothing_counts_as_durable() {
+    for count in [1, 20, 200] {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&open(dir.path(), LeftBy::Crash).0, count);
+        let (log, recovery) = open(dir.path(), LeftBy::Kill);
+        assert!(recovery.scanned_bytes < 2 * LEN as u64, "{recovery:?}");
+        let end = count as Offset;
+        assert_eq!((log.log_end(), log.high_watermark(), log.durable()), (end, end, 0));
+        assert!((0..end).all(|offset| is_there(&log, offset)));
+        log.sync_to(1).unwrap();
+        assert_eq!((log.durable(), log.has_inherited()), (end, false));
+    }
+}
+
+/// Somebody has put the partition on another disk, which may have been lost and mounted again.
+#[test]
+#[cfg(all(unix, not(thalweg_portable)))]
+fn what_lies_on_another_mount_is_read_as_a_whole() {
+    let dirs = ["/dev/shm", "/var/tmp"].map(tempfile::tempdir_in);
+    let [Ok(other), Ok(dir)] = dirs else { return println!("skipped: there are no two file systems") };
+    let link = dir.path().join("t-0");
+    std::os::unix::fs::symlink(other.path(), &link).unwrap();
+    fill(&open(&link, LeftBy::Crash).0, 20);
+    assert!(!open(&link, LeftBy::Kill).0.has_inherited());
+    assert!(open(other.path(), LeftBy::Kill).0.has_inherited(), "by its own path it lies where its parent does");
+}
+
+/// Readers of such a topic see what is durable, and no more.
+///
+/// Defends D4.
+#[test]
+fn where_only_durable_records_are_shown_all_of_it_is_read_back_first() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&open(dir.path(), LeftBy::Crash).0, 20);
+    let (log, recovery) = open_with(dir.path(), config().durability(Durability::Fsync), LeftBy::Kill);
+    assert!(20 * LEN as u64 <= recovery.scanned_bytes, "{recovery:?}");
+    assert_eq!((log.high_watermark(), log.durable(), log.has_inherited()), (20, 20, false));
+}
+
+/// Nothing is written behind what may be lost where it stands; a little of it can be made sure of first.
+#[test]
+fn the_first_append_begins_a_segment_unless_there_is_little() {
+    for (count, expected) in [(20, &[0][..]), (60, &[0, 60])] {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&open(dir.path(), LeftBy::Crash).0, count);
+        let (log, _) = open(dir.path(), LeftBy::Kill);
+        fill(&log, 1);
+        assert_eq!(bases(&log), expected);
+        assert!(log.has_inherited(), "at least its names");
+        drop(log);
+        // Again, before anybody made sure of it.
+        let (log, _) = open(dir.path(), LeftBy::Kill);
+        fill(&log, 1);
+        assert_eq!(bases(&log), expected);
+        log.close().unwrap();
+        let (log, recovery) = open(dir.path(), LeftBy::Close);
+        assert_eq!((recovery.scanned_bytes, log.log_end()), (0, count as Offset + 2));
+        assert!((0..log.log_end()).all(|offset| is_there(&log, offset)));
+    }
+}
+
+/// It costs the records that it is in, and no other: neither now, nor when the log is recovered.
+#[test]
+fn damage_in_it_takes_nothing_along_that_comes_later() {
+    for (count, is_vouched_for) in [(20, true), (60, true), (60, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&open(dir.path(), LeftBy::Crash).0, count);
+        damage(dir.path(), 5);
+        let (log, _) = open(dir.path(), LeftBy::Kill);
+        fill(&log, 1);
+        if is_vouched_for {
+            log.sync_to(log.log_end()).unwrap();
+        }
+        fill(&log, 1);
+        let end = count as Offset + 2;
+        assert!((0..end).all(|offset| is_there(&log, offset) == (offset != 5)));
+        drop(log);
+        let (log, recovery) = open(dir.path(), LeftBy::Crash);
+        assert_eq!(recovery.cut.is_none(), is_vouched_for, "without that the log would end before the damage");
+        assert_eq!(log.log_end(), if is_vouched_for { end } else { 5 });
+        assert!((6..log.log_end()).all(|offset| is_there(&log, offset)));
+    }
+}
+
+/// The last write can be cut short, and nobody has seen it.
+#[test]
+fn half_a_batch_at_the_end_is_cut_off() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&open(dir.path(), LeftBy::Crash).0, 3);
+    let path = segment_path(dir.path(), 0, SegmentFile::Log);
+    let whole = fs::read(&path).unwrap();
+    let size = whole.len() / 3;
+    for (left, room) in [(12, 0), (50, 0), (70, 0), (size / 2, 0), (size / 2, 5000), (size - 1, 0), (0, 5000)] {
+        fs::write(&path, [&whole[..2 * size + left], &vec![0; room]].concat()).unwrap();
+        let (log, recovery) = open(dir.path(), LeftBy::Kill);
+        let cut = recovery.cut.map(|cut| (cut.log_end, cut.kept_in.len()));
+        assert_eq!((log.log_end(), cut), (2, (left > 0).then_some((2, 0))), "{left} bytes, {room} zeros");
+        assert_eq!(fs::metadata(&path).unwrap().len(), 2 * size as u64);
+    }
+}
+
+/// What no kill leaves has the log recovered as if nothing were known.
+#[test]
+fn what_looks_otherwise_is_read_as_a_whole() {
+    let garbage: [fn(Vec<u8>) -> Vec<u8>; 3] = [
+        |whole| [&whole[..], &[0xff; 5000]].concat(), // behind the last batch
+        |whole| [&whole[..whole.len() - 10], &[7; 10]].concat(), // in it
+        |whole| [&whole[..whole.len() / 3], &whole[whole.len() / 3 * 2..]].concat(), // one is missing
+    ];
+    for (number, garbage) in garbage.into_iter().enumerate() {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&open(dir.path(), LeftBy::Crash).0, 3);
+        let path = segment_path(dir.path(), 0, SegmentFile::Log);
+        fs::write(&path, garbage(fs::read(&path).unwrap())).unwrap();
+        let (log, recovery) = open(dir.path(), LeftBy::Kill);
+        assert_eq!(log.log_end(), [3, 2, 1][number]);
+        assert_eq!((log.durable(), log.has_inherited()), (log.log_end(), false), "{number}");
+        assert_eq!(recovery.cut.map(|cut| cut.kept_in.len()), Some(1), "{number}");
+    }
+}
+
+/// The room of finished segments is given back when all of the log is believed, and not before.
+#[test]
+fn a_doubt_about_the_last_segment_costs_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config().internal_segment_bytes(250_000).preallocate(true);
+    let (log, _) = open_with(dir.path(), config.clone(), LeftBy::Crash);
+    fill(&log, 5);
+    assert_eq!(bases(&log), [0, 2, 4]);
+    drop(log);
+    let last = segment_path(dir.path(), 4, SegmentFile::Log);
+    let mut content = fs::read(&last).unwrap();
+    content.resize(200_000, 0);
+    content[150_000..155_000].fill(0xff);
+    fs::write(&last, content).unwrap();
+    let (log, recovery) = open_with(dir.path(), config, LeftBy::Kill);
+    assert_eq!((log.log_end(), log.has_inherited(), recovery.cut.is_some()), (5, false, true));
+    assert!((0..5).all(|offset| is_there(&log, offset)));
+}
