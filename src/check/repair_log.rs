@@ -33,7 +33,7 @@ impl LogDir<'_> {
         let path = segment_path(self.dir, base, SegmentFile::Log);
         if u64::from(end.file_pos) < len {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            keep_end(self.disk, &*file, &path, (u64::from(end.file_pos), len))?;
+            keep_end(self.disk, &*file, &path, u64::from(end.file_pos)..len)?;
         }
         self.raise_epoch(end.offset)?;
         for segment in behind.iter().rev() {

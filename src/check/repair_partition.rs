@@ -157,7 +157,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             // Whether whole batches follow makes no difference here.
             let Ok(found) = self
                 .judge()
-                .look_at(walk.found.damage, (end.offset, next), self.is_walked(at), || Ok::<_, Infallible>(false));
+                .look_at(walk.found.damage, end.offset, next, self.is_walked(at), || Ok::<_, Infallible>(false));
             if let Some(batches) = batches.as_deref_mut() {
                 let planned = self.plan_drop(batches, at, &walk, found);
                 if let Some(end) =

@@ -94,7 +94,7 @@ impl SegmentRepair {
             let end = self.write(&*old, &*new, &LeaderEpochs::load(log.disk, log.dir)?.0)?;
             new.sync(SyncPoint::Repair)?;
             for hole in self.holes.iter().filter(|hole| !hole.bytes.is_empty()) {
-                keep_end(log.disk, &*old, &path, (u64::from(hole.bytes.start), u64::from(hole.bytes.end)))?;
+                keep_end(log.disk, &*old, &path, u64::from(hole.bytes.start)..u64::from(hole.bytes.end))?;
             }
             self.aborted.as_ref().map_or(Ok(()), |aborted| aborted.store(log, self.base))?;
             Ok(end)

@@ -311,7 +311,7 @@ impl PartitionCheck<'_> {
         let has_more = walk.found.damage.is_some_and(|damage| damage != Damage::Zeros);
         let behind = if has_more { self.batch_behind(path, (base, len), walk) } else { None };
         let Ok(found) =
-            judge.look_at(walk.found.damage, (end, next), is_walked, || Ok::<_, Infallible>(behind.is_some()));
+            judge.look_at(walk.found.damage, end, next, is_walked, || Ok::<_, Infallible>(behind.is_some()));
         let is_cut = |found| is_walked && Judge::is_cut(found, judge.place(end, next.is_none()));
         let severity = if is_cut(found.unwrap_or(Found::Torn)) { Severity::Warning } else { Severity::Error };
         let bytes = len - u64::from(walk.found.valid_end);

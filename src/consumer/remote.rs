@@ -666,7 +666,7 @@ impl Parts<'_> {
             self.parts.len() - 1
         });
         if let Some(part) = self.parts.get_mut(number) {
-            part.push(record.offset, record.timestamp, (record.key, record.value), headers);
+            part.push(record.offset, record.timestamp, record.key, record.value, headers);
         }
     }
 }

@@ -22,6 +22,7 @@ use super::flush::checkpoint::Checkpoint;
 use super::log::Log;
 use super::producer::snapshot::{encode_snapshot, snapshot_name};
 use super::producer::state::ProducerStates;
+use super::producer::txn_index::copy_aborted_index;
 use super::recovery::decision::Judge;
 use super::recovery::quarantine::copy_file;
 use super::view::View;
@@ -57,9 +58,9 @@ impl Log {
     /// answers.
     pub(crate) fn copy_to(&self, target: &Path) -> Result<Copied> {
         self.check_failure()?;
-        let _copying = self.housekeeping.begin_copying();
+        let _copying = self.copying.lock();
         self.seal_rolled()?;
-        let recovery_point = self.housekeeping.recovery_point();
+        let recovery_point = self.checkpointer.recovery_point();
         self.copy_latest(self.view.load_full(), recovery_point, target)
     }
 
@@ -128,14 +129,14 @@ impl Log {
             let may_link = segments.get(at + 1).is_some_and(|next| next.base() <= recovery_point);
             let len = if segment.base() == end_base { end.file_pos } else { segment.visible().file_pos };
             self.copy_segment(segment, len, target, may_link, &mut copied)
-                .and_then(|()| self.copy_aborted_index(segment.base(), end.offset, target))
+                .and_then(|()| copy_aborted_index(&self.place, segment.base(), end.offset, target))
                 .map_err(|error| {
                     Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
                 })?;
         }
         self.copy_snapshot(target, first_base, end.offset)
             .map_err(|error| Error::io("copy the producers to", target, error).in_partition(self.partition()))?;
-        self.write_checkpoint_of_copy(target, (log_start, end_base, end))
+        self.write_checkpoint_of_copy(target, log_start, end_base, end)
             .map_err(|error| Error::io("write the checkpoint", target, error).in_partition(self.partition()))?;
         Ok(copied)
     }
@@ -174,7 +175,7 @@ impl Log {
     /// durable with the checkpoint, and a checksum tells whether the content has.
     fn copy_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
         let disk = &*self.place.disk;
-        let (newest, is_needed) = self.snapshot_of_copy(first_base, end);
+        let (newest, is_needed) = self.writer.lock().producers().snapshot_of_copy(first_base, end);
         if let Some(offset) = newest {
             let [from, to] = [&*self.place.dir, target].map(|dir| dir.join(snapshot_name(offset)));
             if copy_file(disk, &from, &to)? {
@@ -189,11 +190,11 @@ impl Log {
     }
 
     /// The last thing that is written, as for every log.
-    fn write_checkpoint_of_copy(&self, dir: &Path, (log_start, base, end): (Offset, Offset, End)) -> io::Result<()> {
+    fn write_checkpoint_of_copy(&self, dir: &Path, log_start: Offset, base: Offset, end: End) -> io::Result<()> {
         let checkpoint = Checkpoint {
             recovery_point: end.offset,
             log_start,
-            cleaner_offset: self.housekeeping.cleaning().offset().min(end.offset),
+            cleaner_offset: self.cleaning.offset().min(end.offset),
             gaps_below: self.gaps_below().min(end.offset),
             log_end: end.offset,
             active_base: base,
@@ -289,7 +290,7 @@ mod tests {
         }
         log.close().unwrap();
         let log = open(dir.path()); // nothing is mapped
-        let (view, recovery_point) = (log.view.load_full(), log.housekeeping.recovery_point());
+        let (view, recovery_point) = (log.view.load_full(), log.checkpointer.recovery_point());
         std::fs::write(segment_path(target.path(), 0, SegmentFile::Log), "of the first attempt").unwrap();
         log.delete_records(20, 0).unwrap();
         assert!(log.copy_view(&view, recovery_point, target.path()).unwrap_err().is_not_found());

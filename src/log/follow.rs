@@ -67,8 +67,8 @@ impl Log {
             return Err(Error::illegal_state("nobody follows the log").in_partition(&place.partition));
         };
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
-        let segments = (sealed, Arc::clone(view.active()));
-        let mut log = Log::new(place, segments, Start::of_an_empty_log()); // the rest is seen by each look
+        let active = Arc::clone(view.active());
+        let mut log = Log::new(place, sealed, active, Start::of_an_empty_log()); // the rest is seen by each look
         log.following = Some(Following { follower, known, identity }.into());
         log.fail(Error::illegal_state("the directory was opened for reading only"));
         log.refresh()?;

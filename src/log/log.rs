@@ -1,12 +1,13 @@
 //! The log of one partition in memory.
 
+use std::io;
 use std::path::Path;
 
-use super::clean::UnfinishedOffsets;
+use super::clean::Cleaning;
+use super::counts::LogCounts;
 use super::flush::group_commit::Syncing;
-use super::flush::seal::{Anchor, Seal};
+use super::flush::seal::{Anchor, Checkpointer, Seal};
 use super::follow::Following;
-use super::housekeeping::Housekeeping;
 use super::leader_epochs::LeaderEpochs;
 use super::lock_order::{Ordered, Place};
 use super::producer::aborted_txns::TransactionList;
@@ -14,14 +15,15 @@ use super::producer::manager::Producers;
 use super::producer::ongoing_txns::OpenTransactions;
 use super::reader_view::ReaderView;
 use super::recovery::unverified_tail::Inherited;
+use super::retention::delete_segments::Retention;
 use super::retention::usage::Usage;
 use super::view::View;
 use super::writer::Writer;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{End, Segment, SegmentPlace};
-use crate::sync::{Arc, ArcSwap, AtomicI64, AtomicU64, Mutex, OnceLock, Ordering};
-use crate::sys::{Disk, OpenFiles, Reserve};
+use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
+use crate::sys::{Disk, OpenFiles, Reserve, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
 /// The log of one partition: appended to by one caller at a time, read by any number without a lock.
@@ -36,7 +38,11 @@ pub(crate) struct Log {
     pub(super) writer: Ordered<Writer>,
     pub(super) view: ReaderView,
     pub(super) syncing: Syncing,
-    pub(super) housekeeping: Housekeeping,
+    pub(super) checkpointer: Checkpointer,
+    pub(super) retention: Retention,
+    pub(super) cleaning: Cleaning,
+    /// Held during a backup and while compaction replaces segments, because a backup accesses the segments by file name.
+    pub(super) copying: Ordered<()>,
     /// The epochs of the batches: appended ones get the latest.
     pub(super) epochs: LeaderEpochs,
     /// What a killed process had written and the device may not have.
@@ -46,11 +52,6 @@ pub(crate) struct Log {
     /// What is not committed, once a reader had to know.
     pub(super) transactions: TransactionList,
     pub(super) open_transactions: OpenTransactions,
-    /// End (exclusive) of what all share groups are done with, durably. Set by those who look after the groups; a stale value keeps
-    /// a segment for longer.
-    pub(super) shared_below: AtomicI64,
-    /// How often a share group has begun or was reset. A change invalidates what was concluded from the groups before it.
-    share_rewinds: AtomicU64,
     /// Why nothing more is appended. Set once, by damage, a failed sync, a torn write or a panic.
     pub(super) failure: OnceLock<Error>,
 }
@@ -115,22 +116,23 @@ pub(super) struct DamagedRange {
 
 impl Log {
     /// A log over `segments`, which recovery found whole and durable, but for what `start` names.
-    pub(super) fn new(place: LogPlace, (sealed, active): (Vec<Arc<Segment>>, Arc<Segment>), start: Start) -> Self {
+    pub(super) fn new(place: LogPlace, sealed: Vec<Arc<Segment>>, active: Arc<Segment>, start: Start) -> Self {
         let end = active.written();
         let failure = start.damaged.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
         Log {
             config: ArcSwap::from_pointee(place.config.clone()),
             writer: Ordered::new(Place::Writing, Writer::new(Arc::clone(&active), start.producers)),
-            view: ReaderView::new(View::new(sealed, active), (start.log_start, place.gaps_below), start.damaged),
+            view: ReaderView::new(View::new(sealed, active), start.log_start, place.gaps_below, start.damaged),
             syncing: Syncing::new(end.offset),
-            housekeeping: Housekeeping::new(start.cleaner_offset, start.recovery_point, start.anchor),
+            checkpointer: Checkpointer::new(start.recovery_point, start.anchor),
+            retention: Retention::new(),
+            cleaning: Cleaning::new(start.cleaner_offset),
+            copying: Ordered::new(Place::Copying, ()),
             inherited: Inherited::default(),
             epochs: start.epochs,
             following: None,
             transactions: TransactionList::default(),
             open_transactions: OpenTransactions::new(end.offset),
-            shared_below: AtomicI64::new(0),
-            share_rewinds: AtomicU64::new(0),
             failure,
             place,
         }
@@ -141,7 +143,7 @@ impl Log {
     pub(crate) fn without_files(mut place: LogPlace) -> Self {
         place.gaps_below = 0;
         let segment = Segment::open(place.segment(0), End { offset: 0, file_pos: 0 });
-        Log::new(place, (Vec::new(), Arc::new(segment)), Start::of_an_empty_log())
+        Log::new(place, Vec::new(), Arc::new(segment), Start::of_an_empty_log())
     }
 
     /// The partition whose log it is.
@@ -195,27 +197,6 @@ impl Log {
         self.view.load().segments().iter().map(|segment| u64::from(segment.written().file_pos)).sum()
     }
 
-    /// Records how far all share groups have durably finished: see `retention.share.hold`.
-    pub(crate) fn note_shared(&self, unfinished: &UnfinishedOffsets) {
-        if self.share_rewinds() == unfinished.rewinds {
-            self.shared_below.store(unfinished.start(), Ordering::SeqCst);
-        }
-        if self.share_rewinds() != unfinished.rewinds {
-            self.shared_below.store(0, Ordering::SeqCst); // the store above may have overwritten the group's start
-        }
-    }
-
-    /// A share group begins at `start`, or goes back there: what is behind it has to be kept from now on.
-    pub(crate) fn note_share_begins(&self, start: Offset) {
-        self.share_rewinds.fetch_add(1, Ordering::SeqCst);
-        self.shared_below.fetch_min(start, Ordering::SeqCst);
-    }
-
-    /// Returns how often [`note_share_begins`](Log::note_share_begins) was called.
-    pub(crate) fn share_rewinds(&self) -> u64 {
-        self.share_rewinds.load(Ordering::SeqCst)
-    }
-
     /// The error that keeps this log from being appended to, if there is one.
     pub(crate) fn check_failure(&self) -> Result<()> {
         self.failure.get().map_or(Ok(()), |error| Err(error.clone()))
@@ -233,12 +214,13 @@ impl Log {
 
     /// Lets no cleaning go on: whoever paces the one that is under way should not take long now.
     pub(crate) fn forbid_cleaning(&self) {
-        self.housekeeping.cleaning().forbid();
+        self.cleaning.forbid();
     }
 
     /// Makes everything durable, writes the index files and the checkpoint, and lets no append follow.
     pub(crate) fn close(&self) -> Result<()> {
-        self.housekeeping.end();
+        self.retention.close();
+        self.cleaning.stop();
         if !self.view.damaged().is_empty() || self.following.is_some() {
             return Ok(()); // nothing was changed
         }
@@ -246,7 +228,7 @@ impl Log {
             return Ok(());
         }
         self.sync_to(self.log_end())?;
-        self.seal(Seal::All)
+        self.checkpointer.seal(self, Seal::All)
     }
 
     /// Lets nothing follow that goes by the name of the directory or of a file in it, for `reason`: the directory is
@@ -254,14 +236,46 @@ impl Log {
     /// Those who hold slices go on reading them. Called once.
     pub(crate) fn abandon(&self, reason: Error, now: Timestamp) {
         self.refuse_appends(reason);
-        self.housekeeping.end();
+        self.retention.close();
+        self.cleaning.stop();
         self.writer.lock().close();
-        drop(self.housekeeping.begin_sealing());
+        drop(self.checkpointer.begin_sealing());
         self.writer.lock().let_go(); // Windows renames no directory in which a file is open
         for segment in self.view.load().segments() {
             self.place.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
         }
         self.place.usage.remove(self.size());
+    }
+
+    /// Whether nothing is appended any more, because the log was closed.
+    pub(super) fn is_closed(&self) -> bool {
+        self.writer.lock().is_closed()
+    }
+
+    /// Counts. Looks at every segment, takes no lock.
+    pub(crate) fn counts(&self) -> LogCounts {
+        let view = self.view.load();
+        let segments = view.segments();
+        LogCounts {
+            segments: segments.len(),
+            mapped: segments.iter().filter(|segment| segment.is_mapped()).count(),
+            bytes: segments.iter().map(|segment| u64::from(segment.written().file_pos)).sum(),
+            end: view.log_end(),
+            is_read_only: self.failure.get().is_some(),
+        }
+    }
+
+    /// What becomes of the log when a segment could not be synced.
+    pub(super) fn not_synced(&self, segment: &Segment, error: io::Error) -> Error {
+        if is_out_of_handles(&error) {
+            return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
+        }
+        self.fail(sync_failed(&segment.path(), error))
+    }
+
+    /// Whether a transaction that begins at `first` was written here, and did not come with the log from elsewhere.
+    pub(crate) fn is_written_here(&self, first: Offset) -> bool {
+        self.place.gaps_below <= first
     }
 }
 
@@ -285,7 +299,7 @@ impl LogPlace {
 }
 
 /// The error of a log whose file could not be synced: nothing is known about what the device holds of it.
-pub(super) fn sync_failed(file: &Path, error: std::io::Error) -> Error {
+pub(super) fn sync_failed(file: &Path, error: io::Error) -> Error {
     Error::storage(
         "a sync failed: what was not acknowledged may be lost and nothing more is accepted; close the broker and open \
          it again, which reads back what the device has",

@@ -34,10 +34,10 @@ mod backup;
 mod clean;
 mod counts;
 mod decode;
+mod entry_points;
 mod fetch;
 mod flush;
 mod follow;
-mod housekeeping;
 mod leader_epochs;
 mod lock_order;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]

@@ -22,7 +22,7 @@ pub(super) struct ReaderView {
 }
 
 impl ReaderView {
-    pub(super) fn new(view: View, (log_start, gaps_below): (Offset, Offset), damaged: Vec<DamagedRange>) -> Self {
+    pub(super) fn new(view: View, log_start: Offset, gaps_below: Offset, damaged: Vec<DamagedRange>) -> Self {
         ReaderView {
             segments: ArcSwap::from_pointee(view),
             log_start: AtomicI64::new(log_start),

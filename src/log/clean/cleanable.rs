@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::error::Result;
 use crate::log::fetch::read::Unreadable;
 use crate::log::log::Log;
+use crate::log::retention::delete_segments::largest_timestamp;
 use crate::log::view::View;
 use crate::segment::Segment;
 use crate::sync::Arc;
@@ -34,75 +35,73 @@ impl Cleanable {
     }
 }
 
-impl Log {
-    /// What may be cleaned at `now`; `None` for a log that is not compacted, or that nothing can be written to.
-    ///
-    /// Rule: Kafka's `LogCleanerManager.cleanableOffsets`.
-    ///
-    /// # Errors
-    ///
-    /// What the system refuses when a segment has to be opened for the times of its records.
-    pub(crate) fn cleanable(&self, now: Timestamp) -> Result<Option<Cleanable>> {
-        let is_writable = self.failure.get().is_none() && self.view.damaged().is_empty();
-        if !self.config().get_cleanup_policy().compacts() || !is_writable || self.housekeeping.cleaning().is_stopped() {
-            return Ok(None);
+/// What may be cleaned at `now`; `None` for a log that is not compacted, or that nothing can be written to.
+///
+/// Rule: Kafka's `LogCleanerManager.cleanableOffsets`.
+///
+/// # Errors
+///
+/// What the system refuses when a segment has to be opened for the times of its records.
+pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Cleanable>> {
+    let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
+    if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaning.is_stopped() {
+        return Ok(None);
+    }
+    let view = log.view.load_full();
+    let first_dirty = first_dirty_offset(log, &view);
+    let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
+    let mut oldest = Timestamp::MAX;
+    for (segment, next_base) in finished(log, &view) {
+        let bytes = u64::from(segment.written().file_pos);
+        if next_base <= first_dirty {
+            clean_bytes += bytes;
+            continue;
         }
-        let view = self.view.load_full();
-        let first_dirty = self.first_dirty(&view);
-        let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
-        let mut oldest = Timestamp::MAX;
-        for (segment, next_base) in self.finished(&view) {
-            let bytes = u64::from(segment.written().file_pos);
-            if next_base <= first_dirty {
-                clean_bytes += bytes;
-                continue;
-            }
-            if self.is_too_young(segment, now)? {
-                break;
-            }
-            (end, dirty_bytes) = (next_base, dirty_bytes + bytes);
-            if let Some(first) = self.first_timestamp(segment)? {
-                oldest = oldest.min(first);
-            }
+        if is_too_young(log, segment, now)? {
+            break;
         }
-        let lag_max = self.config().get_max_compaction_lag();
-        let is_overdue = dirty_bytes > 0 && oldest < now.saturating_sub(millis(lag_max));
-        Ok(Some(Cleanable { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
-    }
-
-    /// Where the last cleaning ended, if the log has that offset.
-    fn first_dirty(&self, view: &View) -> Offset {
-        let offset = self.housekeeping.cleaning().offset();
-        let log_start = self.log_start();
-        if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
-    }
-
-    /// The segments that no append, no crash and no end of a transaction changes any more, with the base of the next one each.
-    pub(super) fn finished<'a>(&self, view: &'a View) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> {
-        let stable = self.open_transactions.stable_below(view.high_watermark().1.offset);
-        let end = self.housekeeping.recovery_point().min(stable);
-        let next_bases = view.segments().iter().skip(1).map(|next| next.base());
-        view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
-    }
-
-    /// Whether it has records that `min.compaction.lag.ms` protects.
-    fn is_too_young(&self, segment: &Arc<Segment>, now: Timestamp) -> Result<bool> {
-        let lag_min = self.config().get_min_compaction_lag();
-        if lag_min.is_zero() {
-            return Ok(false);
+        (end, dirty_bytes) = (next_base, dirty_bytes + bytes);
+        if let Some(first) = first_timestamp(log, segment)? {
+            oldest = oldest.min(first);
         }
-        let now = self.place.usage.expiry_time(now);
-        Ok(now.saturating_sub(millis(lag_min)) < self.largest_timestamp(segment, now))
     }
+    let lag_max = log.config().get_max_compaction_lag();
+    let is_overdue = dirty_bytes > 0 && oldest < now.saturating_sub(millis(lag_max));
+    Ok(Some(Cleanable { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
+}
 
-    /// The time of the first batch, if `max.compaction.lag.ms` asks for it.
-    fn first_timestamp(&self, segment: &Arc<Segment>) -> Result<Option<Timestamp>> {
-        if millis(self.config().get_max_compaction_lag()) == Timestamp::MAX {
-            return Ok(None);
-        }
-        let refused = |error: io::Error| self.unreadable(segment, segment.base(), Unreadable::Io(error));
-        Ok(segment.reader().map_err(refused)?.first_timestamp(segment.written()))
+/// Where the last cleaning ended, if the log has that offset.
+fn first_dirty_offset(log: &Log, view: &View) -> Offset {
+    let offset = log.cleaning.offset();
+    let log_start = log.log_start();
+    if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
+}
+
+/// The segments that no append, no crash and no end of a transaction changes any more, with the base of the next one each.
+pub(super) fn finished<'a>(log: &Log, view: &'a View) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
+    let stable = log.open_transactions.stable_below(view.high_watermark().1.offset);
+    let end = log.checkpointer.recovery_point().min(stable);
+    let next_bases = view.segments().iter().skip(1).map(|next| next.base());
+    view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
+}
+
+/// Whether it has records that `min.compaction.lag.ms` protects.
+fn is_too_young(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<bool> {
+    let lag_min = log.config().get_min_compaction_lag();
+    if lag_min.is_zero() {
+        return Ok(false);
     }
+    let now = log.place.usage.expiry_time(now);
+    Ok(now.saturating_sub(millis(lag_min)) < largest_timestamp(segment, now))
+}
+
+/// The time of the first batch, if `max.compaction.lag.ms` asks for it.
+fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp>> {
+    if millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
+        return Ok(None);
+    }
+    let refused = |error: io::Error| log.unreadable(segment, segment.base(), Unreadable::Io(error));
+    Ok(segment.reader().map_err(refused)?.first_timestamp(segment.written()))
 }
 
 /// As a difference of timestamps.

@@ -3,8 +3,10 @@
 use std::io;
 use std::ops::ControlFlow;
 
+use super::cleanable::{cleanable, finished};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::fetch::read::Unreadable;
+use crate::log::lock_order::OrderedGuard;
 use crate::log::log::Log;
 use crate::record::{Batch, Malformed};
 use crate::segment::{Damage, ReadFailure, ScanOffsets, Segment, scan_until};
@@ -68,16 +70,26 @@ impl From<Malformed> for Halt {
     }
 }
 
-impl Log {
+/// Exclusive access to a log for one run of compaction, or for one removal of finished jobs.
+pub(in crate::log) struct Cleaner<'a> {
+    pub(super) log: &'a Log,
+    _busy: OrderedGuard<'a, ()>,
+}
+
+impl<'a> Cleaner<'a> {
+    /// Waits for a running cleaner to finish and takes the cleaning lock. Returns `None` if cleaning has been stopped.
+    pub(in crate::log) fn begin(log: &'a Log) -> Option<Self> {
+        log.cleaning.begin().map(|busy| Cleaner { log, _busy: busy })
+    }
+
     /// Cleans what may be cleaned at `now`, if there is anything, and looks for tombstones that are due in what is clean.
     ///
     /// # Errors
     ///
     /// `CorruptRecord` for a batch that is not what was written: nothing is written in its place, and as long as it is there
     /// the log is not cleaned. `UnsupportedCompression`; what the disk answers. The log stays what it is, in every case.
-    pub(crate) fn clean(&self, memory: CleaningMemory, now: Timestamp, pace: &Pace<'_>) -> Result<Cleaned> {
+    pub(in crate::log) fn clean(&self, memory: CleaningMemory, now: Timestamp, pace: &Pace<'_>) -> Result<Cleaned> {
         let mut cleaned = Cleaned::default();
-        let Some(_busy) = self.housekeeping.cleaning().begin() else { return Ok(cleaned) };
         match self.clean_into(&mut cleaned, memory, now, pace) {
             Ok(()) | Err(Halt::Over) => Ok(cleaned),
             Err(Halt::Failed(error)) => Err(error),
@@ -93,45 +105,46 @@ impl Log {
         pace: &Pace<'_>,
     ) -> std::result::Result<(), Halt> {
         self.finish_replacing()?;
-        self.seal_rolled()?;
-        let Some(cleanable) = self.cleanable(now)? else { return Ok(()) };
+        self.log.seal_rolled()?;
+        let Some(cleanable) = cleanable(self.log, now)? else { return Ok(()) };
         let survey = self.survey(&cleanable, memory, pace)?;
         cleaned.bytes_read += survey.bytes;
         self.allow_gaps_below(survey.end)?;
-        let view = self.view.load_full();
+        let view = self.log.view.load_full();
         let mut copying = self.begin_copying(survey, now)?;
-        let segments = self.finished(&view).take_while(|(segment, _)| segment.base() < copying.end());
+        let segments = finished(self.log, &view).take_while(|(segment, _)| segment.base() < copying.end());
         let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
         drop(view);
         while !segments.is_empty() {
             let count = self.clean_group(&segments, &mut copying, cleaned, pace)?;
             segments.drain(..count); // what is replaced can go
         }
-        self.transactions.forget_cleaned(copying.end());
+        self.log.transactions.forget_cleaned(copying.end());
         self.note_cleaned(copying.end())?;
         Ok(())
     }
 
     /// Whether the cleaning goes on after `bytes` more. Its end may be asked for while `pace` takes its time.
     pub(super) fn goes_on(&self, pace: &Pace<'_>, bytes: usize) -> bool {
-        !self.housekeeping.cleaning().is_stopped() && pace(bytes) && !self.housekeeping.cleaning().is_stopped()
+        !self.log.cleaning.is_stopped() && pace(bytes) && !self.log.cleaning.is_stopped()
     }
 
-    /// Opens the file of a finished segment for [`scan_for_cleaning`](Log::scan_for_cleaning).
+    /// Opens the file of a finished segment for [`scan_for_cleaning`](Cleaner::scan_for_cleaning).
     pub(super) fn open_for_cleaning(&self, segment: &Arc<Segment>) -> std::result::Result<Arc<dyn DiskFile>, Halt> {
-        self.place.disk.open(&segment.path(), OpenMode::Read).map_err(|error| self.not_read(segment, error))
+        self.log.place.disk.open(&segment.path(), OpenMode::Read).map_err(|error| self.not_read(segment, error))
     }
 
     /// Shows every batch of a finished segment to `visit`, with its position, until that breaks. Reads the file by system
     /// calls: a device that fails is an error, also where nobody has read for years.
     pub(super) fn scan_for_cleaning(
         &self,
-        (segment, file): (&Arc<Segment>, &dyn DiskFile),
+        segment: &Arc<Segment>,
+        file: &dyn DiskFile,
         pace: &Pace<'_>,
         mut visit: impl FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, Halt>,
     ) -> std::result::Result<(), Halt> {
         let end = segment.written().file_pos;
-        let offsets = ScanOffsets { base: segment.base(), from: segment.base(), gaps_below: self.gaps_below() };
+        let offsets = ScanOffsets { base: segment.base(), from: segment.base(), gaps_below: self.log.gaps_below() };
         let mut halt = None;
         let found = scan_until(file, (0, end), offsets, |file_pos, batch| {
             if !self.goes_on(pace, batch.size()) {
@@ -151,7 +164,7 @@ impl Log {
             }
             (None, Some(damage)) => {
                 let corrupt = Unreadable::Corrupt(found.next_offset, found.valid_end, damage.to_string());
-                Err(self.unreadable(segment, segment.base(), corrupt).into())
+                Err(self.log.unreadable(segment, segment.base(), corrupt).into())
             }
             (None, None) => Ok(()),
         }
@@ -176,7 +189,7 @@ impl Log {
                 reason: malformed.to_string(),
             },
         };
-        let error = Error::new(kind).in_partition(self.partition());
+        let error = Error::new(kind).in_partition(self.log.partition());
         match place {
             Some((segment, _)) => error.at_file(&segment.path()).at_file_pos(u64::from(file_pos)),
             None => error,
@@ -185,15 +198,15 @@ impl Log {
 
     /// What becomes of a failed read: the segment may have gone meanwhile.
     pub(super) fn not_read(&self, segment: &Arc<Segment>, error: io::Error) -> Halt {
-        let is_gone = !self.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
-        if is_gone { Halt::Over } else { self.unreadable(segment, segment.base(), Unreadable::Io(error)).into() }
+        let is_gone = !self.log.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
+        if is_gone { Halt::Over } else { self.log.unreadable(segment, segment.base(), Unreadable::Io(error)).into() }
     }
 
-    /// As [`not_read`](Log::not_read), where damage can be met as well.
+    /// As [`not_read`](Cleaner::not_read), where damage can be met as well.
     pub(super) fn not_found(&self, segment: &Arc<Segment>, failure: ReadFailure) -> Halt {
         match failure {
             ReadFailure::Io(error) => self.not_read(segment, error),
-            damage => self.unreadable(segment, segment.base(), Unreadable::of(damage, segment.base())).into(),
+            damage => self.log.unreadable(segment, segment.base(), Unreadable::of(damage, segment.base())).into(),
         }
     }
 }

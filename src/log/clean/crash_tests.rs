@@ -23,19 +23,20 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     a_hundred(&log);
     log.seal_rolled().unwrap();
     let view = log.view.load_full();
-    let of_three: Vec<_> = log.finished(&view).take(3).collect();
+    let of_three: Vec<_> = cleanable::finished(&log, &view).take(3).collect();
     let segments = of_three.iter().map(|(segment, _)| Arc::clone(segment)).collect();
     let group = swap::Group { segments, next_base: of_three[2].1 };
     drop(of_three);
     drop(view);
-    log.allow_gaps_below(group.next_base).unwrap();
+    let cleaner = Cleaner::begin(&log).unwrap();
+    cleaner.allow_gaps_below(group.next_base).unwrap();
     let of_group = |log: &Log| read(log).into_iter().filter(|row| row.0 < group.next_base).collect::<Vec<_>>();
     let old = of_group(&log);
     let mut replacements = Vec::new();
     for segment in &group.segments {
         let mut replacement = Replacement::create(log.new_segment_place(segment.base()), &log.place.reserve).unwrap();
-        let file = log.open_for_cleaning(segment).unwrap();
-        let copied = log.scan_for_cleaning((segment, &*file), &|_| true, |_, batch| {
+        let file = cleaner.open_for_cleaning(segment).unwrap();
+        let copied = cleaner.scan_for_cleaning(segment, &*file, &|_| true, |_, batch| {
             if batch.next_offset() == segment.written().offset || batch.base_offset() % 2 == 0 {
                 replacement.push(batch).unwrap();
             }
@@ -46,7 +47,8 @@ fn several_segments_take_the_place_of_a_group_at_once() {
         replacements.push(replacement);
     }
     let began = disk.operations();
-    log.replace(&group, replacements, DAY).unwrap();
+    cleaner.replace(&group, replacements, DAY).unwrap();
+    drop(cleaner);
     let new = of_group(&log);
     assert!(new.len() < old.len());
     let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());

@@ -6,13 +6,12 @@ use std::ops::ControlFlow;
 use foldhash::fast::RandomState;
 
 use super::cleanable::millis;
-use super::cleaner::{Cleaned, Halt, Pace};
+use super::cleaner::{Cleaned, Cleaner, Halt, Pace};
 use super::finished_jobs::UnfinishedOffsets;
 use super::key_scan::Survey;
 use super::offset_map::OffsetMap;
 use super::output::Output;
 use super::swap::Group;
-use crate::log::log::Log;
 use crate::log::producer::aborted_txns::{Fate, read_marker};
 use crate::log::producer::manager::LastOfProducer;
 use crate::record::{Batch, BatchHeader, ControlType, Record, Thinned, Thinner, Thinning};
@@ -138,11 +137,11 @@ impl Copying {
     }
 }
 
-impl Log {
+impl Cleaner<'_> {
     pub(super) fn begin_copying(&self, survey: Survey, now: Timestamp) -> Result<Copying, Halt> {
         let survivors = survey.last.offsets();
-        let horizon = now.saturating_add(millis(self.config().get_delete_retention()));
-        let producers = self.last_of_producers(now)?;
+        let horizon = now.saturating_add(millis(self.log.config().get_delete_retention()));
+        let producers = self.log.writer.lock().producers().last_of_producers(self.log, now)?;
         let (in_transaction, thinner) = (HashSet::default(), Thinner::default());
         Ok(Copying {
             survey,
@@ -151,7 +150,7 @@ impl Log {
             passed: 0,
             number: 0,
             now,
-            expiry_time: self.place.usage.expiry_time(now),
+            expiry_time: self.log.place.usage.expiry_time(now),
             horizon,
             producers,
             in_transaction,
@@ -195,7 +194,7 @@ impl Log {
                 let expected = copying.expected_bytes(segment, *next_base) + copying.expected_bytes(next, *end);
                 let has_batches = next.written().file_pos > 0; // the last one says where the group ends
                 has_batches
-                    && output.len() + expected <= u64::from(self.segment_bytes())
+                    && output.len() + expected <= u64::from(self.log.segment_bytes())
                     && end - 1 - first.base() <= Offset::from(i32::MAX)
             });
             self.clean_segment(segment, next.is_none(), copying, &mut output, cleaned, pace)?;
@@ -234,7 +233,7 @@ impl Log {
         let (end, file) = (segment.written().file_pos, self.open_for_cleaning(segment)?);
         let is_cold = file.is_cold();
         output.is_cold &= is_cold;
-        self.scan_for_cleaning((segment, &*file), pace, |file_pos, batch| {
+        self.scan_for_cleaning(segment, &*file, pace, |file_pos, batch| {
             cleaned.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
             self.copy(Placed { file_pos, batch, is_last }, copying, output, cleaned)?;
@@ -261,7 +260,7 @@ impl Log {
         let reader = segment.reader().map_err(|error| self.not_read(segment, error))?;
         let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
         while let Some(header) = headers.at(file_pos).map_err(|failure| self.not_found(segment, failure))? {
-            if !follows(header, expected, self.gaps_below()) {
+            if !follows(header, expected, self.log.gaps_below()) {
                 return Err(self.at(segment, file_pos, bad_offsets(header).into()));
             }
             expected = header.next_offset();
@@ -300,7 +299,7 @@ impl Log {
     ) -> Result<(), Halt> {
         let mut numbers = copying.number..;
         copying.number = copying.number.saturating_add(batch.record_count().unsigned_abs());
-        let fate = if batch.is_control() { Fate::Counts } else { self.fate(batch)? };
+        let fate = if batch.is_control() { Fate::Counts } else { self.log.transactions.fate(self.log, batch)? };
         // Aborted records go wherever they are: what is written anew has no index of aborted transactions.
         if fate == Fate::Undecided || (fate == Fate::Counts && copying.end() <= batch.base_offset()) {
             return output.keep(file_pos, batch);

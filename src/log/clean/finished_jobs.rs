@@ -7,12 +7,14 @@
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
-use super::cleaner::{Cleaned, Halt};
+use super::cleanable::finished;
+use super::cleaner::{Cleaned, Cleaner, Halt};
 use super::filter::Copying;
 use super::output::Output;
 use super::swap::Group;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
+use crate::log::retention::delete_segments::is_too_old_to_keep;
 use crate::record::{Batch, BatchHeader, Inflater};
 use crate::segment::{Replacement, Segment};
 use crate::sync::Arc;
@@ -119,40 +121,39 @@ impl Rewrite {
     }
 }
 
-impl Log {
-    /// Rewrites segments without their finished records, as far as `retention.ms` or `retention.bytes` lets those go.
-    /// Returns the bytes by which the log has shrunk.
-    ///
-    /// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
-    /// removing the latest record of a key would revive an older one.
-    ///
-    /// # Errors
-    ///
-    /// The first corrupt batch or I/O error. Other segments are still rewritten.
-    pub(crate) fn remove_finished(
-        &self,
-        unfinished: &UnfinishedOffsets,
-        urgency: Urgency,
-        now: Timestamp,
-    ) -> Result<u64> {
-        let is_writable = self.failure.get().is_none() && self.view.damaged().is_empty();
-        let offsets = self.log_start()..self.log_end();
-        let has_finished = unfinished.count(offsets.clone()) < offsets.end - offsets.start;
-        if !self.is_queue() || self.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
-            return Ok(0);
-        }
-        let Some(_busy) = self.housekeeping.cleaning().begin() else { return Ok(0) };
-        let mut removal = Removal { log: self, unfinished, urgency, now, freed: 0, failure: None };
-        if let Err(halt) = removal.run() {
-            removal.note(halt);
-        }
-        removal.failure.map_or(Ok(removal.freed), Err)
+/// Rewrites segments without their finished records, as far as `retention.ms` or `retention.bytes` lets those go.
+/// Returns the bytes by which the log has shrunk.
+///
+/// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
+/// removing the latest record of a key would revive an older one.
+///
+/// # Errors
+///
+/// The first corrupt batch or I/O error. Other segments are still rewritten.
+pub(in crate::log) fn remove_finished(
+    log: &Log,
+    unfinished: &UnfinishedOffsets,
+    urgency: Urgency,
+    now: Timestamp,
+) -> Result<u64> {
+    let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
+    let offsets = log.log_start()..log.log_end();
+    let has_finished = unfinished.count(offsets.clone()) < offsets.end - offsets.start;
+    if !log.is_queue() || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+        return Ok(0);
     }
+    let Some(cleaner) = Cleaner::begin(log) else { return Ok(0) };
+    let mut removal = Removal { log, cleaner: &cleaner, unfinished, urgency, now, freed: 0, failure: None };
+    if let Err(halt) = removal.run() {
+        removal.note(halt);
+    }
+    removal.failure.map_or(Ok(removal.freed), Err)
 }
 
 /// One call of [`Log::remove_finished`].
 struct Removal<'a> {
     log: &'a Log,
+    cleaner: &'a Cleaner<'a>,
     unfinished: &'a UnfinishedOffsets,
     urgency: Urgency,
     now: Timestamp,
@@ -181,9 +182,9 @@ impl Removal<'_> {
         let Some(end) = plain.iter().chain(&transactional).map(|rewrite| rewrite.group.next_base).max() else {
             return Ok(());
         };
-        log.finish_replacing()?;
-        log.allow_gaps_below(end)?;
-        let mut copying = log.begin_removing_finished(self.unfinished, end, self.now)?;
+        self.cleaner.finish_replacing()?;
+        self.cleaner.allow_gaps_below(end)?;
+        let mut copying = self.cleaner.begin_removing_finished(self.unfinished, end, self.now)?;
         for rewrite in plain {
             if let Err(halt) = self.rewrite(&rewrite.group, &mut copying) {
                 self.note(halt);
@@ -216,7 +217,7 @@ impl Removal<'_> {
         let last_unfinished = self.unfinished.ranges.last().map_or(0, |range| range.start);
         let (mut rewrites, mut excess) = (Vec::<Rewrite>::new(), self.excess_bytes());
         let (mut can_merge, mut skipped_from) = (false, Offset::MAX);
-        for (segment, next_base) in log.finished(&view).take_while(|(segment, _)| segment.base() < last_unfinished) {
+        for (segment, next_base) in finished(log, &view).take_while(|(segment, _)| segment.base() < last_unfinished) {
             let Some(estimate) = self.estimate(segment) else {
                 skipped_from = skipped_from.min(segment.base());
                 continue;
@@ -243,7 +244,7 @@ impl Removal<'_> {
             can_merge = is_selected;
         }
         let bases: Vec<_> = view.segments().iter().map(|segment| segment.base()).collect();
-        log.housekeeping.cleaning().estimates().retain(|base, _| bases.binary_search(base).is_ok());
+        log.cleaning.estimates().retain(|base, _| bases.binary_search(base).is_ok());
 
         let (mut transactional, mut plain): (Vec<_>, Vec<_>) =
             rewrites.into_iter().partition(|rewrite| rewrite.estimate.has_transactions);
@@ -262,14 +263,14 @@ impl Removal<'_> {
 
     /// Returns whether the retention settings let the finished records of a segment go.
     fn is_expired(&self, segment: &Arc<Segment>, estimate: Estimate, excess: u64) -> bool {
-        (0 < excess && estimate.freed <= excess) || self.log.is_too_old_to_keep(segment, self.now)
+        (0 < excess && estimate.freed <= excess) || is_too_old_to_keep(self.log, segment, self.now)
     }
 
     /// Returns the estimate for a segment, or `None` if it cannot be read.
     fn estimate(&mut self, segment: &Arc<Segment>) -> Option<Estimate> {
         let end = segment.written();
         let version = (end.file_pos, self.unfinished.count(segment.base()..end.offset));
-        let cleaning = self.log.housekeeping.cleaning();
+        let cleaning = &self.log.cleaning;
         if let Some((_, estimate)) = cleaning.estimates().get(&segment.base()).filter(|(known, _)| *known == version) {
             return Some(*estimate);
         }
@@ -280,11 +281,10 @@ impl Removal<'_> {
 
     /// Walks the batch headers of a segment. Only batches that are partly finished are read.
     fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<Estimate, Halt> {
-        let log = self.log;
-        let reader = segment.reader().map_err(|error| log.not_read(segment, error))?;
+        let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
         let (mut headers, mut file_pos) = (reader.headers(segment.written()), 0);
         let (mut estimate, mut inflater) = (Estimate::default(), Inflater::default());
-        while let Some(header) = headers.at(file_pos).map_err(|failure| log.not_found(segment, failure))? {
+        while let Some(header) = headers.at(file_pos).map_err(|failure| self.cleaner.not_found(segment, failure))? {
             let size = header.size() as u64;
             let unfinished = self.unfinished.count(header.base_offset()..header.next_offset());
             let is_whole = Offset::from(header.record_count()) <= unfinished;
@@ -293,8 +293,9 @@ impl Removal<'_> {
             } else if unfinished == 0 {
                 0
             } else {
-                let bytes = reader.batch_bytes(file_pos, header).map_err(|error| log.not_read(segment, error))?;
-                self.kept_of(&bytes, header, &mut inflater).map_err(|halt| log.at(segment, file_pos, halt))?
+                let bytes =
+                    reader.batch_bytes(file_pos, header).map_err(|error| self.cleaner.not_read(segment, error))?;
+                self.kept_of(&bytes, header, &mut inflater).map_err(|halt| self.cleaner.at(segment, file_pos, halt))?
             };
             estimate.kept += kept;
             estimate.freed += size - kept;
@@ -326,13 +327,13 @@ impl Removal<'_> {
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
         // A group that begins or is reset meanwhile needs records that count as finished here.
         let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
-        let mut output = Output::new(log, first, &is_current);
+        let mut output = Output::new(self.cleaner, first, &is_current);
         for segment in &group.segments {
             if !Arc::ptr_eq(segment, first) {
                 output.skip()?; // only a single segment can stay as it is
             }
             let is_last = Arc::ptr_eq(segment, last);
-            log.clean_segment(segment, is_last, copying, &mut output, &mut Cleaned::default(), &is_current)?;
+            self.cleaner.clean_segment(segment, is_last, copying, &mut output, &mut Cleaned::default(), &is_current)?;
         }
         let replacements = output.finish(last)?;
         if replacements.is_empty() {
@@ -342,7 +343,7 @@ impl Removal<'_> {
             replacements.into_iter().for_each(Replacement::discard);
             return Err(Halt::Over);
         }
-        let (before, after) = log.replace(group, replacements, self.now)?;
+        let (before, after) = self.cleaner.replace(group, replacements, self.now)?;
         self.freed += before.saturating_sub(after);
         Ok(())
     }

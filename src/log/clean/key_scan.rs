@@ -2,11 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use super::cleanable::Cleanable;
-use super::cleaner::{CleaningMemory, Halt, Pace};
+use super::cleanable::{Cleanable, finished};
+use super::cleaner::{Cleaner, CleaningMemory, Halt, Pace};
 use super::offset_map::{Full, OffsetMap};
 use super::spilled_keys::{SpilledKeys, Superseded};
-use crate::log::log::Log;
 use crate::log::producer::aborted_txns::Fate;
 use crate::record::{Batch, Inflater, Record};
 use crate::segment::{CLEANED, SegmentFile, with_suffix};
@@ -26,7 +25,7 @@ pub(super) struct Survey {
     pub(super) superseded: Option<Superseded>,
 }
 
-impl Log {
+impl Cleaner<'_> {
     /// Reads the dirty part, as far as the memory goes: one key at least.
     ///
     /// Rule: Kafka's `Cleaner.buildOffsetMap`. Differently from Kafka, keys go to a file when that is full: otherwise a
@@ -55,10 +54,12 @@ impl Log {
         let last = OffsetMap::new(first_dirty, memory.bytes, memory.load_factor);
         let mut survey = Survey { last, first_dirty, end, bytes: 0, superseded: None };
         let mut inflater = Inflater::default();
-        let view = self.view.load_full();
-        for (segment, _) in self.finished(&view).filter(|(segment, next)| first_dirty < *next && segment.base() < end) {
+        let view = self.log.view.load_full();
+        for (segment, _) in
+            finished(self.log, &view).filter(|(segment, next)| first_dirty < *next && segment.base() < end)
+        {
             let (mut full, file) = (None, self.open_for_cleaning(segment)?);
-            self.scan_for_cleaning((segment, &*file), pace, |_, batch| {
+            self.scan_for_cleaning(segment, &*file, pace, |_, batch| {
                 survey.bytes += batch.size() as u64;
                 if batch.last_offset() < first_dirty {
                     return Ok(ControlFlow::Continue(()));
@@ -87,18 +88,18 @@ impl Log {
         memory: CleaningMemory,
         pace: &Pace<'_>,
     ) -> Result<Option<Survey>, Halt> {
-        let view = self.view.load_full();
+        let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
         // The name of a replacement, of which there is none yet: whatever a crash leaves goes with the next open.
-        let path = with_suffix(&self.place.segment(first.base()).path(SegmentFile::Log), CLEANED);
-        let Ok(mut keys) = SpilledKeys::create(&*self.place.disk, &path, memory) else { return Ok(None) };
+        let path = with_suffix(&self.log.place.segment(first.base()).path(SegmentFile::Log), CLEANED);
+        let Ok(mut keys) = SpilledKeys::create(&*self.log.place.disk, &path, memory) else { return Ok(None) };
         let (mut end, mut bytes, mut inflater) = (cleanable.end, 0, Inflater::default());
         let mut written = Ok(());
-        for (segment, _) in self.finished(&view).take_while(|(segment, _)| segment.base() < cleanable.end) {
+        for (segment, _) in finished(self.log, &view).take_while(|(segment, _)| segment.base() < cleanable.end) {
             let file = self.open_for_cleaning(segment)?;
             let is_cold = file.is_cold();
             keys.begin_segment(segment.base());
-            self.scan_for_cleaning((segment, &*file), pace, |_, batch| {
+            self.scan_for_cleaning(segment, &*file, pace, |_, batch| {
                 bytes += batch.size() as u64;
                 let Some(first) = keys.number(batch.record_count()) else {
                     end = batch.base_offset();
@@ -130,7 +131,9 @@ impl Log {
         inflater: &mut Inflater,
         visit: impl FnMut(&Record<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, Halt> {
-        let counts = !batch.is_control() && batch.record_count() > 0 && self.fate(batch)? == Fate::Counts;
+        let counts = !batch.is_control()
+            && batch.record_count() > 0
+            && self.log.transactions.fate(self.log, batch)? == Fate::Counts;
         if !counts {
             return Ok(ControlFlow::Continue(()));
         }

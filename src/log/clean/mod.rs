@@ -47,6 +47,10 @@ mod swap;
 mod tests;
 
 pub(crate) use cleanable::Cleanable;
+pub(super) use cleanable::cleanable;
+pub(super) use cleaner::Cleaner;
 pub(crate) use cleaner::{Cleaned, CleaningMemory, Pace};
+pub(super) use finished_jobs::remove_finished;
 pub(crate) use finished_jobs::{UnfinishedOffsets, Urgency};
 pub(super) use state::Cleaning;
+pub(super) use swap::finish_names;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::cleaner::{Halt, Pace};
+use super::cleaner::{Cleaner, Halt, Pace};
 use crate::log::log::Log;
 use crate::record::Batch;
 use crate::segment::{Replacement, Segment, SegmentFile};
@@ -11,7 +11,7 @@ use crate::types::{FilePos, Offset};
 
 /// The segments that take the place of a group: one, unless it would become too large.
 pub(super) struct Output<'a> {
-    log: &'a Log,
+    cleaner: &'a Cleaner<'a>,
     pace: &'a Pace<'a>,
     /// The first segment of the group.
     first: &'a Arc<Segment>,
@@ -26,8 +26,8 @@ pub(super) struct Output<'a> {
 
 impl<'a> Output<'a> {
     /// For a group that begins with `first`.
-    pub(super) fn new(log: &'a Log, first: &'a Arc<Segment>, pace: &'a Pace<'a>) -> Self {
-        Output { log, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new(), end: first.base() }
+    pub(super) fn new(cleaner: &'a Cleaner<'a>, first: &'a Arc<Segment>, pace: &'a Pace<'a>) -> Self {
+        Output { cleaner, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new(), end: first.base() }
     }
 
     /// Bytes that stay so far.
@@ -60,25 +60,30 @@ impl<'a> Output<'a> {
         if !self.replacements.last().is_some_and(has_room) {
             // Each one begins where the previous one ends: recovery takes a replacement that leaves a gap for a stale one.
             let base = self.end;
-            let replacement = Replacement::create(self.log.new_segment_place(base), &self.log.place.reserve);
+            let replacement =
+                Replacement::create(self.cleaner.log.new_segment_place(base), &self.cleaner.log.place.reserve);
             self.replacements.push(replacement.map_err(|error| self.not_written(base, error))?);
         }
         let Some(replacement) = self.replacements.last_mut() else { return Ok(()) };
         let base = replacement.base();
         replacement.push(batch).map_err(|error| self.not_written(base, error))?;
         self.end = batch.next_offset();
-        if self.log.goes_on(self.pace, batch.size()) { Ok(()) } else { Err(Halt::Over) }
+        if self.cleaner.goes_on(self.pace, batch.size()) { Ok(()) } else { Err(Halt::Over) }
     }
 
     /// Copies the beginning of the one segment, which has been checked.
     fn write_unchanged(&mut self, end: FilePos) -> Result<(), Halt> {
         let segment = self.first;
-        let reader = segment.reader().map_err(|error| self.log.not_read(segment, error))?;
+        let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
         let (mut headers, mut at) = (reader.headers(segment.written()), 0);
         while at < end {
-            let Some(header) = headers.at(at).map_err(|failure| self.log.not_found(segment, failure))? else { break };
-            let bytes = reader.batch_bytes(at, header).map_err(|error| self.log.not_read(segment, error))?;
-            if let Some(batch) = Batch::first(&bytes).map_err(|malformed| self.log.at(segment, at, malformed.into()))? {
+            let Some(header) = headers.at(at).map_err(|failure| self.cleaner.not_found(segment, failure))? else {
+                break;
+            };
+            let bytes = reader.batch_bytes(at, header).map_err(|error| self.cleaner.not_read(segment, error))?;
+            if let Some(batch) =
+                Batch::first(&bytes).map_err(|malformed| self.cleaner.at(segment, at, malformed.into()))?
+            {
                 self.write(&batch)?;
             }
             at += header.size() as FilePos;
@@ -92,13 +97,13 @@ impl<'a> Output<'a> {
         for replacement in &mut self.replacements {
             let base = replacement.base();
             let finished = replacement.finish(modified, self.is_cold);
-            finished.map_err(|error| not_written(self.log, base, error))?;
+            finished.map_err(|error| not_written(self.cleaner.log, base, error))?;
         }
         Ok(std::mem::take(&mut self.replacements))
     }
 
     fn not_written(&self, base: Offset, error: io::Error) -> Halt {
-        not_written(self.log, base, error)
+        not_written(self.cleaner.log, base, error)
     }
 }
 

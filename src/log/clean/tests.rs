@@ -123,7 +123,7 @@ fn the_last_value_of_every_key_stays_in_its_place() {
     for left_by in [LeftBy::Crash, LeftBy::Close] {
         let (log, recovery) = Log::open(place(dir.path(), Arc::new(RealDisk::default()), config()), left_by).unwrap();
         assert!(recovery.cut.is_none() && recovery.damage.is_none(), "{recovery:?}");
-        assert_eq!((read(&log), log.housekeeping.cleaning().offset()), (expected.clone(), active));
+        assert_eq!((read(&log), log.cleaning.offset()), (expected.clone(), active));
         log.close().unwrap();
     }
 }
@@ -186,9 +186,9 @@ fn with_little_memory_it_takes_several_cleanings() {
     let little = CleaningMemory { bytes: 300, load_factor: 0.9 };
     let mut count = 0;
     while log.cleanable(DAY).unwrap().unwrap().dirty_bytes > 0 {
-        let before = log.housekeeping.cleaning().offset();
+        let before = log.cleaning.offset();
         log.clean(little, DAY, &|_| true).unwrap();
-        assert!(before < log.housekeeping.cleaning().offset());
+        assert!(before < log.cleaning.offset());
         assert_eq!(read(&log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>(), expected);
         count += 1;
     }
@@ -385,7 +385,8 @@ fn what_is_not_in_the_cache_is_not_afterwards() {
     drop(log);
     let place = place(dir.path(), Arc::new(RealDisk::default()), config);
     let log = Log::open(place, LeftBy::Close).unwrap().0; // which has nothing of it in a map
-    let file = |number: usize| log.open_for_cleaning(&log.view.load().segments()[number]).unwrap();
+    let file =
+        |number: usize| Cleaner::begin(&log).unwrap().open_for_cleaning(&log.view.load().segments()[number]).unwrap();
     for number in [0, 2] {
         file(number).sync(SyncPoint::Commit).unwrap(); // what waits to be written stays
         file(number).drop_cache().unwrap();
@@ -453,7 +454,7 @@ fn who_ends_the_log_ends_the_cleaning() {
             let cleaner = scope.spawn(move || {
                 log.clean(MEMORY, DAY, &|_| {
                     let _ = sender.send(());
-                    while !log.housekeeping.cleaning().is_stopped() {
+                    while !log.cleaning.is_stopped() {
                         std::thread::yield_now();
                     }
                     true
@@ -482,7 +483,7 @@ fn who_cleans_can_end_the_log() {
     let log = open(dir.path(), config());
     let all = a_hundred(&log);
     let cleaned = log.clean(MEMORY, DAY, &|_| log.close().is_ok()).unwrap();
-    assert_eq!((cleaned.records_removed, log.housekeeping.cleaning().is_stopped()), (0, true));
+    assert_eq!((cleaned.records_removed, log.cleaning.is_stopped()), (0, true));
     assert_eq!(read(&open(dir.path(), config())), all);
 }
 

@@ -136,10 +136,11 @@ impl<'a> BatchCheck<'a> {
     pub(in crate::log) fn check(
         &self,
         batch: &Batch<'_>,
-        behind: (&[u8], usize),
+        rest: &[u8],
+        next: usize,
         is_enough: bool,
     ) -> Result<Shown, Unreadable> {
-        if self.reaches_too_far(batch, behind) {
+        if self.reaches_too_far(batch, rest, next) {
             return Err(bad_offsets(batch).into());
         }
         let follows = self.expected.is_none_or(|expected| follows(batch, expected, self.fetched.gaps_below()));
@@ -175,7 +176,7 @@ impl<'a> BatchCheck<'a> {
     /// Whether a batch says that it ends behind what can be seen; or, where there may be gaps, behind the beginning of what
     /// follows: no checksum covers its base offset, so it may lie where a gap seems to be, and who goes on where it says that
     /// it ends passes over records. Where there are no gaps the batch before tells its base.
-    fn reaches_too_far(&self, batch: &Batch<'_>, (rest, next): (&[u8], usize)) -> bool {
+    fn reaches_too_far(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
             return true;

@@ -67,8 +67,8 @@ impl RecordQueue {
     /// Has `count` records ready, as far as there are so many.
     fn check(&mut self, count: usize) -> Result<()> {
         if self.ready.len() < count {
-            let from = (self.unchecked, self.ready.next_offset());
-            self.unchecked = Decode::new(&self.fetched, self.check_crcs, from).add_to(&mut self.ready, count)?;
+            let decode = Decode::new(&self.fetched, self.check_crcs, self.unchecked, self.ready.next_offset());
+            self.unchecked = decode.add_to(&mut self.ready, count)?;
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(in crate::log) struct Decode<'a> {
 
 impl<'a> Decode<'a> {
     /// Goes on at `at`, where a batch with `next_offset` or a later one begins, or is to be gone on with.
-    pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool, (at, next_offset): (Place, Offset)) -> Self {
+    pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool, at: Place, next_offset: Offset) -> Self {
         let mut check = BatchCheck::new(fetched, check_crcs);
         let is_first = at == Place::default();
         if !is_first && !at.is_within {
@@ -64,7 +64,7 @@ impl<'a> Decode<'a> {
     /// Checks the next batch and adds its records. Returns whether there was one.
     fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, Unreadable> {
         let Some((batch, behind)) = self.check.batch_at(&mut self.at)? else { return Ok(false) };
-        let area = match self.check.check(&batch, (behind, self.at.slice + 1), false)? {
+        let area = match self.check.check(&batch, behind, self.at.slice + 1, false)? {
             Shown::Nothing => None,
             Shown::Plain => Some(batch.records_bytes()),
             Shown::Compressed(_) if records.has_inflated() => return Err(Unreadable::Full),

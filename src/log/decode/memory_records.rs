@@ -65,7 +65,8 @@ impl ReceivedRecords {
         &mut self,
         offset: Offset,
         timestamp: Timestamp,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) {
         let delta = i32::try_from(offset - self.base).unwrap_or(i32::MAX);

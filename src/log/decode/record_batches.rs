@@ -212,7 +212,7 @@ impl<'a> RecordBatches<'a> {
         let found = self.check.batch_at(&mut self.at).map_err(|malformed| self.error(malformed.into()))?;
         let Some((batch, behind)) = found else { return Ok(None) };
         self.part = self.check.known_part(&batch);
-        let checked = self.check.check(&batch, (behind, self.at.slice + 1), self.part.is_some());
+        let checked = self.check.check(&batch, behind, self.at.slice + 1, self.part.is_some());
         let shown = checked.map_err(|unreadable| self.error(unreadable))?;
         if let Shown::Compressed(compression) = shown {
             let inflater = self.inflater.get_or_insert_with(take_inflater);

@@ -68,7 +68,7 @@ impl Log {
                 continue;
             }
             let end = if segment.base() == end_base { end } else { segment.visible() };
-            let found = self.find_in(segment, (timestamp, log_start), end)?;
+            let found = self.find_in(segment, timestamp, log_start, end)?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -90,7 +90,7 @@ impl Log {
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
             let Some((largest, _)) = largest.filter(|(largest, _)| known < *largest) else { continue };
             // What carries it may lie below the log start, or be newer than `end`: then the others are looked at.
-            let found = match self.find_in(segment, (largest, log_start), end)? {
+            let found = match self.find_in(segment, largest, log_start, end)? {
                 None => self.largest_in(segment, log_start, end)?,
                 found => found,
             };
@@ -105,7 +105,8 @@ impl Log {
     fn find_in(
         &self,
         segment: &Arc<Segment>,
-        (timestamp, log_start): (Timestamp, Offset),
+        timestamp: Timestamp,
+        log_start: Offset,
         end: End,
     ) -> Result<Option<TimestampOffset>> {
         self.walk(

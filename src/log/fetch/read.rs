@@ -1,10 +1,12 @@
 //! Fetching: whole batches, as slices of the mapped segments, or as copies where nothing is mapped.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::slice::{Pieces, Slice, SliceOf};
+use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::decode::batch_check::Place;
 use crate::log::decode::decoder::Decode;
@@ -12,7 +14,7 @@ use crate::log::decode::records::Records;
 use crate::log::log::Log;
 use crate::log::producer::aborted_txns::Transactions;
 use crate::log::view::View;
-use crate::record::{Batch, HEADER_LEN};
+use crate::record::{Batch, Batches, HEADER_LEN};
 use crate::segment::{End, ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, TopicPartition};
@@ -148,7 +150,7 @@ impl Fetched {
     pub fn decode(&self, check_crcs: bool) -> Result<Records> {
         let next_offset = if self.is_empty() { self.next_offset } else { self.offset };
         let mut records = Records::empty(self.partition.clone(), next_offset);
-        Decode::new(self, check_crcs, (Place::default(), next_offset)).add_to(&mut records, usize::MAX)?;
+        Decode::new(self, check_crcs, Place::default(), next_offset).add_to(&mut records, usize::MAX)?;
         Ok(records)
     }
 
@@ -199,6 +201,9 @@ impl Fetched {
     }
 }
 
+/// Bytes per read when the records of an open transaction are checked.
+const SCAN_BYTES: usize = 1 << 20;
+
 impl Log {
     /// Reads whole batches from `offset` on, within `budget`. Takes no lock, and makes no system call but for opening a segment
     /// that is not open, and for reading where nothing is mapped. An offset between high watermark and log end gives nothing.
@@ -213,7 +218,7 @@ impl Log {
     }
 
     /// Calls `fetch` with the segments of the log, and again where others are needed.
-    pub(in crate::log) fn fetch_by(&self, fetch: impl Fn(&View) -> Result<Option<Fetched>>) -> Result<Fetched> {
+    fn fetch_by(&self, fetch: impl Fn(&View) -> Result<Option<Fetched>>) -> Result<Fetched> {
         self.refresh()?;
         loop {
             let view = self.view.load();
@@ -238,7 +243,7 @@ impl Log {
         Arc::ptr_eq(&self.view.load(), view)
     }
 
-    pub(in crate::log) fn fetch_in(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
+    fn fetch_in(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
         let (end_base, end) = view.high_watermark();
         let end_offset = end.offset;
         let log_start = self.log_start();
@@ -402,6 +407,88 @@ impl Log {
             }
         };
         error.in_partition(self.partition())
+    }
+
+    /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
+    pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
+        let budget = FetchBudget { bytes_max: SCAN_BYTES, at_least_one: true, crosses_segments: true };
+        let mut offset = offsets.start;
+        while offset < offsets.end {
+            let fetched = self.fetch(offset, budget)?;
+            if fetched.next_offset() <= offset {
+                break;
+            }
+            for batch in fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes())) {
+                let (_, batch) = batch.map_err(|(_, malformed)| {
+                    Error::new(ErrorKind::CorruptRecord { offset, reason: malformed.to_string() })
+                        .in_partition(self.partition())
+                })?;
+                if batch.base_offset() < offsets.end {
+                    visit(&batch);
+                }
+            }
+            offset = fetched.next_offset();
+        }
+        Ok(())
+    }
+
+    /// As [`fetch`](Log::fetch); with `ReadCommitted` it ends at the last stable offset, and what was fetched decodes to committed
+    /// records only. The first fetch that meets a transactional batch walks the whole log, and others that do wait for it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`fetch`](Log::fetch), and what the system refuses when it has to open the other segments.
+    pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
+        match level {
+            IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
+            IsolationLevel::ReadCommitted => self.fetch_by(|view| self.fetch_stable(view, offset, budget)),
+        }
+    }
+
+    /// What is committed by now, also behind transactions that go on: for those who read a log once, for its state.
+    pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
+        let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
+        self.fetch_by(|view| self.isolate(self.fetch_in(view, offset, budget)?, view))
+    }
+
+    /// End (exclusive) of what readers of committed records see. A log that another process writes is walked for it.
+    pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
+        let mut stable = self.open_transactions.stable_below(self.high_watermark());
+        if self.is_followed() {
+            stable = stable.min(self.transactions.first_open(self)?.unwrap_or(stable));
+        }
+        Ok(stable.max(self.log_start()))
+    }
+
+    #[inline(never)]
+    fn fetch_stable(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
+        let only = |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
+        if self.open_transactions.has_any() {
+            // Who waits in front of one looks again with every append: nothing is read for that.
+            let nothing = only(0)?;
+            if nothing.last_stable <= offset {
+                return Ok(Some(nothing.held_back()));
+            }
+        }
+        let Some(fetched) = self.isolate(self.fetch_in(view, offset, budget)?, view)? else { return Ok(None) };
+        if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable {
+            return Ok(Some(fetched.held_back()));
+        }
+        let batches = fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes()));
+        let stable =
+            batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable));
+        let front = only(stable.map(|(_, batch)| batch.size()).sum())?;
+        Ok(Some(fetched.cut_to(front)))
+    }
+
+    /// Lets `fetched` know what is not committed, if it may need that. `None` if the log has other segments than those of `view`
+    /// by now: the list says nothing of what is gone.
+    pub(in crate::log) fn isolate(&self, fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
+        let is_plain = !self.is_followed() && self.open_transactions.has_had_none_from(fetched.offset());
+        if is_plain || !(self.transactions.is_made() || fetched.has_transaction()) {
+            return Ok(Some(fetched));
+        }
+        self.transactions.annotate(self, fetched, view)
     }
 }
 

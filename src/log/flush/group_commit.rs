@@ -11,10 +11,10 @@ use std::io;
 
 use crate::error::{Error, Result};
 use crate::log::lock_order::{Ordered, Place};
-use crate::log::log::{Log, sync_failed};
+use crate::log::log::Log;
 use crate::segment::{End, Segment};
 use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering};
-use crate::sys::{SyncPoint, is_out_of_handles};
+use crate::sys::SyncPoint;
 use crate::types::Offset;
 
 /// How far a log is durable, who makes it so, and who waits for that.
@@ -39,8 +39,136 @@ impl Syncing {
     }
 
     /// There is nothing below `log_start` any more that could be synced.
-    pub(in crate::log) fn leave_behind(&self, log_start: Offset) {
+    pub(super) fn leave_behind(&self, log_start: Offset) {
         self.durable.fetch_max(log_start, Ordering::Release);
+    }
+
+    /// Returns once every record below `target` is durable and, in mode `fsync`, visible.
+    ///
+    /// # Errors
+    ///
+    /// `Storage` if this sync or an earlier one failed. Nothing is retried: after a failure the system may have dropped
+    /// the pages, and a second sync would report success for what is not there. `Io` if there were no file handles to
+    /// try it with; the records are in the log and can become durable later.
+    pub(in crate::log) fn sync_to(&self, log: &Log, target: Offset) -> Result<()> {
+        let target = target.min(log.view.load().log_end()); // nobody can make more durable than there is
+        while self.durable() < target {
+            self.sync_after(log, Some(target), || {}, || false)?;
+        }
+        Ok(())
+    }
+
+    /// Has a sync done that begins after this call, here or by another caller, and waits until it has ended; the ends of
+    /// the log tell what came of it. If it is done here, `write` is called before: what it appends is covered, too. And
+    /// `hand_over` is called afterwards if the next group has formed: it returns whether somebody will take it over.
+    ///
+    /// With a `target`, the sync that is under way will do, if that covers it.
+    ///
+    /// # Errors
+    ///
+    /// As [`sync_to`](Log::sync_to), of a sync that was done here.
+    pub(in crate::log) fn sync_after(
+        &self,
+        log: &Log,
+        target: Option<Offset>,
+        write: impl FnOnce(),
+        hand_over: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        log.check_failure()?;
+        let mut groups = self.groups.lock();
+        let covers = |group: &&Arc<SyncGroup>| {
+            let is_under_way =
+                group.released.get().is_none() && group.ended.first().is_some_and(|ended| ended.get().is_none());
+            is_under_way && target.is_some_and(|target| target <= group.covers.load(Ordering::Relaxed))
+        };
+        if let Some(group) = groups.closed.as_ref().filter(covers).or(groups.forming.as_ref()).cloned() {
+            drop(groups);
+            return group.wait();
+        }
+        let group = Arc::new(SyncGroup::default());
+        groups.forming = Some(Arc::clone(&group));
+        let former = groups.closed.clone();
+        drop(groups);
+        if let Some(former) = former {
+            former.released.wait();
+        }
+        let Some(turn) = self.close_group(log, |forming| Arc::ptr_eq(forming, &group)) else {
+            group.end(); // it was taken over, and is over
+            return group.outcome();
+        };
+        write();
+        let outcome = turn.sync();
+        turn.end(&outcome, hand_over);
+        outcome
+    }
+
+    /// Takes the turn to sync if nobody has it or waits for it.
+    pub(in crate::log) fn try_turn<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
+        let mut groups = self.groups.lock();
+        let is_under_way = groups.closed.as_ref().is_some_and(|group| group.released.get().is_none());
+        if is_under_way || groups.forming.is_some() || log.failure.get().is_some() {
+            return None;
+        }
+        let group = Arc::<SyncGroup>::default();
+        let former = groups.closed.replace(Arc::clone(&group));
+        Some(Turn { log, group, former, ended: false })
+    }
+
+    /// Takes the turn of a group that was handed over.
+    pub(in crate::log) fn take_over<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
+        self.close_group(log, |_| true)
+    }
+
+    /// From here on those who come form the next group. The turn of those who came before is the caller's, if it `is_its`.
+    fn close_group<'a>(&self, log: &'a Log, is_its: impl FnOnce(&Arc<SyncGroup>) -> bool) -> Option<Turn<'a>> {
+        let mut groups = self.groups.lock();
+        let group = groups.forming.take_if(|forming| is_its(forming))?;
+        let former = groups.closed.replace(Arc::clone(&group));
+        Some(Turn { log, group, former, ended: false })
+    }
+
+    /// Whether a group waits for its turn.
+    #[cfg(test)]
+    pub(in crate::log) fn has_forming_group(&self) -> bool {
+        self.groups.lock().forming.is_some()
+    }
+
+    /// Whether a sync would have nothing to do.
+    pub(super) fn is_all_durable(&self, log: &Log) -> bool {
+        let end = log.view.load().log_end();
+        end <= self.durable() && end <= log.high_watermark()
+    }
+
+    /// Syncs all that is written now, oldest segment first, and moves the ends. One caller at a time.
+    ///
+    /// Before anything in a new segment is called durable, those before it are sealed and the checkpoint says so. From
+    /// that follows what recovery relies on: where a segment behind the recovery point is torn, nothing in the segments
+    /// behind it was ever promised. Only where the checkpoint cannot be written, for want of room or of file
+    /// handles, is there an exception: those before are durable then all the same, and recovery finds them whole, unless there
+    /// is [damage](super::inherited) in them.
+    fn sync_written(&self, log: &Log) -> Result<()> {
+        log.inherited.settle_inherited(log)?;
+        let view = log.view.load_full();
+        if log.checkpointer.recovery_point() < view.active().base() {
+            let sealed = log.seal_rolled();
+            log.check_failure()?;
+            if log.inherited.is_damaged() {
+                sealed?;
+            }
+        }
+        for segment in view.segments_from(self.durable()) {
+            self.note_synced(log, segment, segment.sync(SyncPoint::Commit))?;
+        }
+        Ok(())
+    }
+
+    /// Moves the ends after a sync of the last segment that was not durable.
+    pub(super) fn note_synced(&self, log: &Log, segment: &Segment, synced: io::Result<End>) -> Result<()> {
+        let end = synced.map_err(|error| log.not_synced(segment, error))?;
+        // Visible first: who finds them durable may look for them.
+        segment.show(end);
+        self.durable.fetch_max(end.offset, Ordering::Release);
+        Ok(())
     }
 }
 
@@ -106,143 +234,6 @@ impl SyncGroup {
     }
 }
 
-impl Log {
-    /// Returns once every record below `target` is durable and, in mode `fsync`, visible.
-    ///
-    /// # Errors
-    ///
-    /// `Storage` if this sync or an earlier one failed. Nothing is retried: after a failure the system may have dropped
-    /// the pages, and a second sync would report success for what is not there. `Io` if there were no file handles to
-    /// try it with; the records are in the log and can become durable later.
-    pub(crate) fn sync_to(&self, target: Offset) -> Result<()> {
-        let target = target.min(self.view.load().log_end()); // nobody can make more durable than there is
-        while self.durable() < target {
-            self.sync_after(Some(target), || {}, || false)?;
-        }
-        Ok(())
-    }
-
-    /// Has a sync done that begins after this call, here or by another caller, and waits until it has ended; the ends of
-    /// the log tell what came of it. If it is done here, `write` is called before: what it appends is covered, too. And
-    /// `hand_over` is called afterwards if the next group has formed: it returns whether somebody will take it over.
-    ///
-    /// With a `target`, the sync that is under way will do, if that covers it.
-    ///
-    /// # Errors
-    ///
-    /// As [`sync_to`](Log::sync_to), of a sync that was done here.
-    pub(crate) fn sync_after(
-        &self,
-        target: Option<Offset>,
-        write: impl FnOnce(),
-        hand_over: impl FnOnce() -> bool,
-    ) -> Result<()> {
-        self.check_failure()?;
-        let mut groups = self.syncing.groups.lock();
-        let covers = |group: &&Arc<SyncGroup>| {
-            let is_under_way =
-                group.released.get().is_none() && group.ended.first().is_some_and(|ended| ended.get().is_none());
-            is_under_way && target.is_some_and(|target| target <= group.covers.load(Ordering::Relaxed))
-        };
-        if let Some(group) = groups.closed.as_ref().filter(covers).or(groups.forming.as_ref()).cloned() {
-            drop(groups);
-            return group.wait();
-        }
-        let group = Arc::new(SyncGroup::default());
-        groups.forming = Some(Arc::clone(&group));
-        let former = groups.closed.clone();
-        drop(groups);
-        if let Some(former) = former {
-            former.released.wait();
-        }
-        let Some(turn) = self.close_group(|forming| Arc::ptr_eq(forming, &group)) else {
-            group.end(); // it was taken over, and is over
-            return group.outcome();
-        };
-        write();
-        let outcome = turn.sync();
-        turn.end(&outcome, hand_over);
-        outcome
-    }
-
-    /// Takes the turn to sync if nobody has it or waits for it.
-    pub(crate) fn try_turn(&self) -> Option<Turn<'_>> {
-        let mut groups = self.syncing.groups.lock();
-        let is_under_way = groups.closed.as_ref().is_some_and(|group| group.released.get().is_none());
-        if is_under_way || groups.forming.is_some() || self.failure.get().is_some() {
-            return None;
-        }
-        let group = Arc::<SyncGroup>::default();
-        let former = groups.closed.replace(Arc::clone(&group));
-        Some(Turn { log: self, group, former, ended: false })
-    }
-
-    /// Takes the turn of a group that was handed over.
-    pub(crate) fn take_over(&self) -> Option<Turn<'_>> {
-        self.close_group(|_| true)
-    }
-
-    /// From here on those who come form the next group. The turn of those who came before is the caller's, if it `is_its`.
-    fn close_group(&self, is_its: impl FnOnce(&Arc<SyncGroup>) -> bool) -> Option<Turn<'_>> {
-        let mut groups = self.syncing.groups.lock();
-        let group = groups.forming.take_if(|forming| is_its(forming))?;
-        let former = groups.closed.replace(Arc::clone(&group));
-        Some(Turn { log: self, group, former, ended: false })
-    }
-
-    /// Whether a group waits for its turn.
-    #[cfg(test)]
-    pub(crate) fn has_forming_group(&self) -> bool {
-        self.syncing.groups.lock().forming.is_some()
-    }
-
-    /// Whether a sync would have nothing to do.
-    pub(in crate::log) fn is_all_durable(&self) -> bool {
-        let end = self.view.load().log_end();
-        end <= self.durable() && end <= self.high_watermark()
-    }
-
-    /// Syncs all that is written now, oldest segment first, and moves the ends. One caller at a time.
-    ///
-    /// Before anything in a new segment is called durable, those before it are sealed and the checkpoint says so. From
-    /// that follows what recovery relies on: where a segment behind the recovery point is torn, nothing in the segments
-    /// behind it was ever promised. Only where the checkpoint cannot be written, for want of room or of file
-    /// handles, is there an exception: those before are durable then all the same, and recovery finds them whole, unless there
-    /// is [damage](super::inherited) in them.
-    fn sync_written(&self) -> Result<()> {
-        self.settle_inherited()?;
-        let view = self.view.load_full();
-        if self.housekeeping.recovery_point() < view.active().base() {
-            let sealed = self.seal_rolled();
-            self.check_failure()?;
-            if self.inherited.is_damaged() {
-                sealed?;
-            }
-        }
-        for segment in view.segments_from(self.durable()) {
-            self.note_synced(segment, segment.sync(SyncPoint::Commit))?;
-        }
-        Ok(())
-    }
-
-    /// Moves the ends after a sync of the last segment that was not durable.
-    pub(in crate::log) fn note_synced(&self, segment: &Segment, synced: io::Result<End>) -> Result<()> {
-        let end = synced.map_err(|error| self.not_synced(segment, error))?;
-        // Visible first: who finds them durable may look for them.
-        segment.show(end);
-        self.syncing.durable.fetch_max(end.offset, Ordering::Release);
-        Ok(())
-    }
-
-    /// What becomes of the log when a segment could not be synced.
-    pub(in crate::log) fn not_synced(&self, segment: &Segment, error: io::Error) -> Error {
-        if is_out_of_handles(&error) {
-            return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
-        }
-        self.fail(sync_failed(&segment.path(), error))
-    }
-}
-
 /// The turn of the caller that syncs. If it panics, the log takes no more appends and those who wait are told.
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
@@ -254,7 +245,7 @@ pub(crate) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    pub(in crate::log) fn log(&self) -> &'a Log {
+    pub(super) fn log(&self) -> &'a Log {
         self.log
     }
 
@@ -266,11 +257,12 @@ impl<'a> Turn<'a> {
     pub(crate) fn sync(&self) -> Result<()> {
         self.log.check_failure()?;
         self.begin();
-        if self.log.is_all_durable() { Ok(()) } else { self.log.sync_written() }
+        let log = self.log;
+        if log.syncing.is_all_durable(log) { Ok(()) } else { log.syncing.sync_written(log) }
     }
 
     /// The sync begins: what is written now will be durable.
-    pub(in crate::log) fn begin(&self) {
+    pub(super) fn begin(&self) {
         self.group.covers.store(self.log.view.load().log_end(), Ordering::Relaxed);
     }
 

@@ -20,9 +20,8 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
-use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::log::fetch::read::{FetchBudget, Fetched, Unreadable};
+use crate::log::fetch::read::{Fetched, Unreadable};
 use crate::log::log::{DamagedRange, Log};
 use crate::log::view::View;
 use crate::record::{Batch, BatchHeader, Batches, Compression, ControlType, Malformed, RecordIter};
@@ -149,6 +148,11 @@ impl Fetched {
         Ok(self.len())
     }
 
+    /// Returns whether any fetched data batch belongs to a transaction.
+    pub(in crate::log) fn has_transaction(&self) -> bool {
+        self.raw_batches().any(|batch| batch.is_transactional() && !batch.is_control())
+    }
+
     /// The batches of each slice, as far as their framing holds.
     fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
         self.parts().iter().flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))
@@ -198,14 +202,16 @@ impl Walk {
             if to <= self.end {
                 continue;
             }
-            let walked = segment.reader().and_then(|reader| self.segment(&reader, (segment.base(), end), next_base));
+            let walked = segment.reader().and_then(|reader| self.segment(&reader, segment.base(), end, next_base));
             if let Some(offset) = walked.map_err(|error| (Arc::clone(segment), error))? {
                 self.skip(offset..to);
             }
             // In the view a segment ends where its damage begins.
             let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
             let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
-            unread.for_each(|damaged| self.skip(damaged.from..damaged.to));
+            for damaged in unread {
+                self.skip(damaged.from..damaged.to);
+            }
             self.end = to;
         }
         Ok(())
@@ -232,7 +238,8 @@ impl Walk {
     fn segment(
         &mut self,
         segment: &SegmentReader,
-        (base, end): (Offset, End),
+        base: Offset,
+        end: End,
         next_base: Option<Offset>,
     ) -> io::Result<Option<Offset>> {
         let (mut file_pos, mut expected, mut headers) = (0, base.max(self.end), segment.headers(end));
@@ -340,95 +347,40 @@ impl TransactionList {
             *walk = Walk::default();
         }
     }
-}
 
-impl Log {
-    /// As [`fetch`](Log::fetch); with `ReadCommitted` it ends at the last stable offset, and what was fetched decodes to committed
-    /// records only. The first fetch that meets a transactional batch walks the whole log, and others that do wait for it.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`fetch`](Log::fetch), and what the system refuses when it has to open the other segments.
-    pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
-        match level {
-            IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
-            IsolationLevel::ReadCommitted => self.fetch_by(|view| self.fetch_stable(view, offset, budget)),
-        }
+    /// Returns the first offset of the oldest open transaction that was written here, according to a scan of the log.
+    pub(in crate::log) fn first_open(&self, log: &Log) -> Result<Option<Offset>> {
+        self.walked(log, |walk, _| walk.first_open(log))
     }
 
-    /// What is committed by now, also behind transactions that go on: for those who read a log once, for its state.
-    pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
-        let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
-        self.fetch_by(|view| self.isolate(self.fetch_in(view, offset, budget)?, view))
-    }
-
-    /// End (exclusive) of what readers of committed records see. A log that another process writes is walked for it.
-    pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
-        let mut stable = self.open_transactions.stable_below(self.high_watermark());
-        if self.is_followed() {
-            stable = stable.min(self.walked(|walk, _| walk.first_open(self))?.unwrap_or(stable));
-        }
-        Ok(stable.max(self.log_start()))
-    }
-
-    /// What becomes of a batch's records, as far as its transaction has a say in it.
-    pub(in crate::log) fn fate(&self, batch: &Batch<'_>) -> Result<Fate> {
-        if !batch.is_transactional() {
-            return Ok(Fate::Counts);
-        }
-        let list = self.walked(|walk, _| walk.within(batch.base_offset()..batch.next_offset()))?;
-        Ok(list.map_or(Fate::Counts, |list| list.fate(batch)))
-    }
-
-    #[inline(never)]
-    fn fetch_stable(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
-        let only = |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
-        if self.open_transactions.has_any() {
-            // Who waits in front of one looks again with every append: nothing is read for that.
-            let nothing = only(0)?;
-            if nothing.last_stable <= offset {
-                return Ok(Some(nothing.held_back()));
-            }
-        }
-        let Some(fetched) = self.isolate(self.fetch_in(view, offset, budget)?, view)? else { return Ok(None) };
-        if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable {
-            return Ok(Some(fetched.held_back()));
-        }
-        let batches = fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes()));
-        let stable =
-            batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable));
-        let front = only(stable.map(|(_, batch)| batch.size()).sum())?;
-        Ok(Some(fetched.cut_to(front)))
-    }
-
-    /// Lets `fetched` know what is not committed, if it may need that. `None` if the log has other segments than those of `view`
-    /// by now: the list says nothing of what is gone.
-    pub(in crate::log) fn isolate(&self, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
-        let is_plain = !self.is_followed() && self.open_transactions.has_had_none_from(fetched.offset());
-        if is_plain || !(self.transactions.is_made() || has_transaction(&fetched)) {
-            return Ok(Some(fetched));
-        }
-        self.walked(|walk, walked| {
+    /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
+    #[inline]
+    pub(in crate::log) fn annotate(&self, log: &Log, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
+        self.walked(log, |walk, walked| {
             fetched.transactions = walk.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
-            if let Some(first) = walk.first_open(self) {
+            if let Some(first) = walk.first_open(log) {
                 fetched.last_stable = fetched.last_stable.min(first).max(fetched.log_start());
             }
             std::ptr::eq(view, walked).then_some(fetched)
         })
     }
 
+    /// What becomes of a batch's records, as far as its transaction has a say in it.
+    pub(in crate::log) fn fate(&self, log: &Log, batch: &Batch<'_>) -> Result<Fate> {
+        if !batch.is_transactional() {
+            return Ok(Fate::Counts);
+        }
+        let list = self.walked(log, |walk, _| walk.within(batch.base_offset()..batch.next_offset()))?;
+        Ok(list.map_or(Fate::Counts, |list| list.fate(batch)))
+    }
+
     /// Shows the walk to `look` when it has reached the high watermark, with the segments that it knows.
-    fn walked<T>(&self, look: impl FnOnce(&Walk, &View) -> T) -> Result<T> {
-        let mut walk = self.transactions.walk.lock();
-        self.transactions.is_made.store(true, Ordering::Relaxed);
-        let view = self.view.load_full();
-        walk.catch_up(&view, self.gaps_below(), self.view.damaged())
-            .map_err(|(segment, error)| self.unreadable(&segment, 0, Unreadable::Io(error)))?;
+    fn walked<T>(&self, log: &Log, look: impl FnOnce(&Walk, &View) -> T) -> Result<T> {
+        let mut walk = self.walk.lock();
+        self.is_made.store(true, Ordering::Relaxed);
+        let view = log.view.load_full();
+        walk.catch_up(&view, log.gaps_below(), log.view.damaged())
+            .map_err(|(segment, error)| log.unreadable(&segment, 0, Unreadable::Io(error)))?;
         Ok(look(&walk, &view))
     }
-}
-
-/// Whether anything that was fetched belongs to a transaction.
-fn has_transaction(fetched: &Fetched) -> bool {
-    fetched.raw_batches().any(|batch| batch.is_transactional() && !batch.is_control())
 }

@@ -38,7 +38,6 @@ use crate::error::{Error, Result};
 use crate::log::flush::seal::Seal;
 use crate::log::log::{Log, LogPlace};
 use crate::log::view::View;
-use crate::log::writer::Writer;
 use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
@@ -108,6 +107,149 @@ impl Producers {
             None => None,
         }
     }
+
+    /// The batch that `batch` repeats, if it does: then it must not be written. The caller holds the writer's lock and
+    /// appends the batch under it, or does not.
+    ///
+    /// # Errors
+    ///
+    /// Why the batch is refused, and what the system answers when the log has to be read.
+    #[inline]
+    pub(in crate::log) fn find_duplicate(
+        &mut self,
+        log: &Log,
+        batch: &BatchHeader,
+        now: Timestamp,
+    ) -> Result<Option<ProducerBatch>> {
+        let has_id = batch.producer_id().is_some();
+        if self.states.is_none() && (has_id || !self.files.is_empty()) {
+            match self.load_producers(log, now) {
+                Err(error) if has_id => return Err(error),
+                _ => {} // the next one that needs it will find out again
+            }
+        }
+        let Some(states) = self.states.as_ref().filter(|_| has_id) else { return Ok(None) };
+        match states.check(batch) {
+            Check::Append => Ok(None),
+            // Offsets that the engine writes for a producer are not numbered.
+            _ if batch.is_transactional() && log.place.uses_reserve => Ok(None),
+            Check::Duplicate(original) => Ok(Some(original)),
+            Check::Refuse(kind) => Err(Error::new(kind).in_partition(log.partition())),
+        }
+    }
+
+    /// Finds out what the log knows of producers. The caller holds the writer's lock.
+    #[cold]
+    fn load_producers(&mut self, log: &Log, now: Timestamp) -> Result<()> {
+        let view = log.view.load_full();
+        let first_base = view.segments().first().map_or(0, |first| first.base());
+        let mut found = None;
+        while let Some(offset) = self.files.last().copied().filter(|_| found.is_none()) {
+            if offset < first_base {
+                break;
+            }
+            let read = log.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
+                true => {
+                    Err("its newest batch is not the one in the log, so it belongs to another partition".to_owned())
+                }
+                false => Ok(states),
+            });
+            match read {
+                Ok(states) => found = Some((offset, states)),
+                Err(why) => {
+                    tracing::warn!("{}: the producer snapshot at {offset} does not count: {why}", log.partition());
+                    let _ = log.place.remove_snapshot(offset); // it is not read again, as long as this log is open
+                    self.files.pop();
+                    self.may_be_lost = true;
+                }
+            }
+        }
+        let (from, mut states) = match found {
+            Some(found) => found,
+            None if self.may_be_lost => (first_base, ProducerStates::default()),
+            None => (Offset::MAX, ProducerStates::default()),
+        };
+        replay_producers(log, &view, from, &mut states, now)?;
+        self.states = Some(states);
+        Ok(())
+    }
+
+    /// Before segments below `first_base` go: what only they and the snapshots below it know becomes known. Returns whether
+    /// it has to be written down. The caller holds the writer's lock.
+    pub(in crate::log) fn keep_producers(
+        &mut self,
+        log: &Log,
+        first_base: Offset,
+        end: Offset,
+        now: Timestamp,
+    ) -> bool {
+        // Without a snapshot, what is known may lie in the batches alone.
+        let goes = self.files.first().map_or(self.may_be_lost, |offset| *offset < first_base);
+        if self.states.is_none() && goes && self.load_producers(log, now).is_err() {
+            return false;
+        }
+        let stays = self.rolled.is_some() || self.files.last().is_some_and(|offset| first_base <= *offset);
+        match &self.states {
+            Some(states) if !stays && (!states.is_empty() || !self.files.is_empty()) => {
+                self.rolled = Some((end, states.clone()));
+                true
+            }
+            _ => false,
+        }
+    }
+
+    fn look_at_producers<T: Default>(
+        &mut self,
+        log: &Log,
+        now: Timestamp,
+        look: impl FnOnce(&ProducerStates) -> T,
+    ) -> Result<T> {
+        if self.states.is_none() && (!self.files.is_empty() || self.may_be_lost) {
+            self.load_producers(log, now)?;
+        }
+        Ok(self.states.as_ref().map(look).unwrap_or_default())
+    }
+
+    /// What is known of producers, as a snapshot would have it.
+    #[cfg(test)]
+    pub(in crate::log) fn known_producers(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
+        if self.states.is_none() {
+            self.load_producers(log, 0).unwrap();
+        }
+        let states = self.states.as_ref().unwrap();
+        parse_snapshot(&encode_snapshot(states)).unwrap()
+    }
+
+    /// For a copy of the log that begins at `first_base` and ends at `end`: the newest snapshot that speaks of nothing else,
+    /// and whether the copy needs one.
+    pub(in crate::log) fn snapshot_of_copy(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
+        let Producers { states, files, may_be_lost, .. } = self;
+        let fits = files.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
+        let has_some = states.as_ref().map_or(*may_be_lost, |states| !states.is_empty());
+        (fits.max(), has_some || !files.is_empty())
+    }
+
+    /// The last batch of every producer that is remembered.
+    pub(in crate::log) fn last_of_producers(
+        &mut self,
+        log: &Log,
+        now: Timestamp,
+    ) -> Result<HashMap<i64, LastOfProducer, RandomState>> {
+        self.look_at_producers(log, now, ProducerStates::last_of_each)
+    }
+
+    /// Every producer that is remembered, by id.
+    pub(in crate::log) fn producers(&mut self, log: &Log, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
+        self.look_at_producers(log, now, |states| states.sorted().into_iter().map(|(id, state)| (id, *state)).collect())
+    }
+
+    /// Forgets producers that were idle for `limit` milliseconds or longer. Returns how many.
+    ///
+    /// Rule: Kafka's `ProducerStateManager.removeExpiredProducers`. Differently from Kafka, what counts is when they were
+    /// appended to, and not the time that their records claim to be from.
+    pub(in crate::log) fn expire_producers(&mut self, now: Timestamp, limit: i64) -> usize {
+        self.states.as_mut().map_or(0, |states| states.expire(now, limit))
+    }
 }
 
 /// Offsets of the snapshots among the names of a partition's directory.
@@ -169,218 +311,74 @@ fn parsed(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<P
     Ok(states)
 }
 
-impl Log {
-    /// The batch that `batch` repeats, if it does: then it must not be written. The caller holds the writer's lock and
-    /// appends the batch under it, or does not.
-    ///
-    /// # Errors
-    ///
-    /// Why the batch is refused, and what the system answers when the log has to be read.
-    pub(in crate::log) fn find_duplicate(
-        &self,
-        writer: &mut Writer,
-        batch: &BatchHeader,
-        now: Timestamp,
-    ) -> Result<Option<ProducerBatch>> {
-        let has_id = batch.producer_id().is_some();
-        if writer.producers().states.is_none() && (has_id || !writer.producers().files.is_empty()) {
-            match self.load_producers(writer, now) {
-                Err(error) if has_id => return Err(error),
-                _ => {} // the next one that needs it will find out again
+/// Adds what the batches from `from` on say. Damage in between hides the rest of its segment, and nothing else.
+fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerStates, now: Timestamp) -> Result<()> {
+    for segment in view.segments_from(from).iter().filter(|segment| from < segment.written().offset) {
+        let refused = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
+        match replay_segment(segment, from, states, now) {
+            Ok(()) => {}
+            Err(ReadFailure::Io(error)) => return Err(refused(error)),
+            Err(ReadFailure::Damage(damage)) => tracing::warn!(
+                "{}: producers may be unknown that wrote to {} behind byte {}",
+                log.partition(),
+                segment.path().display(),
+                damage.file_pos
+            ),
+        }
+    }
+    Ok(())
+}
+
+/// Removes the snapshots below the first segment.
+pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
+    let gone: Vec<_> = {
+        let mut writer = log.writer.lock();
+        writer.producers().files.extract_if(.., |offset| *offset < first_base).collect()
+    };
+    for offset in gone {
+        let _ = log.place.remove_snapshot(offset); // does not count, and goes with the next open
+    }
+}
+
+/// Writes down what is known of producers: what was known at the last roll, or all of it where the log is closed. The
+/// caller holds `sealing`. What fails is left undone.
+pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
+    let view = log.view.load_full();
+    let first_base = view.segments().first().map_or(0, |first| first.base());
+    let snapshot = {
+        let mut writer = log.writer.lock();
+        match which {
+            Seal::All => {
+                let end = writer.end().offset;
+                writer.producers().at_close(first_base, end)
             }
+            _ => None,
         }
-        let Some(states) = writer.producers().states.as_ref().filter(|_| has_id) else { return Ok(None) };
-        match states.check(batch) {
-            Check::Append => Ok(None),
-            // Offsets that the engine writes for a producer are not numbered.
-            _ if batch.is_transactional() && self.place.uses_reserve => Ok(None),
-            Check::Duplicate(original) => Ok(Some(original)),
-            Check::Refuse(kind) => Err(Error::new(kind).in_partition(self.partition())),
+        .map_or_else(|| writer.producers().rolled.take().map(Err), |closing| Some(Ok(closing)))
+    };
+    let Some(snapshot) = snapshot else { return };
+    let (offset, content) = snapshot.unwrap_or_else(|(offset, states)| (offset, encode_snapshot(&states)));
+    let path = log.place.dir.join(snapshot_name(offset));
+    let disk = &log.place.disk;
+    let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
+    let written = log.place.reserve.with_half_io(write); // what it speaks of may be removed next
+    if let Err(error) = written {
+        tracing::warn!("{}: the producer snapshot at {offset} was not written: {error}", log.partition());
+        let _ = disk.remove_file(&path);
+        return;
+    }
+    let bases = view.segments().iter().rev().take(2).map(|segment| segment.base());
+    let kept: Vec<_> = bases.chain([offset]).collect();
+    let gone: Vec<_> = {
+        let mut writer = log.writer.lock();
+        let files = &mut writer.producers().files;
+        if let Err(at) = files.binary_search(&offset) {
+            files.insert(at, offset);
         }
-    }
-
-    /// Finds out what the log knows of producers. The caller holds the writer's lock.
-    #[cold]
-    fn load_producers(&self, writer: &mut Writer, now: Timestamp) -> Result<()> {
-        let view = self.view.load_full();
-        let first_base = view.segments().first().map_or(0, |first| first.base());
-        let producers = writer.producers();
-        let mut found = None;
-        while let Some(offset) = producers.files.last().copied().filter(|_| found.is_none()) {
-            if offset < first_base {
-                break;
-            }
-            let read =
-                self.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
-                    true => {
-                        Err("its newest batch is not the one in the log, so it belongs to another partition".to_owned())
-                    }
-                    false => Ok(states),
-                });
-            match read {
-                Ok(states) => found = Some((offset, states)),
-                Err(why) => {
-                    tracing::warn!("{}: the producer snapshot at {offset} does not count: {why}", self.partition());
-                    let _ = self.place.remove_snapshot(offset); // it is not read again, as long as this log is open
-                    producers.files.pop();
-                    producers.may_be_lost = true;
-                }
-            }
-        }
-        let (from, mut states) = match found {
-            Some(found) => found,
-            None if producers.may_be_lost => (first_base, ProducerStates::default()),
-            None => (Offset::MAX, ProducerStates::default()),
-        };
-        self.replay_producers(&view, from, &mut states, now)?;
-        producers.states = Some(states);
-        Ok(())
-    }
-
-    /// Adds what the batches from `from` on say. Damage in between hides the rest of its segment, and nothing else.
-    fn replay_producers(&self, view: &View, from: Offset, states: &mut ProducerStates, now: Timestamp) -> Result<()> {
-        for segment in view.segments_from(from).iter().filter(|segment| from < segment.written().offset) {
-            let refused = |error| Error::io("read the segment", &segment.path(), error).in_partition(self.partition());
-            match replay_segment(segment, from, states, now) {
-                Ok(()) => {}
-                Err(ReadFailure::Io(error)) => return Err(refused(error)),
-                Err(ReadFailure::Damage(damage)) => tracing::warn!(
-                    "{}: producers may be unknown that wrote to {} behind byte {}",
-                    self.partition(),
-                    segment.path().display(),
-                    damage.file_pos
-                ),
-            }
-        }
-        Ok(())
-    }
-
-    /// Before segments below `first_base` go: what only they and the snapshots below it know becomes known. Returns whether
-    /// it has to be written down. The caller holds the writer's lock.
-    pub(in crate::log) fn keep_producers(&self, writer: &mut Writer, first_base: Offset, now: Timestamp) -> bool {
-        // Without a snapshot, what is known may lie in the batches alone.
-        let goes = |producers: &Producers| {
-            producers.files.first().map_or(producers.may_be_lost, |offset| *offset < first_base)
-        };
-        if writer.producers().states.is_none() && goes(writer.producers()) && self.load_producers(writer, now).is_err()
-        {
-            return false;
-        }
-        let end = writer.end().offset;
-        let producers = writer.producers();
-        let stays = producers.rolled.is_some() || producers.files.last().is_some_and(|offset| first_base <= *offset);
-        match &producers.states {
-            Some(states) if !stays && (!states.is_empty() || !producers.files.is_empty()) => {
-                producers.rolled = Some((end, states.clone()));
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// Removes the snapshots below the first segment.
-    pub(in crate::log) fn remove_snapshots_below(&self, first_base: Offset) {
-        let gone: Vec<_> = {
-            let mut writer = self.writer.lock();
-            writer.producers().files.extract_if(.., |offset| *offset < first_base).collect()
-        };
-        for offset in gone {
-            let _ = self.place.remove_snapshot(offset); // does not count, and goes with the next open
-        }
-    }
-
-    /// Writes down what is known of producers: what was known at the last roll, or all of it where the log is closed. The
-    /// caller holds `sealing`. What fails is left undone.
-    pub(in crate::log) fn write_snapshot(&self, which: Seal) {
-        let view = self.view.load_full();
-        let first_base = view.segments().first().map_or(0, |first| first.base());
-        let snapshot = {
-            let mut writer = self.writer.lock();
-            match which {
-                Seal::All => {
-                    let end = writer.end().offset;
-                    writer.producers().at_close(first_base, end)
-                }
-                _ => None,
-            }
-            .map_or_else(|| writer.producers().rolled.take().map(Err), |closing| Some(Ok(closing)))
-        };
-        let Some(snapshot) = snapshot else { return };
-        let (offset, content) = snapshot.unwrap_or_else(|(offset, states)| (offset, encode_snapshot(&states)));
-        let path = self.place.dir.join(snapshot_name(offset));
-        let disk = &self.place.disk;
-        let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-        let written = self.place.reserve.with_half_io(write); // what it speaks of may be removed next
-        if let Err(error) = written {
-            tracing::warn!("{}: the producer snapshot at {offset} was not written: {error}", self.partition());
-            let _ = disk.remove_file(&path);
-            return;
-        }
-        let bases = view.segments().iter().rev().take(2).map(|segment| segment.base());
-        let kept: Vec<_> = bases.chain([offset]).collect();
-        let gone: Vec<_> = {
-            let mut writer = self.writer.lock();
-            let files = &mut writer.producers().files;
-            if let Err(at) = files.binary_search(&offset) {
-                files.insert(at, offset);
-            }
-            files.extract_if(.., |file| !kept.contains(file)).collect()
-        };
-        for offset in gone {
-            let _ = self.place.remove_snapshot(offset); // one that stays does no harm
-        }
-    }
-
-    /// Forgets producers that were idle for `limit` milliseconds or longer. Returns how many.
-    ///
-    /// Rule: Kafka's `ProducerStateManager.removeExpiredProducers`. Differently from Kafka, what counts is when they were
-    /// appended to, and not the time that their records claim to be from.
-    pub(crate) fn expire_producers(&self, now: Timestamp, limit: i64) -> usize {
-        self.writer.lock().producers().states.as_mut().map_or(0, |states| states.expire(now, limit))
-    }
-
-    /// The last batch of every producer that is remembered.
-    pub(in crate::log) fn last_of_producers(
-        &self,
-        now: Timestamp,
-    ) -> Result<HashMap<i64, LastOfProducer, RandomState>> {
-        self.look_at_producers(now, ProducerStates::last_of_each)
-    }
-
-    /// Every producer that is remembered, by id.
-    pub(crate) fn producers(&self, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
-        self.look_at_producers(now, |states| states.sorted().into_iter().map(|(id, state)| (id, *state)).collect())
-    }
-
-    fn look_at_producers<T: Default>(&self, now: Timestamp, look: impl FnOnce(&ProducerStates) -> T) -> Result<T> {
-        let mut writer = self.writer.lock();
-        if writer.producers().states.is_none()
-            && (!writer.producers().files.is_empty() || writer.producers().may_be_lost)
-        {
-            self.load_producers(&mut writer, now)?;
-        }
-        Ok(writer.producers().states.as_ref().map(look).unwrap_or_default())
-    }
-
-    /// What is known of producers, as a snapshot would have it.
-    #[cfg(test)]
-    pub(in crate::log) fn known_producers(&self) -> Vec<super::snapshot::ProducerEntry> {
-        let mut writer = self.writer.lock();
-        if writer.producers().states.is_none() {
-            self.load_producers(&mut writer, 0).unwrap();
-        }
-        let states = writer.producers().states.as_ref().unwrap();
-        parse_snapshot(&encode_snapshot(states)).unwrap()
-    }
-
-    /// For a copy of the log that begins at `first_base` and ends at `end`: the newest snapshot that speaks of nothing else,
-    /// and whether the copy needs one.
-    pub(in crate::log) fn snapshot_of_copy(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
-        let mut writer = self.writer.lock();
-        let Producers { states, files, may_be_lost, .. } = writer.producers();
-        let fits = files.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
-        let has_some = states.as_ref().map_or(*may_be_lost, |states| !states.is_empty());
-        (fits.max(), has_some || !files.is_empty())
+        files.extract_if(.., |file| !kept.contains(file)).collect()
+    };
+    for offset in gone {
+        let _ = log.place.remove_snapshot(offset); // one that stays does no harm
     }
 }
 
@@ -419,7 +417,7 @@ fn replay_segment(
     let mut headers = reader.headers(end);
     while let Some(batch) = headers.at(file_pos)? {
         if from <= batch.base_offset() {
-            replay_batch(&reader, (file_pos, batch), states, now)?;
+            replay_batch(&reader, file_pos, batch, states, now)?;
         }
         file_pos += batch.size() as FilePos;
     }
@@ -428,7 +426,8 @@ fn replay_segment(
 
 fn replay_batch(
     reader: &SegmentReader,
-    (file_pos, batch): (FilePos, &BatchHeader),
+    file_pos: FilePos,
+    batch: &BatchHeader,
     states: &mut ProducerStates,
     now: Timestamp,
 ) -> io::Result<()> {

@@ -6,17 +6,13 @@
 use std::ops::Range;
 
 use super::aborted_txns::read_marker;
-use super::txn_index::AbortedEntry;
-use crate::error::{Error, ErrorKind, Result};
-use crate::log::fetch::read::FetchBudget;
+use super::txn_index::{AbortedEntry, index_aborted};
+use crate::error::Result;
 use crate::log::log::Log;
-use crate::record::{Batch, Batches, ControlType};
+use crate::record::{Batch, ControlType};
 use crate::segment::Segment;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, Ordering};
 use crate::types::Offset;
-
-/// Bytes per read when the records of an open transaction are checked.
-const SCAN_BYTES: usize = 1 << 20;
 
 /// The transactions that this process has to end.
 #[derive(Debug)]
@@ -68,28 +64,27 @@ impl OpenTransactions {
         self.has_any.store(!list.is_empty(), Ordering::Release);
         list.first().map_or(high_watermark, |oldest| oldest.first.min(high_watermark))
     }
-}
 
-impl Log {
     /// Has `write` append a batch of a transaction, or its marker, to `active`. The caller holds the writer's lock.
     #[cold]
     pub(in crate::log) fn write_transactional(
         &self,
+        log: &Log,
         active: &Segment,
         batch: &Batch<'_>,
         write: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let Some(producer_id) = batch.producer_id() else { return write() };
-        let (open, offset) = (&self.open_transactions, batch.base_offset());
+        let offset = batch.base_offset();
         let marker = batch.is_control().then(|| read_marker(batch).ok().flatten());
         if marker == Some(Some(ControlType::Abort)) {
-            let entry = aborted(&open.list.lock(), producer_id, offset);
-            self.index_aborted(active.base(), offset, entry);
+            let entry = aborted(&self.list.lock(), producer_id, offset);
+            index_aborted(&log.place, active.base(), offset, entry);
         }
-        let mut list = open.list.lock();
-        forget_ended(&mut list, self.high_watermark());
-        open.plain_from.store(Offset::MAX, Ordering::Release);
-        open.has_any.store(true, Ordering::Release);
+        let mut list = self.list.lock();
+        forget_ended(&mut list, log.high_watermark());
+        self.plain_from.store(Offset::MAX, Ordering::Release);
+        self.has_any.store(true, Ordering::Release);
         write()?;
         match (list.iter_mut().find(|open| open.producer_id == producer_id && open.marker.is_none()), marker) {
             (None, None) => list.push(Open { producer_id, first: offset, marker: None }),
@@ -99,29 +94,24 @@ impl Log {
         Ok(())
     }
 
-    /// Whether a transaction that begins at `first` was written here, and did not come with the log from elsewhere.
-    pub(crate) fn is_written_here(&self, first: Offset) -> bool {
-        self.place.gaps_below <= first
-    }
-
     /// Has a transaction that an earlier process left open hold readers back until it is ended.
-    pub(crate) fn resume_transaction(&self, producer_id: i64, first: Offset) {
-        let mut list = self.open_transactions.list.lock();
+    pub(in crate::log) fn resume_transaction(&self, producer_id: i64, first: Offset) {
+        let mut list = self.list.lock();
         let at = list.partition_point(|open| open.first < first);
         list.insert(at, Open { producer_id, first, marker: None });
-        self.open_transactions.has_any.store(true, Ordering::Release);
+        self.has_any.store(true, Ordering::Release);
     }
 
     /// Returns the first offset of the producer's transaction, unless its marker has been appended.
-    pub(crate) fn transaction_start(&self, producer_id: i64) -> Option<Offset> {
-        let list = self.open_transactions.list.lock();
+    pub(in crate::log) fn transaction_start(&self, producer_id: i64) -> Option<Offset> {
+        let list = self.list.lock();
         list.iter().find(|open| open.producer_id == producer_id && open.marker.is_none()).map(|open| open.first)
     }
 
     /// Returns the producers whose transactions hold back the last stable offset.
-    pub(crate) fn unstable_producers(&self) -> Vec<i64> {
-        let mut list = self.open_transactions.list.lock();
-        forget_ended(&mut list, self.high_watermark());
+    pub(in crate::log) fn unstable_producers(&self, log: &Log) -> Vec<i64> {
+        let mut list = self.list.lock();
+        forget_ended(&mut list, log.high_watermark());
         list.iter().map(|open| open.producer_id).collect()
     }
 
@@ -129,15 +119,20 @@ impl Log {
     /// log start were deleted on purpose, and are not checked.
     ///
     /// Compaction never passes an open transaction, so a missing offset is a lost record, which may have been the producer's.
-    pub(crate) fn has_transaction_records(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
-        let from = offsets.start.max(self.log_start());
+    pub(in crate::log) fn has_transaction_records(
+        &self,
+        log: &Log,
+        producer_id: i64,
+        offsets: Range<Offset>,
+    ) -> Result<bool> {
+        let from = offsets.start.max(log.log_start());
         if offsets.end <= from {
             return Ok(true);
         }
         let mut is_intact =
             self.transaction_start(producer_id).is_some_and(|start| (offsets.start..=from).contains(&start));
         let (mut next, mut own_end) = (from, from);
-        self.for_each_batch(from..offsets.end, |batch| {
+        log.for_each_batch(from..offsets.end, |batch| {
             is_intact &= batch.base_offset() <= next;
             is_intact &= i64::from(batch.record_count()) == batch.next_offset() - batch.base_offset();
             next = batch.next_offset();
@@ -147,29 +142,6 @@ impl Log {
             }
         })?;
         Ok(is_intact && own_end == offsets.end)
-    }
-
-    /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
-    pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
-        let budget = FetchBudget { bytes_max: SCAN_BYTES, at_least_one: true, crosses_segments: true };
-        let mut offset = offsets.start;
-        while offset < offsets.end {
-            let fetched = self.fetch(offset, budget)?;
-            if fetched.next_offset() <= offset {
-                break;
-            }
-            for batch in fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes())) {
-                let (_, batch) = batch.map_err(|(_, malformed)| {
-                    Error::new(ErrorKind::CorruptRecord { offset, reason: malformed.to_string() })
-                        .in_partition(self.partition())
-                })?;
-                if batch.base_offset() < offsets.end {
-                    visit(&batch);
-                }
-            }
-            offset = fetched.next_offset();
-        }
-        Ok(())
     }
 }
 

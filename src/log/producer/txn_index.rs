@@ -10,7 +10,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::log::log::Log;
+use crate::log::log::LogPlace;
 use crate::log::recovery::quarantine::copy_file;
 use crate::log::recovery::stale_tail::erase_beyond_end;
 use crate::segment::SegmentFile;
@@ -30,50 +30,46 @@ pub(in crate::log) struct AbortedEntry {
     pub(in crate::log) last_stable: Offset,
 }
 
-impl Log {
-    /// Brings the index of the segment at `base` up to an abort marker that is about to be written. A failure does not keep the
-    /// transaction from ending, since readers wait for that.
-    pub(in crate::log) fn index_aborted(&self, base: Offset, marker: Offset, entry: Option<AbortedEntry>) {
-        let (disk, path) = (&*self.place.disk, index_path(&self.place.dir, base));
-        let write = || {
-            let file = match disk.open(&path, OpenMode::Write) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_none() => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(&path, OpenMode::Create)?,
-                file => file?,
-            };
-            let len = keep_below(&*file, marker)?;
-            if let Some(AbortedEntry { producer_id, first, last_stable }) = entry {
-                let fields = [producer_id, first, marker, last_stable].map(i64::to_be_bytes);
-                file.write_at(&[&[0, 0], fields.as_flattened()].concat(), len)?;
-            }
-            file.sync(SyncPoint::AbortedIndex)?;
-            if len == 0 { disk.sync_dir(&self.place.dir, SyncPoint::AbortedIndex) } else { Ok(()) }
+/// Brings the index of the segment at `base` up to an abort marker that is about to be written. A failure does not keep the
+/// transaction from ending, since readers wait for that.
+pub(in crate::log) fn index_aborted(place: &LogPlace, base: Offset, marker: Offset, entry: Option<AbortedEntry>) {
+    let (disk, path) = (&*place.disk, index_path(&place.dir, base));
+    let write = || {
+        let file = match disk.open(&path, OpenMode::Write) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_none() => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(&path, OpenMode::Create)?,
+            file => file?,
         };
-        if let Err(error) = write() {
-            let path = path.display();
-            tracing::warn!(
-                "{path} lacks the abort at {marker}; a Kafka broker would have to recover the segment: {error}"
-            );
+        let len = keep_below(&*file, marker)?;
+        if let Some(AbortedEntry { producer_id, first, last_stable }) = entry {
+            let fields = [producer_id, first, marker, last_stable].map(i64::to_be_bytes);
+            file.write_at(&[&[0, 0], fields.as_flattened()].concat(), len)?;
         }
+        file.sync(SyncPoint::AbortedIndex)?;
+        if len == 0 { disk.sync_dir(&place.dir, SyncPoint::AbortedIndex) } else { Ok(()) }
+    };
+    if let Err(error) = write() {
+        let path = path.display();
+        tracing::warn!("{path} lacks the abort at {marker}; a Kafka broker would have to recover the segment: {error}");
     }
+}
 
-    /// Copies the index of the segment at `base`, if it has one, for a copy of the log that ends at `end`.
-    pub(in crate::log) fn copy_aborted_index(&self, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
-        let (disk, to) = (&*self.place.disk, index_path(target, base));
-        if !copy_file(disk, &index_path(&self.place.dir, base), &to)? {
-            return Ok(());
-        }
-        let file = disk.open(&to, OpenMode::Write)?;
-        keep_below(&*file, end)?;
-        file.sync(SyncPoint::Backup)
+/// Copies the index of the segment at `base`, if it has one, for a copy of the log that ends at `end`.
+pub(in crate::log) fn copy_aborted_index(place: &LogPlace, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
+    let (disk, to) = (&*place.disk, index_path(target, base));
+    if !copy_file(disk, &index_path(&place.dir, base), &to)? {
+        return Ok(());
     }
+    let file = disk.open(&to, OpenMode::Write)?;
+    keep_below(&*file, end)?;
+    file.sync(SyncPoint::Backup)
+}
 
-    /// Removes the index of a segment that goes, if it has one.
-    pub(in crate::log) fn remove_aborted_index(&self, base: Offset) {
-        let path = index_path(&self.place.dir, base);
-        if self.place.disk.entry(&path).is_ok() {
-            let _ = self.place.disk.remove_file(&path); // without its segment it means nothing
-        }
+/// Removes the index of a segment that goes, if it has one.
+pub(in crate::log) fn remove_aborted_index(place: &LogPlace, base: Offset) {
+    let path = index_path(&place.dir, base);
+    if place.disk.entry(&path).is_ok() {
+        let _ = place.disk.remove_file(&path); // without its segment it means nothing
     }
 }
 

@@ -92,7 +92,8 @@ impl Judge {
     pub(crate) fn look_at<E>(
         self,
         damage: Option<Damage>,
-        (end, next): (Offset, Option<Offset>),
+        end: Offset,
+        next: Option<Offset>,
         is_walked: bool,
         has_batch_behind: impl FnOnce() -> Result<bool, E>,
     ) -> Result<Option<Found>, E> {
@@ -183,7 +184,7 @@ mod tests {
 
     #[test]
     fn zeros_are_room_where_nothing_is_missing_and_opening_looks() {
-        let look = |damage, end, next, is_walked| judge().look_at(damage, (end, next), is_walked, || Err(())).unwrap();
+        let look = |damage, end, next, is_walked| judge().look_at(damage, end, next, is_walked, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);
         assert_eq!(judge().first_walked([10, 30, 50].into_iter()), 2);
         assert_eq!(look(zeros, 60, None, true), None);

@@ -5,6 +5,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
@@ -19,15 +20,10 @@ const NUMBER_MAX: u32 = 1000;
 const PIECE: usize = 256 * 1024;
 
 /// Copies bytes `from..end` of `file`, which lies at `path`, into a side file; durable when it returns.
-pub(crate) fn keep_end(
-    disk: &dyn Disk,
-    file: &dyn DiskFile,
-    path: &Path,
-    (from, end): (u64, u64),
-) -> io::Result<PathBuf> {
-    let kept_in = free_name(disk, path, &format!(".{from}{CORRUPT}"))?;
+pub(crate) fn keep_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
+    let kept_in = free_name(disk, path, &format!(".{}{CORRUPT}", range.start))?;
     let copy = disk.open(&kept_in, OpenMode::Create)?;
-    let copied = copy_range(file, &*copy, (from, end)).and_then(|()| copy.sync(SyncPoint::SideFile));
+    let copied = copy_range(file, &*copy, range).and_then(|()| copy.sync(SyncPoint::SideFile));
     copied.inspect_err(|_| {
         let _ = disk.remove_file(&kept_in); // the next attempt takes another name, and others need the room
     })?;
@@ -47,15 +43,15 @@ pub(crate) fn set_aside(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Op
 }
 
 /// Copies bytes `from..end` of `file` to the beginning of `copy`; fewer where the file ends before.
-fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, (from, end): (u64, u64)) -> io::Result<()> {
+fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut piece = vec![0; PIECE];
-    let mut at = from;
-    while at < end {
-        let len = usize::try_from(end - at).unwrap_or(PIECE).min(PIECE);
+    let mut at = range.start;
+    while at < range.end {
+        let len = usize::try_from(range.end - at).unwrap_or(PIECE).min(PIECE);
         let Some(room) = piece.get_mut(..len) else { break };
         let read = file.read_at(room, at)?;
         let Some(bytes) = room.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
-        copy.write_at(bytes, at - from)?;
+        copy.write_at(bytes, at - range.start)?;
         at += read as u64;
     }
     Ok(())
@@ -68,7 +64,7 @@ pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<b
         file => file?,
     };
     let copy = disk.open(to, OpenMode::Create)?;
-    copy_range(&*file, &*copy, (0, file.len()?))?;
+    copy_range(&*file, &*copy, 0..file.len()?)?;
     Ok(true)
 }
 
@@ -106,7 +102,7 @@ mod tests {
         for content in ["one", "two"] {
             std::fs::write(&path, content).unwrap();
             let file = RealDisk::default().open(&path, OpenMode::Read).unwrap();
-            let piece = keep_end(&RealDisk::default(), &*file, &path, (1, 3)).unwrap();
+            let piece = keep_end(&RealDisk::default(), &*file, &path, 1..3).unwrap();
             assert_eq!(std::fs::read(&piece).unwrap(), content.as_bytes()[1..]);
             let whole = set_aside(&RealDisk::default(), &path, 3).unwrap().unwrap();
             assert_eq!(std::fs::read(&whole).unwrap(), content.as_bytes());

@@ -46,8 +46,10 @@ use super::report::{DamagedFile, PartitionRecovery};
 use super::stale_tail::{erase_after_legacy_close, erase_beyond_end, truncate_aborted_indexes};
 use super::swap_files::resolve_leftovers;
 use super::truncate::Keep;
+use super::unverified_tail::{Inherited, Part};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::{CHECKPOINT_FILE, Checkpoint};
+use crate::log::flush::group_commit::Syncing;
 use crate::log::flush::seal::{Anchor, Seal};
 use crate::log::leader_epochs::{EMPTY as EMPTY_EPOCHS, LEADER_EPOCHS, LeaderEpochs};
 use crate::log::log::{DamagedRange, Log, LogPlace, Start};
@@ -149,7 +151,7 @@ impl Log {
         // Where it speaks of a later segment, this one would count as finished if a file of that one came back.
         recovering.stale |= checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
         recovering.remove_snapshots(segments.1.written().offset)?;
-        let start = recovering.start(&segments)?;
+        let start = recovering.start(&segments.0, &segments.1)?;
         let Recovering { mut recovery, stale, made, outdated, is_closed, .. } = recovering;
         let is_damaged = !start.damaged.is_empty();
         if !is_damaged {
@@ -170,16 +172,25 @@ impl Log {
                 let _ = place.disk.remove_file(&stray); // ignored while it is there
             }
         }
-        let mut log = Log::new(place.clone(), segments, start);
+        let (sealed, active) = segments;
+        let mut log = Log::new(place.clone(), sealed, active, start);
         log.inherit(inherited);
         if stale && !is_damaged {
             // From here on the log has a checkpoint, and a gap behind its present end is one that we would have made.
-            log.seal(Seal::All)?;
+            log.checkpointer.seal(&log, Seal::All)?;
             drop(log);
             return Log::open(place, LeftBy::Close).map(|(log, _)| (log, recovery));
         }
         log.place.usage.add(log.size());
         Ok((log, recovery))
+    }
+
+    /// Takes over what a killed process had written, and what the device may not have of it.
+    fn inherit(&mut self, parts: Vec<Part>) {
+        if !parts.is_empty() {
+            self.syncing = Syncing::new(self.checkpointer.recovery_point());
+            self.inherited = Inherited::new(parts);
+        }
     }
 }
 
@@ -198,8 +209,8 @@ fn create(mut place: LogPlace, checkpoint: Option<Checkpoint>, epochs: LeaderEpo
     let epochs = if epochs == LeaderEpochs::default() { LeaderEpochs::since(0, 0) } else { epochs };
     let (damaged, producers) = (Vec::new(), Producers::none());
     let start = Start { log_start: 0, recovery_point: 0, cleaner_offset: 0, anchor: None, epochs, damaged, producers };
-    let log = Log::new(place, (Vec::new(), segment), start);
-    log.seal(Seal::All)?; // syncs the name of the segment before it writes the checkpoint
+    let log = Log::new(place, Vec::new(), segment, start);
+    log.checkpointer.seal(&log, Seal::All)?; // syncs the name of the segment before it writes the checkpoint
     Ok(log)
 }
 
@@ -408,7 +419,7 @@ impl Recovering<'_> {
     /// What is wrong where the batches of a segment end, if anything is.
     fn look_at(&self, scanned: &Scanned, next_base: Option<Offset>) -> Result<Option<Found>> {
         self.judge()
-            .look_at(scanned.found.damage, (scanned.end().offset, next_base), true, || self.has_batch_behind(scanned))
+            .look_at(scanned.found.damage, scanned.end().offset, next_base, true, || self.has_batch_behind(scanned))
     }
 
     pub(in crate::log) fn judge(&self) -> Judge {
@@ -428,7 +439,7 @@ impl Recovering<'_> {
         let keep = match decide(found, place, self.place.config.get_on_corruption()) {
             Decision::Refuse | Decision::MoveStart => {
                 let to = next_base.unwrap_or(self.judge().vouched_for());
-                self.refuse((end.offset, to), &scanned.place.path(SegmentFile::Log), end.file_pos, &reason);
+                self.refuse(end.offset, to, &scanned.place.path(SegmentFile::Log), end.file_pos, &reason);
                 return Ok(false);
             }
             Decision::CutAndKeep => Keep::Everything,
@@ -447,13 +458,13 @@ impl Recovering<'_> {
                 .with_io(store)
                 .map_err(|error| self.refused("write the leader epochs of", dir, error))?;
         }
-        self.cut(scanned, behind, (reason, keep))?;
+        self.cut(scanned, behind, reason, keep)?;
         self.stale |= end.offset < self.judge().vouched_for();
         Ok(true)
     }
 
     /// Leaves damage as it is: the offsets answer with this error, and so do appends.
-    fn refuse(&mut self, (from, to): (Offset, Offset), path: &Path, file_pos: FilePos, reason: &str) {
+    fn refuse(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
         let reason = format!(
             "{reason}; the records from {from} to {to} cannot be read, and nothing is appended until the file is restored, the \
              directory repaired, or on.corruption set to truncate or quarantine"
@@ -464,7 +475,7 @@ impl Recovering<'_> {
     }
 
     /// Where the log starts, with what is found between its start and its first segment.
-    fn start(&mut self, (sealed, active): &(Vec<Arc<Segment>>, Arc<Segment>)) -> Result<Start> {
+    fn start(&mut self, sealed: &[Arc<Segment>], active: &Arc<Segment>) -> Result<Start> {
         let first = sealed.first().unwrap_or(active);
         let mut log_start = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.log_start);
         if log_start < first.base() {
@@ -476,7 +487,7 @@ impl Recovering<'_> {
                 }
                 _ => {
                     let reason = format!("the segments from the log start, {log_start}, to {} are gone", first.base());
-                    self.refuse((log_start, first.base()), &first.path(), 0, &reason);
+                    self.refuse(log_start, first.base(), &first.path(), 0, &reason);
                 }
             }
         }
@@ -505,14 +516,14 @@ impl Recovering<'_> {
             .map_err(|error| self.refused("make sure of what the device has of", &path, error))?;
         let beginning = End { offset: place.base, file_pos: 0 };
         let from = self.trusted_anchor(&place, len)?.unwrap_or(beginning);
-        let mut walked = self.walk(&place, &*file, (from, len))?;
+        let mut walked = self.walk(&place, &*file, from, len)?;
         let nothing_follows = from != beginning && walked.0.valid_end == from.file_pos;
         let ends_there =
             |end| ends_with_a_batch(&place, end).map_err(|error| self.refused("read the segment", &path, error));
         let is_room = walked.0.damage == Some(Damage::Zeros) && ends_there(from)?;
         if nothing_follows && walked.0.damage.is_some() && !is_room {
             // Not one batch follows: the place itself may be wrong, which a walk from the beginning shows.
-            walked = self.walk(&place, &*file, (beginning, len))?;
+            walked = self.walk(&place, &*file, beginning, len)?;
         }
         let (found, indexes) = walked;
         let (file_len, len) = (len, self.without_room(&found, len));
@@ -569,7 +580,8 @@ impl Recovering<'_> {
         &mut self,
         place: &SegmentPlace,
         file: &dyn DiskFile,
-        (from, len): (End, FilePos),
+        from: End,
+        len: FilePos,
     ) -> Result<(Scan, Option<Indexes>)> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(place.index_interval));
         let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };

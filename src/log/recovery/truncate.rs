@@ -29,7 +29,8 @@ impl Recovering<'_> {
         &mut self,
         scanned: &Scanned,
         behind: &[(Offset, FilePos)],
-        (reason, keep): (String, Keep),
+        reason: String,
+        keep: Keep,
     ) -> Result<()> {
         let Scanned { place, file_len, len, .. } = scanned;
         let (path, end) = (place.path(SegmentFile::Log), scanned.end());
@@ -41,9 +42,12 @@ impl Recovering<'_> {
             kept_in.extend(self.set_aside(*base, len, keep)?);
         }
         if keep == Keep::Everything && end.file_pos < *len {
-            let range = (u64::from(end.file_pos), u64::from(*len));
+            let range = u64::from(end.file_pos)..u64::from(*len);
             let disk = &*self.place.disk;
-            let kept = self.place.reserve.with_io(|| keep_end(disk, &*disk.open(&path, OpenMode::Read)?, &path, range));
+            let kept = self
+                .place
+                .reserve
+                .with_io(|| keep_end(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone()));
             kept_in.push(kept.map_err(|error| self.refused("keep the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {

@@ -16,7 +16,6 @@ use std::io;
 use std::path::Path;
 
 use crate::error::{Error, Result};
-use crate::log::flush::group_commit::Syncing;
 use crate::log::log::{Log, LogPlace, sync_failed};
 use crate::segment::{End, ScanOffsets, Segment, scan_whole};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -63,6 +62,72 @@ impl Inherited {
     pub(in crate::log) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
+
+    /// Whether somebody is at it, which can take seconds: who has other logs to see to comes back later.
+    pub(in crate::log) fn is_settling(&self) -> bool {
+        self.is_left() && self.parts.try_lock().is_none()
+    }
+
+    /// Makes sure that the device has what a killed process had written. Everything that vouches for a part of the log calls it
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// `StorageFull` and `Io` for want of room or of file handles: it can be tried again. `Storage` if the log takes no more.
+    #[inline]
+    pub(in crate::log) fn settle_inherited(&self, log: &Log) -> Result<()> {
+        if self.is_left() { self.settle_parts(log) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn settle_parts(&self, log: &Log) -> Result<()> {
+        let mut parts = self.parts.lock();
+        while !parts.is_empty() {
+            self.settle_last(log, &mut parts)?;
+        }
+        log.check_failure()?; // the directory may be gone
+        let LogPlace { disk, dir, .. } = &log.place;
+        disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| not_settled(log, dir, error))?;
+        self.is_left.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    fn settle_last(&self, log: &Log, parts: &mut Vec<Part>) -> Result<()> {
+        let Some(part) = parts.last() else { return Ok(()) };
+        let is_whole = settle_part(log, part).map_err(|error| not_settled(log, &part.segment.path(), error))?;
+        if !is_whole {
+            self.is_damaged.store(true, Ordering::Release);
+            tracing::error!(
+                "{}: there is damage behind offset {} in {}, which a killed process had written and the device has lost: reading \
+                 the damaged records returns an error, and what follows is not affected",
+                log.partition(),
+                part.from.offset,
+                part.segment.path().display(),
+            );
+        }
+        if is_whole {
+            part.segment.renew_indexes();
+        }
+        parts.pop();
+        Ok(())
+    }
+
+    /// Whether the first append of this process may go to the active segment.
+    #[inline]
+    pub(in crate::log) fn may_append_to_inherited(&self, log: &Log, active: &Arc<Segment>) -> bool {
+        if active.written().file_pos == 0 {
+            return true; // there is nothing in it
+        }
+        if self.is_left() {
+            // Who holds them may take long.
+            let Some(mut parts) = self.parts.try_lock() else { return false };
+            match parts.last().filter(|part| Arc::ptr_eq(&part.segment, active)).map(Part::len) {
+                Some(len) if WAITED_FOR_MAX < len || self.settle_last(log, &mut parts).is_err() => return false,
+                _ => {}
+            }
+        }
+        !self.is_damaged()
+    }
 }
 
 impl Part {
@@ -79,111 +144,31 @@ impl Part {
     }
 }
 
-impl Log {
-    /// Takes over what a killed process had written, and what the device may not have of it.
-    pub(in crate::log) fn inherit(&mut self, parts: Vec<Part>) {
-        if !parts.is_empty() {
-            self.syncing = Syncing::new(self.housekeeping.recovery_point());
-            self.inherited = Inherited::new(parts);
-        }
+/// Has the device get a part, and reads it back. False if it is damaged.
+fn settle_part(log: &Log, part: &Part) -> io::Result<bool> {
+    let (disk, path) = (&*log.place.disk, part.segment.path());
+    let file = disk.open(&path, OpenMode::Write);
+    if part.segment.is_removed() {
+        return Ok(true); // what was opened may be another file
     }
+    // What is read past the cache is written back first, piece by piece: a sync of all of it at once would keep others from
+    // the device for as long as that takes.
+    let file = file?;
+    let is_stored = disk.open(&path, OpenMode::Device).and_then(|device| part.is_in(&*device));
+    match is_stored {
+        Ok(true) if file.sync(SyncPoint::RecoveredSegment).is_ok() => return Ok(true),
+        Err(error) if is_out_of_handles(&error) => return Err(error),
+        _ => {}
+    }
+    let len = u64::from(part.end.file_pos);
+    let copy = || replace_by_way_of(disk, INHERITED_BESIDE, &path, len, SyncPoint::RecoveredCopy);
+    part.segment.replace_file(copy)?;
+    part.is_in(&*disk.open(&path, OpenMode::Read)?)
+}
 
-    /// Whether there is something that a killed process had written and the device may not have.
-    pub(crate) fn has_inherited(&self) -> bool {
-        self.inherited.is_left()
+fn not_settled(log: &Log, path: &Path, error: io::Error) -> Error {
+    if is_full(&error) || is_out_of_handles(&error) {
+        return Error::io("make durable what a killed process left in", path, error).in_partition(log.partition());
     }
-
-    /// Whether somebody is at it, which can take seconds: who has other logs to see to comes back later.
-    pub(crate) fn is_settling(&self) -> bool {
-        self.inherited.is_left() && self.inherited.parts.try_lock().is_none()
-    }
-
-    /// Makes sure that the device has what a killed process had written. Everything that vouches for a part of the log calls it
-    /// first.
-    ///
-    /// # Errors
-    ///
-    /// `StorageFull` and `Io` for want of room or of file handles: it can be tried again. `Storage` if the log takes no more.
-    #[inline]
-    pub(in crate::log) fn settle_inherited(&self) -> Result<()> {
-        if self.inherited.is_left() { self.settle_parts() } else { Ok(()) }
-    }
-
-    #[cold]
-    fn settle_parts(&self) -> Result<()> {
-        let mut parts = self.inherited.parts.lock();
-        while !parts.is_empty() {
-            self.settle_last(&mut parts)?;
-        }
-        self.check_failure()?; // the directory may be gone
-        let LogPlace { disk, dir, .. } = &self.place;
-        disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| self.not_settled(dir, error))?;
-        self.inherited.is_left.store(false, Ordering::Release);
-        Ok(())
-    }
-
-    fn settle_last(&self, parts: &mut Vec<Part>) -> Result<()> {
-        let Some(part) = parts.last() else { return Ok(()) };
-        let is_whole = self.settle_part(part).map_err(|error| self.not_settled(&part.segment.path(), error))?;
-        if !is_whole {
-            self.inherited.is_damaged.store(true, Ordering::Release);
-            tracing::error!(
-                "{}: there is damage behind offset {} in {}, which a killed process had written and the device has lost: reading \
-                 the damaged records returns an error, and what follows is not affected",
-                self.partition(),
-                part.from.offset,
-                part.segment.path().display(),
-            );
-        }
-        if is_whole {
-            part.segment.renew_indexes();
-        }
-        parts.pop();
-        Ok(())
-    }
-
-    /// Has the device get a part, and reads it back. False if it is damaged.
-    fn settle_part(&self, part: &Part) -> io::Result<bool> {
-        let (disk, path) = (&*self.place.disk, part.segment.path());
-        let file = disk.open(&path, OpenMode::Write);
-        if part.segment.is_removed() {
-            return Ok(true); // what was opened may be another file
-        }
-        // What is read past the cache is written back first, piece by piece: a sync of all of it at once would keep others from
-        // the device for as long as that takes.
-        let file = file?;
-        let is_stored = disk.open(&path, OpenMode::Device).and_then(|device| part.is_in(&*device));
-        match is_stored {
-            Ok(true) if file.sync(SyncPoint::RecoveredSegment).is_ok() => return Ok(true),
-            Err(error) if is_out_of_handles(&error) => return Err(error),
-            _ => {}
-        }
-        let len = u64::from(part.end.file_pos);
-        let copy = || replace_by_way_of(disk, INHERITED_BESIDE, &path, len, SyncPoint::RecoveredCopy);
-        part.segment.replace_file(copy)?;
-        part.is_in(&*disk.open(&path, OpenMode::Read)?)
-    }
-
-    fn not_settled(&self, path: &Path, error: io::Error) -> Error {
-        if is_full(&error) || is_out_of_handles(&error) {
-            return Error::io("make durable what a killed process left in", path, error).in_partition(self.partition());
-        }
-        self.fail(sync_failed(path, error))
-    }
-
-    /// Whether the first append of this process may go to the active segment.
-    pub(in crate::log) fn may_append_to_inherited(&self, active: &Arc<Segment>) -> bool {
-        if active.written().file_pos == 0 {
-            return true; // there is nothing in it
-        }
-        if self.inherited.is_left() {
-            // Who holds them may take long.
-            let Some(mut parts) = self.inherited.parts.try_lock() else { return false };
-            match parts.last().filter(|part| Arc::ptr_eq(&part.segment, active)).map(Part::len) {
-                Some(len) if WAITED_FOR_MAX < len || self.settle_last(&mut parts).is_err() => return false,
-                _ => {}
-            }
-        }
-        !self.inherited.is_damaged()
-    }
+    log.fail(sync_failed(path, error))
 }

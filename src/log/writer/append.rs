@@ -95,7 +95,7 @@ impl Log {
             .ok()
             .flatten()
             .ok_or_else(|| Error::new(ErrorKind::InvalidRecord { reason: "the batch is not complete" }))?;
-        if let Some(original) = self.find_duplicate(&mut writer, &batch, now)? {
+        if let Some(original) = writer.producers.find_duplicate(self, &batch, now)? {
             return Ok(Appended {
                 base_offset: original.base_offset(),
                 end: original.end(),
@@ -120,7 +120,11 @@ impl Log {
         writing.make_room().map_err(|error| self.not_opened(active, error))?;
         let mut write =
             || active.append(writing, &batch).map_err(|failure| self.write_failed(active, must_roll, failure));
-        if batch.is_transactional() { self.write_transactional(active, &batch, write) } else { write() }?;
+        if batch.is_transactional() {
+            self.open_transactions.write_transactional(self, active, &batch, write)
+        } else {
+            write()
+        }?;
         self.place.usage.add_appended(batch.size() as u64);
         first_append.get_or_insert(now);
         producers.note(&batch, now);
@@ -147,7 +151,7 @@ impl Log {
     /// because of what a killed process had written to the last.
     fn begin_writing(&self, writer: &mut Writer) -> Result<bool> {
         if writer.writing.is_none() {
-            if !self.may_append_to_inherited(&writer.active) {
+            if !self.inherited.may_append_to_inherited(self, &writer.active) {
                 self.check_failure()?; // which that can have found
                 return self.roll(writer).map(|()| true);
             }

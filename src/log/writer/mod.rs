@@ -9,7 +9,6 @@ mod roll;
 use std::time::Duration;
 
 use self::mapped_append::Storing;
-use super::log::Log;
 use super::producer::manager::Producers;
 use crate::segment::{End, Segment, SegmentWriter};
 use crate::sync::Arc;
@@ -81,12 +80,5 @@ impl Writer {
     pub(super) fn let_go(&mut self) {
         self.stop_storing();
         self.writing = None;
-    }
-}
-
-impl Log {
-    /// Whether nothing is appended any more, because the log was closed.
-    pub(super) fn is_closed(&self) -> bool {
-        self.writer.lock().is_closed()
     }
 }
