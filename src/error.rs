@@ -62,6 +62,12 @@ impl Error {
         Error::new(ErrorKind::IllegalArgument { reason: reason.into() })
     }
 
+    /// Creates the error of an acknowledgement's `wait_timeout`.
+    #[cold]
+    pub(crate) fn not_acknowledged_within(subject: &str, timeout: std::time::Duration) -> Self {
+        Error::new(ErrorKind::Timeout { what: format!("{subject} was not acknowledged within {timeout:?}") })
+    }
+
     pub(crate) fn illegal_state(reason: impl Into<String>) -> Self {
         Error::new(ErrorKind::IllegalState { reason: reason.into() })
     }

@@ -10,10 +10,10 @@ use super::engine::Engine;
 use super::read_only::ReadOnlyBroker;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression};
+use crate::record::{BatchBuilder, Compression, Record};
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{FetchOptions, Partition, SCHEMAS_TOPIC, TopicPlace};
+use crate::topic::{InternalTopic, Partition, Replay, SCHEMAS_TOPIC, TopicPlace, replay};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// Segments of the topic, as of that of committed offsets: small, since there is little in them.
@@ -78,21 +78,10 @@ pub(super) struct KnownSchemas {
 impl KnownSchemas {
     /// Reads what has come since the last time.
     fn read_on(&mut self, partition: &Partition) -> Result<()> {
-        let end = partition.high_watermark()?;
-        self.next_offset = self.next_offset.max(partition.log_start()?);
-        while self.next_offset < end {
-            let records = partition.fetch(self.next_offset, &FetchOptions::new())?.decode(true)?;
-            for record in &records {
-                if let (Some(id), Some(schema)) = (record.key(), record.value()) {
-                    self.insert(id, &String::from_utf8_lossy(schema));
-                }
-            }
-            if records.next_offset() <= self.next_offset {
-                break; // nothing visible is left
-            }
-            self.next_offset = records.next_offset();
-        }
-        Ok(())
+        let mut next_offset = self.next_offset;
+        let result = replay(partition, &mut next_offset, self);
+        self.next_offset = next_offset;
+        result
     }
 
     fn insert(&mut self, id: &[u8], schema: &str) {
@@ -119,6 +108,15 @@ impl KnownSchemas {
     }
 }
 
+impl Replay for KnownSchemas {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
+        if let (Some(id), Some(schema)) = (record.key(), record.value()) {
+            self.insert(id, &String::from_utf8_lossy(schema));
+        }
+        Ok(())
+    }
+}
+
 fn partition_name() -> TopicPartition {
     TopicPartition::new(SCHEMAS_TOPIC, 0)
 }
@@ -135,15 +133,15 @@ fn if_there<T>(found: Result<T>) -> Result<Option<T>> {
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut known = self.schemas.lock();
-        if let Some(partition) = if_there(self.topics.partition(&partition_name()))? {
-            known.read_on(&partition)?;
+        if let Some(topic) = self.schemas_topic().existing()? {
+            known.read_on(topic.partition(0)?)?;
         }
         Ok(known.by_id.get(id).cloned())
     }
 
     fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> std::result::Result<(), SerializerError> {
         self.check_open()?;
-        let partition = self.schemas_partition()?;
+        let partition = self.schemas_topic().partition(0)?;
         let end = {
             // Of two changes that contradict each other one is the first.
             let mut known = self.schemas.lock();
@@ -165,15 +163,9 @@ impl Schemas for Engine {
 }
 
 impl Engine {
-    fn schemas_partition(&self) -> Result<Arc<Partition>> {
-        if let Some(partition) = if_there(self.topics.partition(&partition_name()))? {
-            return Ok(partition);
-        }
+    fn schemas_topic(&self) -> InternalTopic {
         let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
-        match self.topics.create(SCHEMAS_TOPIC, 1, config) {
-            Err(error) if !matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => Err(error),
-            _ => self.topics.partition(&partition_name()), // another thread may have been faster
-        }
+        InternalTopic::single(&self.topics, SCHEMAS_TOPIC, config)
     }
 }
 

@@ -3,19 +3,20 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use super::consumer::Consumer;
 use super::refusals::for_closed;
 use super::telling::Tells;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::Recorded;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
+use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 #[cfg(feature = "kafka")]
 use crate::wait::Outcome;
-use crate::wait::Waiter;
+use crate::wait::{Completion, CompletionFuture, Waiter};
 
 /// The acknowledgement of a commit: [`wait`](CommitAck::wait) for it, `await` it, [look](CommitAck::try_wait) at it, have a
 /// [function called](CommitAck::on_complete), or drop it.
@@ -23,9 +24,7 @@ use crate::wait::Waiter;
 /// A failure that nobody learns of in one of these ways is logged.
 #[derive(Debug)]
 pub struct CommitAck {
-    commit: Arc<Commit>,
-    /// Made when a task first has to wait.
-    waiter: Option<Arc<Waiter>>,
+    commit: CompletionFuture<Arc<Commit>>,
 }
 
 /// A commit on its way, as its consumer keeps it.
@@ -45,25 +44,25 @@ pub(super) enum Underway {
     /// There was nothing to commit.
     Nothing,
     /// The log of the group.
-    Local(Recorded),
+    Local(PendingWrite),
     /// The cluster's answer.
     #[cfg(feature = "kafka")]
     Cluster(Arc<Outcome<Result<()>>>),
 }
 
-impl From<Option<Recorded>> for Underway {
-    fn from(recorded: Option<Recorded>) -> Self {
+impl From<Option<PendingWrite>> for Underway {
+    fn from(recorded: Option<PendingWrite>) -> Self {
         recorded.map_or(Underway::Nothing, Underway::Local)
     }
 }
 
 impl Underway {
-    fn look(&self) -> Option<Result<()>> {
+    fn try_get(&self) -> Option<Result<()>> {
         match self {
             Underway::Nothing => Some(Ok(())),
-            Underway::Local(recorded) => recorded.look(),
+            Underway::Local(recorded) => recorded.try_get(),
             #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.look().map(|outcome| outcome.map_err(retriable_commit_failed)),
+            Underway::Cluster(outcome) => outcome.try_get().map(|outcome| outcome.map_err(retriable_commit_failed)),
         }
     }
 
@@ -72,25 +71,7 @@ impl Underway {
             Underway::Nothing => Ok(()),
             Underway::Local(recorded) => recorded.wait(),
             #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.wait(None).unwrap_or(Ok(())).map_err(retriable_commit_failed),
-        }
-    }
-
-    fn listen(&self, waiter: &Arc<Waiter>) {
-        match self {
-            Underway::Nothing => {}
-            Underway::Local(recorded) => recorded.listen(waiter),
-            #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.listen(waiter),
-        }
-    }
-
-    fn forget(&self, waiter: &Arc<Waiter>) {
-        match self {
-            Underway::Nothing => {}
-            Underway::Local(recorded) => recorded.forget(waiter),
-            #[cfg(feature = "kafka")]
-            Underway::Cluster(outcome) => outcome.forget(waiter),
+            Underway::Cluster(outcome) => outcome.wait_until(None).unwrap_or(Ok(())).map_err(retriable_commit_failed),
         }
     }
 }
@@ -144,14 +125,6 @@ impl Commit {
         &self.offsets
     }
 
-    /// What has become of it, if that is known.
-    pub(super) fn look(&self) -> Option<Result<()>> {
-        match &self.sent {
-            Ok(underway) => Some(underway.look()?.and_then(|()| self.check_complete())),
-            Err(error) => Some(Err(self.refusal(error))),
-        }
-    }
-
     /// Why it was not sent, as whoever asks by now has to know it.
     fn refusal(&self, error: &Error) -> Error {
         if self.is_closing.load(Ordering::Acquire) { for_closed(error) } else { error.clone() }
@@ -169,7 +142,7 @@ impl Commit {
 
     /// Whether there are [offsets](Commit::offsets) that are durable although others were left out.
     pub(super) fn is_partly_committed(&self) -> bool {
-        let is_durable = || self.sent.as_ref().is_ok_and(|underway| matches!(underway.look(), Some(Ok(()))));
+        let is_durable = || self.sent.as_ref().is_ok_and(|underway| matches!(underway.try_get(), Some(Ok(()))));
         self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
@@ -200,14 +173,47 @@ impl Commit {
     }
 }
 
+impl Completion for Commit {
+    type Output = Result<()>;
+
+    fn try_get(&self) -> Option<Result<()>> {
+        match &self.sent {
+            Ok(underway) => Some(underway.try_get()?.and_then(|()| self.check_complete())),
+            Err(error) => Some(Err(self.refusal(error))),
+        }
+    }
+
+    fn register(&self, waiter: &Arc<Waiter>) {
+        match &self.sent {
+            Ok(Underway::Nothing) | Err(_) => {}
+            Ok(Underway::Local(write)) => write.register(waiter),
+            #[cfg(feature = "kafka")]
+            Ok(Underway::Cluster(response)) => response.register(waiter),
+        }
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        match &self.sent {
+            Ok(Underway::Nothing) | Err(_) => {}
+            Ok(Underway::Local(write)) => write.unregister(waiter),
+            #[cfg(feature = "kafka")]
+            Ok(Underway::Cluster(response)) => response.unregister(waiter),
+        }
+    }
+}
+
 impl CommitAck {
     pub(super) fn new(commit: Arc<Commit>) -> Self {
-        CommitAck { commit, waiter: None }
+        CommitAck { commit: CompletionFuture::new(commit) }
+    }
+
+    fn commit(&self) -> &Commit {
+        self.commit.completion()
     }
 
     /// The offsets that were committed. Those of deleted topics are left out.
     pub fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
-        self.commit.offsets()
+        self.commit().offsets()
     }
 
     /// Blocks until the commit is durable.
@@ -218,13 +224,28 @@ impl CommitAck {
     /// [`RetriableCommitFailed`](crate::ErrorKind::RetriableCommitFailed). What another poll would have helped against is
     /// [`CommitFailed`](crate::ErrorKind::CommitFailed) once the consumer is closed.
     pub fn wait(self) -> Result<()> {
-        self.commit.note_told();
-        self.commit.wait()
+        self.commit().note_told();
+        self.commit().wait()
     }
+
+    /// Blocks like [`wait`](CommitAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
+    ///
+    /// A timeout does not cancel the commit, and you can wait again.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`wait`](CommitAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<()> {
+        let result = self.commit().wait_timeout(timeout).inspect(|_| self.commit().note_told());
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the commit", timeout)))
+    }
+
+    /// Discards the acknowledgement. The commit still completes, and a failure is logged.
+    pub fn detach(self) {}
 
     /// What has become of the commit, if that is known by now.
     pub fn try_wait(&self) -> Option<Result<()>> {
-        self.commit.look()
+        self.commit().try_get()
     }
 
     /// Has `callback` called with the consumer, the offsets and what has become of them. That happens inside a later call of
@@ -251,7 +272,7 @@ impl CommitAck {
         self,
         callback: impl FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send + 'static,
     ) {
-        *self.commit.told.lock() = Told::Callback(Box::new(callback));
+        *self.commit().told.lock() = Told::Callback(Box::new(callback));
     }
 }
 
@@ -260,26 +281,9 @@ impl Future for CommitAck {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(outcome) = self.try_wait() {
-            self.commit.note_told();
-            return Poll::Ready(outcome);
-        }
-        let waiter = Arc::clone(self.waiter.get_or_insert_default());
-        let Ok(underway) = &self.commit.sent else { return Poll::Pending };
-        underway.forget(&waiter);
-        while waiter.poll(context.waker()) {} // wake-ups of earlier polls
-        underway.listen(&waiter);
-        let Some(outcome) = self.try_wait() else { return Poll::Pending };
-        self.commit.note_told();
-        Poll::Ready(outcome)
-    }
-}
-
-impl Drop for CommitAck {
-    fn drop(&mut self) {
-        if let (Some(waiter), Ok(underway)) = (&self.waiter, &self.commit.sent) {
-            underway.forget(waiter);
-        }
+        let result = ready!(Pin::new(&mut self.commit).poll(context));
+        self.commit().note_told();
+        Poll::Ready(result)
     }
 }
 

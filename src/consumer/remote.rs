@@ -38,7 +38,7 @@ use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::topic::is_internal;
 use crate::types::{Offset, TopicPartition};
-use crate::wait::{Outcome, Ticket, Waiter, Waker};
+use crate::wait::{Completion, Outcome, Ticket, Waiter, Waker};
 
 pub(crate) use reader::{Reader, Received, StillValid, Taken};
 
@@ -581,7 +581,7 @@ impl RemoteConsumer {
         if !options.timeout.is_zero() {
             self.await_commits();
         } else if let Some(last) = &self.last_commit {
-            last.wait(Some(now() + DROP_MAX)); // they are sent one after the other
+            last.wait_until(Some(now() + DROP_MAX)); // they are sent one after the other
         }
         self.tell_commits();
         let left = self.forget(options.timeout.min(COMMITS_MAX));

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::commit_ack::Commit;
 use crate::error::Result;
 use crate::sync::Arc;
+use crate::wait::Completion;
 
 /// Those of one consumer, in their order, until its application knows what has become of them.
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ impl SentCommits {
 
     /// Takes out the oldest that is under way, if it is known what has become of it.
     pub(super) fn take_known(&mut self) -> Option<(Arc<Commit>, Result<()>)> {
-        let outcome = self.underway.front()?.look()?;
+        let outcome = self.underway.front()?.try_get()?;
         Some((self.underway.pop_front()?, outcome))
     }
 

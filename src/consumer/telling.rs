@@ -11,6 +11,7 @@ use super::sent_commits::SentCommits;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
+use crate::wait::Completion;
 
 /// What either side of a consumer has for this.
 pub(super) trait Tells: Sized {
@@ -32,7 +33,7 @@ pub(super) trait Tells: Sized {
             return; // a callback may subscribe to something else, or to nothing
         }
         for commit in self.sent_commits().take_untold() {
-            if let Some(outcome) = commit.look() {
+            if let Some(outcome) = commit.try_get() {
                 self.tell_commit(commit, &outcome); // looked at anew: it depends on whether the consumer is closed
             }
         }

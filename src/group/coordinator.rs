@@ -17,7 +17,7 @@ use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
 use super::preparation::Preparation;
 use super::record::{CoordinatorRecord, GroupMetadata};
-use super::recorded::{Recorded, Unsettled};
+use super::recorded::Unsettled;
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client::PartitionAssignor;
@@ -25,7 +25,7 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::sync::{Arc, Mutex, MutexGuard, Weak};
-use crate::topic::{Partition, Topics};
+use crate::topic::{Partition, PendingWrite, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, Waiter};
 
@@ -215,17 +215,17 @@ impl Coordinator {
     }
 
     /// Appends what is to be known of a group after a restart.
-    fn record(&self, group: &str, metadata: &GroupMetadata) -> Result<Recorded> {
+    fn record(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
         let partition = self.log.existing_partition(group)?.ok_or_else(|| unknown(group))?; // its members had it made
         let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
         let (offsets, outcome) = self.log.append(&partition, &[record], false);
-        outcome.map(|()| Recorded { end: offsets.last().map_or(0, |last| last + 1), partition })
+        outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
     /// Answers those whose answers depend on a record.
-    fn tell_when_durable(&self, recorded: &Recorded, answers: Vec<(Arc<Call>, Answer)>) {
+    fn tell_when_durable(&self, recorded: &PendingWrite, answers: Vec<(Arc<Call>, Answer)>) {
         if answers.is_empty() {
-            return recorded.partition.wake_waiters();
+            return recorded.partition().wake_waiters();
         }
         let durable = recorded.wait();
         for (call, answer) in answers {
@@ -261,7 +261,7 @@ impl Coordinator {
     /// offsets were found in, if they were: an offset of one that was deleted means nothing in a new one of its name.
     ///
     /// The commit is in the log when this returns, and counts when it is durable. `is_awaited` says that the caller
-    /// [waits](Recorded::wait) for that at once. `is_kept` says that the member still has the partitions: between two
+    /// [waits](PendingWrite::wait) for that at once. `is_kept` says that the member still has the partitions: between two
     /// generations, when others are refused, nobody else reads them yet.
     pub(crate) fn commit(
         &self,
@@ -271,7 +271,7 @@ impl Coordinator {
         read: &[Arc<Partition>],
         is_awaited: bool,
         is_kept: bool,
-    ) -> result::Result<Recorded, Refusal> {
+    ) -> result::Result<PendingWrite, Refusal> {
         let mut refusal = None;
         let written = self.write(group, is_awaited, |machine, now| {
             // Under the lock, which who forgets a deleted topic takes after the deletion.
@@ -346,7 +346,7 @@ impl Coordinator {
         group: &str,
         is_awaited: bool,
         decide: impl FnOnce(&mut GroupMachine, Now) -> Result<Vec<CoordinatorRecord>>,
-    ) -> Result<Recorded> {
+    ) -> Result<PendingWrite> {
         let partition = self.log.partition(group)?; // before the lock: it may have to be made
         let mut state = self.state();
         let now = self.now();
@@ -391,7 +391,7 @@ impl Coordinator {
         partition: &Arc<Partition>,
         records: Vec<CoordinatorRecord>,
         is_awaited: bool,
-    ) -> Result<Recorded> {
+    ) -> Result<PendingWrite> {
         let has_failed = || partition.log().is_ok_and(|log| log.check_failure().is_err());
         let had_failed = has_failed();
         let (offsets, outcome) = self.log.append(partition, &records, is_awaited);
@@ -402,7 +402,7 @@ impl Coordinator {
         let offsets =
             offsets.into_iter().chain(may_be_there.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
         unsettled.push(partition, offsets.zip(records), machine, self.now());
-        outcome.map(|()| Recorded { partition: Arc::clone(partition), end })
+        outcome.map(|()| PendingWrite::new(Arc::clone(partition), end))
     }
 
     /// The state, with all commits that count by now.
@@ -431,7 +431,7 @@ impl Coordinator {
     /// Creates the topic, with another number of partitions than the first commit would create it with.
     #[cfg(feature = "simulation")]
     pub(crate) fn create_offsets_topic(&self, partitions: i32) -> Result<()> {
-        self.log.create(partitions, None).map(drop)
+        self.log.create(partitions)
     }
 
     /// Replaces each of the assignors by which it shares out. Called before there are groups, which keep theirs.

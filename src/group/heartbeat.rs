@@ -5,7 +5,7 @@ use super::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, MemberIden
 use super::machine::GroupMachine;
 use super::modern::{BrokerTopics, ModernGroup, TopicsImage};
 use super::record::{ConsumerGroupRecord, CoordinatorRecord};
-use super::recorded::Recorded;
+use crate::topic::PendingWrite;
 
 /// The records that an event asks for, and what is to be said about it.
 type Outcome<T> = Result<(Vec<CoordinatorRecord>, T), Refusal>;
@@ -99,7 +99,7 @@ impl Coordinator {
         group: &str,
         is_awaited: bool,
         event: impl FnOnce(&mut GroupMachine, &dyn TopicsImage, Now) -> Outcome<T>,
-    ) -> Result<(T, Option<Recorded>), Refusal> {
+    ) -> Result<(T, Option<PendingWrite>), Refusal> {
         let partition = self.log.partition(group).map_err(Refusal::Unwritten)?;
         let topics = BrokerTopics::new(&self.topics);
         let mut state = self.state();
@@ -120,7 +120,7 @@ impl Coordinator {
         next.into_iter().for_each(|next| self.look_again_at(next));
         self.notify(&concerned);
         if !is_awaited && let Ok(Some(recorded)) = &written {
-            recorded.partition.wake_waiters();
+            recorded.partition().wake_waiters();
         }
         Ok((answer, written.map_err(Refusal::Unwritten)?))
     }

@@ -11,10 +11,9 @@ use uuid::Uuid;
 use super::coordinator::Coordinator;
 use super::event::{Answer, ConsumerHeartbeat, JoinGroup, Joined, MemberIdentity, Protocol, Refusal, SyncGroup};
 use super::record::TopicIdPartition;
-use super::recorded::Recorded;
 use crate::client::OffsetAndMetadata;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
-use crate::topic::Partition;
+use crate::topic::{Partition, PendingWrite};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -345,7 +344,7 @@ impl Member {
         read: &[Arc<Partition>],
         is_awaited: bool,
         is_kept: bool,
-    ) -> Result<Recorded, Refusal> {
+    ) -> Result<PendingWrite, Refusal> {
         let identity = self.identity().ok_or(Refusal::UnknownMemberId)?;
         self.coordinator.commit(&self.link.settings.group, Some(&identity), offsets, read, is_awaited, is_kept)
     }

@@ -50,8 +50,7 @@ pub(crate) use event::{Answer, Joined, JoinedMember, MemberIdentity, Protocol, R
 pub(crate) use member::{Call, Member, MemberSettings};
 pub(crate) use protocol::{Assignment, Subscription};
 pub(crate) use read_only::RecordedGroups;
-pub(crate) use record::{SharedTopic, TopicIdPartition, partition_for_group};
-pub(crate) use recorded::Recorded;
+pub(crate) use record::{SharedTopic, TopicIdPartition};
 pub(crate) use transactional::TransactionalCommit;
 
 /// Decodes a record and, if it can be written, checks that it reads as the same again. For the fuzzer.

@@ -3,14 +3,14 @@
 use std::collections::{HashMap, HashSet};
 
 use super::pending::Pending;
-use super::record::{CoordinatorRecord, partition_for_group};
+use super::record::CoordinatorRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Appended, FetchBudget};
+use crate::log::{Appended, FetchBudget, Fetched};
 use crate::record::{BatchBuilder, Compression, ProducerEpoch, Record};
 use crate::sync::Arc;
-use crate::topic::{OFFSETS_TOPIC, Partition, Topic, Topics};
+use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp};
 
 /// Segments of the topic, the smallest there are (Kafka's have 100 MiB): the active one is never compacted, and every open
@@ -31,9 +31,7 @@ const COMMIT_BYTES: usize = 128;
 pub(super) struct OffsetsLog {
     topics: Arc<Topics>,
     clock: Arc<dyn Clock>,
-    /// How it is made when it is first needed. The number of partitions decides where a group is, and is that of the topic
-    /// from then on.
-    partitions: i32,
+    topic: InternalTopic,
     durability: Durability,
     /// Partitions that could not be replayed: their groups get the error.
     failed: HashMap<i32, Error>,
@@ -41,9 +39,11 @@ pub(super) struct OffsetsLog {
 
 impl OffsetsLog {
     pub(super) fn new(topics: Arc<Topics>, clock: Arc<dyn Clock>, settings: &BrokerConfig) -> Self {
-        let (partitions, durability) =
-            (settings.get_offsets_topic_num_partitions(), settings.get_offsets_topic_durability());
-        OffsetsLog { topics, clock, partitions, durability, failed: HashMap::new() }
+        let durability = settings.get_offsets_topic_durability();
+        let (partitions, config) =
+            (settings.get_offsets_topic_num_partitions(), topic_config(durability, SEGMENT_BYTES));
+        let topic = InternalTopic::on_demand(&topics, OFFSETS_TOPIC, partitions, config);
+        OffsetsLog { topics, clock, topic, durability, failed: HashMap::new() }
     }
 
     /// Hands every record to `apply`, with its timestamp, each partition's in order, but for those that were part of an aborted
@@ -61,13 +61,7 @@ impl OffsetsLog {
         mut apply: impl FnMut(CoordinatorRecord, Timestamp),
     ) -> Result<Pending> {
         let mut pending = Pending::default();
-        let topic = match self.existing_topic() {
-            Ok(Some(topic)) => topic,
-            Ok(None) => return Ok(pending),
-            Err(error) if matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => return Err(error),
-            // Damage is there at the next open, too: whoever needs a group is told, and the other topics work.
-            Err(_) => return Ok(pending),
-        };
+        let Some(topic) = self.topic.existing_for_replay()? else { return Ok(pending) };
         for partition in topic.partitions() {
             if partition.log().is_ok_and(|log| log.unstable_producers().iter().any(|id| !resumed.contains(id))) {
                 let reason = "a transaction with offsets could not be ended when the broker was opened, and nobody knows \
@@ -91,33 +85,21 @@ impl OffsetsLog {
 
     /// Returns whether every partition could be replayed.
     pub(super) fn is_whole(&self) -> bool {
-        self.failed.is_empty() && self.existing_topic().is_ok()
+        self.failed.is_empty() && self.topic.existing().is_ok()
     }
 
     /// Gives the topic the settings that this version would make it with: it may come from another one, or from Kafka.
     pub(super) fn correct_settings(&self) {
-        let Ok(Some(topic)) = self.existing_topic() else { return };
+        let Ok(Some(topic)) = self.topic.existing() else { return };
         let segment_bytes = topic.config().get_segment_bytes();
         let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `make_room`
-        let settings = self.settings(if has_grown { segment_bytes } else { SEGMENT_BYTES });
-        if *topic.config() == settings {
-            return;
-        }
-        // The groups work with any settings, so a disk that is full keeps nobody from opening. The next open tries again.
-        if let Err(error) = self.topics.alter(OFFSETS_TOPIC, settings) {
-            tracing::warn!("{OFFSETS_TOPIC} keeps the settings that it was made with: {error}");
-        }
+        let segment_bytes = if has_grown { segment_bytes } else { SEGMENT_BYTES };
+        self.topic.apply_other_config(&topic_config(self.durability, segment_bytes));
     }
 
     /// The partition that has the records of `group`, made if there is none.
     pub(super) fn partition(&self, group: &str) -> Result<Arc<Partition>> {
-        let topic = match self.existing_topic()? {
-            Some(topic) => topic,
-            None => self.create(self.partitions, Some(partition_for_group(group, self.partitions)))?,
-        };
-        let partition = self.place_of(group, &topic)?;
-        self.topics.make(&partition)?;
-        Ok(partition)
+        self.existing_partition(group)?.map_or_else(|| self.topic.partition_for(group), Ok)
     }
 
     /// The partition that has the records of `group`; `None` while it has none, and neither has any group beside it.
@@ -126,7 +108,7 @@ impl OffsetsLog {
     ///
     /// Why nobody knows what it has recorded.
     pub(super) fn existing_partition(&self, group: &str) -> Result<Option<Arc<Partition>>> {
-        let Some(topic) = self.existing_topic()? else { return Ok(None) };
+        let Some(topic) = self.topic.existing()? else { return Ok(None) };
         Ok(Some(self.place_of(group, &topic)?).filter(|partition| partition.is_made()))
     }
 
@@ -145,10 +127,10 @@ impl OffsetsLog {
         if len <= BATCH_BYTES {
             return Ok(());
         }
-        let Some(topic) = self.existing_topic()? else { return Ok(()) };
+        let Some(topic) = self.topic.existing()? else { return Ok(()) };
         let wanted = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // so that it is not altered for each member
         if topic.config().get_segment_bytes() < wanted {
-            self.topics.alter(OFFSETS_TOPIC, self.settings(wanted))?;
+            self.topics.alter(OFFSETS_TOPIC, topic_config(self.durability, wanted))?;
         }
         Ok(())
     }
@@ -221,27 +203,21 @@ impl OffsetsLog {
         partition.append(batch, Durability::Os, synced_by_caller)
     }
 
-    fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
-        match self.topics.get(OFFSETS_TOPIC) {
-            Ok(topic) => Ok(Some(topic)),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+    /// Creates the topic with `partitions` partitions, none of which has a directory yet, unless it exists.
+    pub(super) fn create(&self, partitions: i32) -> Result<()> {
+        self.topic.create_on_demand(partitions, None).map(drop)
     }
+}
 
-    /// The topic, created with `partitions` if it is not there, and with the `first` of them that is needed.
-    pub(super) fn create(&self, partitions: i32, first: Option<i32>) -> Result<Arc<Topic>> {
-        self.topics.get_or_create_on_demand(OFFSETS_TOPIC, partitions, first, self.settings(SEGMENT_BYTES))
-    }
-
-    /// With Kafka's default for `min.cleanable.dirty.ratio` a partition stays below twice the size of what is known, and an
-    /// active segment. Segments above `SEGMENT_BYTES` are there for records that need them.
-    fn settings(&self, segment_bytes: u64) -> TopicConfig {
-        let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(self.durability);
-        match usize::try_from(segment_bytes) {
-            Ok(len) if SEGMENT_BYTES < segment_bytes => config.segment_bytes(segment_bytes).max_message_bytes(len),
-            _ => config.segment_bytes(SEGMENT_BYTES),
-        }
+/// Returns the configuration of the topic. Segments are larger than [`SEGMENT_BYTES`] only if a record has needed that.
+///
+/// With Kafka's default for `min.cleanable.dirty.ratio`, a partition stays below twice the size of its live records, plus the active
+/// segment.
+fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
+    let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(durability);
+    match usize::try_from(segment_bytes) {
+        Ok(len) if SEGMENT_BYTES < segment_bytes => config.segment_bytes(segment_bytes).max_message_bytes(len),
+        _ => config.segment_bytes(SEGMENT_BYTES),
     }
 }
 
@@ -259,18 +235,13 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
             return partition.log()?.check_end();
         }
         began = Some(offset);
-        while offset < end {
-            match read(partition, offset, &mut |decoded, record| apply(decoded, record.timestamp())) {
-                Ok(next) if next <= offset => return Ok(()), // nothing visible is left
-                Ok(next) => offset = next,
-                // Compaction has left nothing there.
-                Err(error) => match error.kind() {
-                    ErrorKind::OffsetOutOfRange { requested, log_start, .. } if requested < log_start => {
-                        offset = *log_start;
-                    }
-                    _ => return Err(error),
-                },
-            }
+        topic::replay(
+            partition,
+            &mut offset,
+            &mut CommittedRecords(|decoded, record: &Record<'_>| apply(decoded, record.timestamp())),
+        )?;
+        if offset < end {
+            return Ok(()); // No visible record is left.
         }
     }
 }
@@ -293,11 +264,8 @@ fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut P
             found.push((record.offset(), Some(producer), decode(partition, &record)?));
         }
     }
-    let mut offset = unstable.start;
-    while offset < unstable.end {
-        let next = read(partition, offset, &mut |decoded, record| found.push((record.offset(), None, decoded)))?;
-        offset = next.max(offset + 1);
-    }
+    let mut committed = CommittedRecords(|decoded, record: &Record<'_>| found.push((record.offset(), None, decoded)));
+    topic::replay(partition, &mut { unstable.start }, &mut committed)?;
     found.sort_unstable_by_key(|(offset, ..)| *offset);
     for (_, producer, record) in found {
         match producer {
@@ -308,18 +276,19 @@ fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut P
     Ok(())
 }
 
-/// Reads some records, and returns the offset behind them.
-fn read(
-    partition: &Partition,
-    offset: Offset,
-    apply: &mut impl FnMut(CoordinatorRecord, &Record<'_>),
-) -> Result<Offset> {
-    let bytes_max = partition.fetch_limits().bytes_max.min(SEGMENT_BYTES as usize);
-    let records = partition.log()?.fetch_committed_so_far(offset, bytes_max)?.decode(true)?;
-    for record in &records {
-        apply(decode(partition, &record)?, &record);
+/// Passes each record that is not part of an aborted or open transaction to a function, in decoded and in raw form.
+struct CommittedRecords<F>(F);
+
+impl<F: FnMut(CoordinatorRecord, &Record<'_>)> Replay for CommittedRecords<F> {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
+        let decoded = CoordinatorRecord::decode(record.key().unwrap_or_default(), record.value());
+        decoded.map(|decoded| (self.0)(decoded, record)).map_err(|malformed| malformed.to_string())
     }
-    Ok(records.next_offset())
+
+    fn fetch(&self, partition: &Partition, offset: Offset) -> Result<Fetched> {
+        let bytes_max = partition.fetch_limits().bytes_max.min(SEGMENT_BYTES as usize);
+        partition.log()?.fetch_committed_so_far(offset, bytes_max)
+    }
 }
 
 fn decode(partition: &Partition, record: &Record<'_>) -> Result<CoordinatorRecord> {

@@ -9,11 +9,11 @@ use super::event::Now;
 use super::group::Kind;
 use super::machine::GroupMachine;
 use super::offsets_log::replay;
-use super::record::{SharedTopic, partition_for_group};
+use super::record::SharedTopic;
 use crate::config::BrokerConfig;
 use crate::error::{ErrorKind, Result};
 use crate::sync::Arc;
-use crate::topic::{OFFSETS_TOPIC, Partition, TopicPlace};
+use crate::topic::{OFFSETS_TOPIC, Partition, TopicPlace, partition_for_group};
 use crate::types::TopicPartition;
 
 /// What was recorded of groups when they were read. Members are there as long as nothing says that they have left.

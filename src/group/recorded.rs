@@ -6,56 +6,9 @@ use super::event::Now;
 use super::machine::GroupMachine;
 use super::pending::Pending;
 use super::record::CoordinatorRecord;
-use crate::error::Result;
 use crate::sync::Arc;
-use crate::topic::Partition;
-use crate::types::{Durability, Offset, TopicPartition};
-use crate::wait::Waiter;
-
-/// Records of a group, or others of the engine, that are in the log. They count once the promise of the topic's durability
-/// holds for them.
-#[derive(Clone, Debug)]
-pub(crate) struct Recorded {
-    pub(super) partition: Arc<Partition>,
-    /// End (exclusive) of the records.
-    pub(super) end: Offset,
-}
-
-impl Recorded {
-    /// What was appended to `partition` below `end`, for those who wait for it.
-    pub(crate) fn new(partition: Arc<Partition>, end: Offset) -> Self {
-        Recorded { partition, end }
-    }
-
-    /// Blocks until the promise holds. The calling thread does the syncing if nobody else is at it.
-    pub(crate) fn wait(&self) -> Result<()> {
-        if self.partition.keeps_promises(self.end)? { Ok(()) } else { self.partition.sync_to(self.end) }
-    }
-
-    /// Whether the promise holds, or never will; `None` while nobody knows.
-    pub(crate) fn look(&self) -> Option<Result<()>> {
-        match self.partition.keeps_promises(self.end) {
-            Ok(true) => Some(Ok(())),
-            Ok(false) => self.partition.log().and_then(|log| log.check_failure()).err().map(Err),
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    /// Has `waiter` woken when there may be something to see. Look once more after this call.
-    pub(crate) fn listen(&self, waiter: &Arc<Waiter>) {
-        self.partition.waiters().add(self.end, waiter);
-    }
-
-    /// Has the background sync at once, for somebody who waits and does not sync.
-    pub(crate) fn hurry(&self) {
-        self.partition.hurry_sync(Durability::Os);
-    }
-
-    /// Undoes [`listen`](Recorded::listen).
-    pub(crate) fn forget(&self, waiter: &Arc<Waiter>) {
-        self.partition.waiters().remove(waiter);
-    }
-}
+use crate::topic::{Partition, PendingWrite};
+use crate::types::{Offset, TopicPartition};
 
 /// Commits that are in the log, or may be, and do not count yet: by partition of the topic, in the order of its log. Where a
 /// log has failed they stay: the next open finds out about them.
@@ -115,12 +68,12 @@ impl Unsettled {
     }
 
     /// What `group` has committed that does not count yet, if there is anything.
-    pub(super) fn of_group(&self, group: &str) -> Option<Recorded> {
+    pub(super) fn of_group(&self, group: &str) -> Option<PendingWrite> {
         let is_of_group =
             |record: &CoordinatorRecord| record.committed_partition().is_some_and(|(name, _)| name == group);
         self.queues.values().find_map(|queue| {
             let (offset, _) = queue.records.iter().rev().find(|(_, record)| is_of_group(record))?;
-            Some(Recorded { partition: Arc::clone(&queue.partition), end: offset.saturating_add(1) })
+            Some(PendingWrite::new(Arc::clone(&queue.partition), offset.saturating_add(1)))
         })
     }
 

@@ -12,10 +12,9 @@ pub(crate) use super::member_memory::MemberMemory;
 use super::modern::BrokerTopics;
 pub(crate) use super::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use super::record::GroupMetadata;
-use super::recorded::Recorded;
 use crate::client::{OffsetAndMetadata, TopicPattern};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, PendingWrite};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -75,7 +74,7 @@ impl Coordinator {
 
     /// Waits until all that is recorded of a group is durable. Members in this process need not: they end with it.
     pub(crate) fn settle(&self, group: &str) -> Result<(), Refusal> {
-        let wait = |partition: Arc<Partition>| Recorded { end: partition.log_end()?, partition }.wait();
+        let wait = |partition: Arc<Partition>| PendingWrite::new(Arc::clone(&partition), partition.log_end()?).wait();
         self.log
             .existing_partition(group)
             .and_then(|partition| partition.map_or(Ok(()), wait))

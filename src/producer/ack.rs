@@ -13,13 +13,13 @@ use crate::client::{ProducerRecord, RecordMetadata};
 #[cfg(feature = "kafka")]
 use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::OpenBatches;
 use crate::types::{Durability, Timestamp};
 #[cfg(feature = "kafka")]
 use crate::wait::Outcome;
-use crate::wait::Waiter;
+use crate::wait::{Completion, Waiter};
 
 /// The acknowledgement of one record.
 ///
@@ -183,7 +183,7 @@ impl Ack {
         if let AckState::Cluster(delivery) = &self.state
             && !is_in_callback()
         {
-            return delivery.wait(None).unwrap_or_else(|| Err(never_settled()));
+            return delivery.wait_until(None).unwrap_or_else(|| Err(never_settled()));
         }
         let Some(sent) = self.unresolved_sent()? else { return self.metadata() };
         let Sent { batch, wanted, delta, .. } = sent;
@@ -222,22 +222,8 @@ impl Ack {
         if is_in_callback() {
             return Err(waits_for_itself());
         }
-        let deadline = self.deadline(timeout);
-        let waiter = Arc::<Waiter>::default();
-        let mut looked = self.listen_and_look(&waiter);
-        while looked.is_none() {
-            let is_woken = waiter.wait_until(deadline);
-            self.forget(&waiter);
-            looked = if is_woken { self.listen_and_look(&waiter) } else { self.look().transpose() };
-            if !is_woken {
-                break;
-            }
-        }
-        self.forget(&waiter);
-        looked.unwrap_or_else(|| {
-            let what = format!("the record was not acknowledged within {timeout:?}");
-            Err(Error::new(ErrorKind::Timeout { what }))
-        })
+        let result = self.wait_until(self.deadline(timeout));
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the record", timeout)))
     }
 
     /// Returns the record's result, or `None` if it is not known yet. The call does not block, and does not trigger a write.
@@ -299,7 +285,7 @@ impl Ack {
             AckState::Written(alone, facts) => Ok(alone.metadata(*facts)),
             AckState::Sent(sent) => sent.metadata()?.ok_or_else(never_settled),
             #[cfg(feature = "kafka")]
-            AckState::Cluster(delivery) => delivery.look().ok_or_else(waits_for_itself)?,
+            AckState::Cluster(delivery) => delivery.try_get().ok_or_else(waits_for_itself)?,
         }
     }
 
@@ -307,7 +293,7 @@ impl Ack {
     fn look(&self) -> Result<Option<RecordMetadata>> {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
-            return delivery.look().transpose();
+            return delivery.try_get().transpose();
         }
         let Some(Sent { batch, delta, wanted, .. }) = self.unresolved_sent()? else { return self.metadata().map(Some) };
         let Some(appended) = batch.appended(*delta) else { return Ok(None) };
@@ -320,7 +306,7 @@ impl Ack {
     }
 
     /// Has the record written, if it only lingers.
-    fn hurry(&self) {
+    pub(super) fn hurry(&self) {
         if let AckState::Sent(Sent { batch, .. }) = &self.state
             && batch.partition.check_process().is_ok()
             && batch.acks != Acks::None
@@ -334,7 +320,7 @@ impl Ack {
     fn listen(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
-            delivery.listen(waiter);
+            delivery.register(waiter);
         }
         let AckState::Sent(Sent { batch, delta, wanted, .. }) = &self.state else { return };
         match batch.appended(*delta) {
@@ -344,19 +330,6 @@ impl Ack {
                 batch.partition.hurry_sync(*wanted);
             }
             Some(Err(_)) => {}
-        }
-    }
-
-    fn forget(&self, waiter: &Arc<Waiter>) {
-        #[cfg(feature = "kafka")]
-        if let AckState::Cluster(delivery) = &self.state {
-            delivery.forget(waiter);
-        }
-        if let AckState::Sent(Sent { batch, .. }) = &self.state
-            && batch.partition.check_process().is_ok()
-        {
-            batch.remove_waiter(waiter);
-            batch.partition.waiters().remove(waiter);
         }
     }
 
@@ -375,23 +348,38 @@ impl Ack {
             return Poll::Ready(ready);
         }
         let waiter = Arc::clone(self.waiter.get_or_insert_default());
-        self.forget(&waiter);
-        let mut woken = waiter.poll(context.waker());
-        while woken {
-            woken = waiter.poll(context.waker()); // a wake-up of an earlier poll
-        }
-        self.listen_and_look(&waiter).map_or(Poll::Pending, Poll::Ready)
+        self.poll_with(&waiter, context)
+    }
+}
+
+impl Completion for Ack {
+    type Output = Result<RecordMetadata>;
+
+    fn try_get(&self) -> Option<Result<RecordMetadata>> {
+        self.look().transpose()
     }
 
-    /// Has `waiter` woken when there is something to see, unless there is something now.
-    fn listen_and_look(&self, waiter: &Arc<Waiter>) -> Option<Result<RecordMetadata>> {
+    fn register(&self, waiter: &Arc<Waiter>) {
         let is_settled = || matches!(&self.state, AckState::Sent(Sent { batch, .. }) if batch.is_settled());
         let was_settled = is_settled();
         self.listen(waiter);
         if !was_settled && is_settled() {
-            self.listen(waiter); // what comes next another list knows
+            // The batch was appended meanwhile, so the next wake-up comes from the partition instead of the batch.
+            self.listen(waiter);
         }
-        self.look().transpose()
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        #[cfg(feature = "kafka")]
+        if let AckState::Cluster(delivery) = &self.state {
+            delivery.unregister(waiter);
+        }
+        if let AckState::Sent(Sent { batch, .. }) = &self.state
+            && batch.partition.check_process().is_ok()
+        {
+            batch.remove_waiter(waiter);
+            batch.partition.waiters().remove(waiter);
+        }
     }
 }
 
@@ -445,7 +433,7 @@ fn never_settled() -> Error {
 }
 
 #[cold]
-fn waits_for_itself() -> Error {
+pub(super) fn waits_for_itself() -> Error {
     Error::illegal_state("a callback cannot wait for a record that is not acknowledged: it may wait for itself")
 }
 
@@ -462,7 +450,7 @@ impl Future for Ack {
 impl Drop for Ack {
     fn drop(&mut self) {
         if let Some(waiter) = &self.waiter {
-            self.forget(waiter);
+            self.unregister(waiter);
         }
     }
 }

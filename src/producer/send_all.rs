@@ -4,10 +4,14 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use super::ack::{Ack, Sizes};
+use super::ack::{Ack, Sizes, waits_for_itself};
+use super::callbacks::is_in_callback;
 use crate::client::{ProducerRecord, RecordMetadata};
-use crate::error::Result;
+use crate::clock::{Clock, SystemClock};
+use crate::error::{Error, Result};
+use crate::wait::Completion;
 
 /// The acknowledgement of all records of one [`send_all`](crate::Producer::send_all), in the order of sending.
 ///
@@ -70,6 +74,50 @@ impl SentAll {
             self.settle(run, first);
         }
         self.settled
+    }
+
+    /// Blocks like [`wait`](SentAll::wait), but for at most `timeout`. The calling thread does not perform the fsync.
+    ///
+    /// A timeout does not cancel the writes, and you can wait again.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`wait`](SentAll::wait), and [`Timeout`](crate::ErrorKind::Timeout) without a cause if `timeout` expires.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<Vec<RecordMetadata>> {
+        let deadline = SystemClock.instant().checked_add(timeout);
+        // Write all batches first, so that they can share fsyncs.
+        for run in &self.runs {
+            run.ack.hurry();
+        }
+        if is_in_callback() {
+            return self.try_wait().unwrap_or_else(|| Err(waits_for_itself()));
+        }
+        let result = self.collect_results(|ack| ack.wait_until(deadline));
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("at least one record", timeout)))
+    }
+
+    /// Returns the result of [`wait`](SentAll::wait), or `None` if the result of a record is not known yet. The call does not
+    /// block, and does not trigger a write.
+    pub fn try_wait(&self) -> Option<Result<Vec<RecordMetadata>>> {
+        // The last run usually completes last, so checking it first avoids copying in a polling loop.
+        if self.runs.back().is_some_and(|run| run.ack.try_wait().is_none()) {
+            return None;
+        }
+        self.collect_results(Ack::try_wait)
+    }
+
+    /// Collects the results of all records without consuming them. Returns `None` as soon as `result_of` does.
+    fn collect_results(
+        &self,
+        result_of: impl Fn(&Ack) -> Option<Result<RecordMetadata>>,
+    ) -> Option<Result<Vec<RecordMetadata>>> {
+        let runs = self.runs.iter().map(|run| Run { ack: run.ack.twin(), behind: run.behind.clone() }).collect();
+        let mut copy = SentAll { len: self.len, runs, settled: self.settled.clone() };
+        while let Some(run) = copy.runs.pop_front() {
+            let first = result_of(&run.ack)?;
+            copy.settle(run, first);
+        }
+        Some(copy.settled.into_iter().collect())
     }
 
     /// Discards the acknowledgement. The records are still written, but you do not receive their errors.

@@ -1,8 +1,6 @@
 //! Records one by one, for a pool of workers.
 
-use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::task::Poll;
 use std::time::Duration;
 
 use super::delivery::Delivery;
@@ -194,7 +192,7 @@ impl Deliveries {
             if taken.is_some() || self.pool.is_closing() {
                 return Ok(taken);
             }
-            poll_fn(|context| if waiter.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
+            waiter.woken().await;
         }
     }
 
@@ -271,7 +269,7 @@ impl Deliveries {
         let deadline = engine.clock.instant().checked_add(grace);
         let _ticket = deadline.map(|deadline| engine.deadlines.add(deadline, &waiter));
         while self.has_some_in_hand() && deadline.is_none_or(|deadline| engine.clock.instant() < deadline) {
-            poll_fn(|context| if waiter.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
+            waiter.woken().await;
         }
         self.end_close(&waiter)
     }

@@ -1,7 +1,5 @@
 //! Kafka's share consumer.
 
-use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
 
 use super::deliveries::Deliveries;
@@ -147,7 +145,7 @@ impl ShareConsumer {
             if deadline.is_some_and(|deadline| deadline <= clock.instant()) {
                 return Ok(ConsumerRecords::default());
             }
-            poll_fn(|context| if waiter.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
+            waiter.woken().await;
         }
     }
 
@@ -400,7 +398,7 @@ impl Drop for ShareConsumer {
 /// What was marked in a partition, and is to be written.
 type Sent = (Arc<SharePartition>, Result<Option<Arc<Round>>>);
 
-type Outcome = Result<Option<crate::share::Written>>;
+type Outcome = Result<Option<crate::topic::PendingWrite>>;
 
 /// Whether an acknowledgement that has failed would do so again.
 fn is_over(error: &Error) -> bool {

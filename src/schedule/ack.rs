@@ -1,76 +1,72 @@
-//! What becomes of a record that is being scheduled.
+//! The acknowledgement of a scheduled record.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use super::id::ScheduledId;
-use crate::error::Result;
-use crate::group::Recorded;
-use crate::sync::Arc;
-use crate::wait::Waiter;
+use crate::error::{Error, Result};
+use crate::topic::PendingWrite;
+use crate::wait::{Completion, CompletionFuture};
 
-/// The acknowledgement of a record that is scheduled: [`wait`](ScheduleAck::wait) for it, `await` it, or drop it. The record
-/// waits for its time whatever becomes of this.
+/// The acknowledgement of a scheduled record.
+///
+/// You can [`wait`](ScheduleAck::wait) for it, `await` it, [check it](ScheduleAck::try_wait) without blocking, or
+/// [`detach`](ScheduleAck::detach) it. The record stays scheduled in every case.
 #[derive(Debug)]
-#[must_use = "wait for it, or `detach` it: nobody knows yet whether the record would survive a power cut"]
+#[must_use = "the record may not survive a power failure yet: wait, await or detach"]
 pub struct ScheduleAck {
     id: ScheduledId,
-    recorded: Recorded,
-    /// Made when a task first has to wait.
-    waiter: Option<Arc<Waiter>>,
+    write: CompletionFuture<PendingWrite>,
 }
 
 impl ScheduleAck {
-    pub(super) fn new(id: ScheduledId, recorded: Recorded) -> Self {
-        ScheduleAck { id, recorded, waiter: None }
+    pub(super) fn new(id: ScheduledId, write: PendingWrite) -> Self {
+        ScheduleAck { id, write: CompletionFuture::new(write) }
     }
 
-    /// The id of the record, which means nothing if [`wait`](ScheduleAck::wait) fails.
+    /// Returns the id of the scheduled record. The id is not valid if [`wait`](ScheduleAck::wait) fails.
     pub fn id(&self) -> ScheduledId {
         self.id
     }
 
-    /// Blocks until the record is durable. The calling thread does the syncing if nobody else is at it.
+    /// Blocks until the record is durable. The calling thread performs the fsync unless another thread is already syncing.
     ///
     /// # Errors
     ///
-    /// [`Storage`](crate::ErrorKind::Storage) and [`Io`](crate::ErrorKind::Io) if it may not survive,
+    /// [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io) if the record may not be durable, and
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn wait(self) -> Result<ScheduledId> {
-        self.recorded.wait().map(|()| self.id)
+        self.write.completion().wait().map(|()| self.id)
     }
 
-    /// What has become of it, if that is known by now.
+    /// Blocks like [`wait`](ScheduleAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
+    ///
+    /// A timeout does not cancel the record, and you can wait again.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`wait`](ScheduleAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<ScheduledId> {
+        let result = self.write.completion().wait_timeout(timeout);
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout))).map(|()| self.id)
+    }
+
+    /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<ScheduledId>> {
-        Some(self.recorded.look()?.map(|()| self.id))
+        Some(self.write.completion().try_get()?.map(|()| self.id))
     }
 
-    /// Lets go of the acknowledgement. The record is scheduled all the same, and an error is lost.
+    /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error.
     pub fn detach(self) {}
 }
 
-/// The future never blocks on the disk's sync: the broker's background thread does that.
+/// The future never blocks on an fsync. The broker's background thread performs it.
 impl Future for ScheduleAck {
     type Output = Result<ScheduledId>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(outcome) = self.try_wait() {
-            return Poll::Ready(outcome);
-        }
-        let waiter = Arc::clone(self.waiter.get_or_insert_default());
-        self.recorded.forget(&waiter);
-        while waiter.poll(context.waker()) {} // wake-ups of earlier polls
-        self.recorded.listen(&waiter);
-        self.recorded.hurry();
-        self.try_wait().map_or(Poll::Pending, Poll::Ready)
-    }
-}
-
-impl Drop for ScheduleAck {
-    fn drop(&mut self) {
-        if let Some(waiter) = &self.waiter {
-            self.recorded.forget(waiter);
-        }
+        Pin::new(&mut self.write).poll(context).map_ok(|()| self.id)
     }
 }

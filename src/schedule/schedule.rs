@@ -19,11 +19,13 @@ use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Coordinator, Recorded};
+use crate::group::Coordinator;
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering, RwLock, Weak};
-use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics};
+use crate::topic::{
+    FetchOptions, InternalTopic, Partition, PendingWrite, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics,
+};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::{Task, Timer};
 
@@ -31,6 +33,8 @@ use crate::wait::{Task, Timer};
 #[derive(Debug)]
 pub(crate) struct Schedule {
     pub(super) topics: Arc<Topics>,
+    /// The internal topic that stores the scheduled records. Each of its partitions is one slot of the timing wheel.
+    slots: InternalTopic,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) clock: Arc<dyn Clock>,
     timer: Arc<Timer>,
@@ -109,6 +113,7 @@ impl Schedule {
         let schedule = Arc::new(Schedule {
             deletions: RwLock::new(deletions.unwrap_or_default()),
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
+            slots: InternalTopic::on_demand(topics, SCHEDULE_TOPIC, SCHEDULE_PARTITIONS, settings()),
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
@@ -126,8 +131,8 @@ impl Schedule {
         });
         let task: Weak<Schedule> = Arc::downgrade(&schedule);
         timer.add(task);
-        if let Ok(Some(topic)) = schedule.topic() {
-            schedule.correct_settings(&topic);
+        if matches!(schedule.topic(), Ok(Some(_))) {
+            schedule.slots.apply_config();
             timer.wake_at(&*schedule, clock.instant());
         }
         schedule
@@ -158,7 +163,7 @@ impl Schedule {
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
         self.timer.wake_at(self, self.clock.instant() + due.min(LOOK_INTERVAL));
-        Ok(ScheduleAck::new(id, Recorded::new(slot, end)))
+        Ok(ScheduleAck::new(id, PendingWrite::new(slot, end)))
     }
 
     /// Lets a record never enter its topic, if that is still possible. Durable when it returns.
@@ -168,7 +173,7 @@ impl Schedule {
             return Ok(false);
         }
         let appended = self.append((None, None), &cancellation(id), id.at(), Purpose::Cancel(id))?;
-        appended.map_or(Ok(false), |(slot, end)| Recorded::new(slot, end).wait().map(|()| true))
+        appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
     }
 
     /// Appends an entry to the slot of its time, unless it is to cancel a record that the wheel may have sent by then. Returns
@@ -186,7 +191,7 @@ impl Schedule {
         let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
         loop {
             let hour = self.hour().max(hour_of(at));
-            let slot = self.make_slot(slot_of(hour))?;
+            let slot = self.slots.partition(slot_of(hour))?;
             let position = self.position.read();
             if self.closed.load(Ordering::Acquire) {
                 return Err(Error::new(ErrorKind::Closed));
@@ -259,7 +264,7 @@ impl Schedule {
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let (now, number) = (self.hour(), slot.name().partition());
         let append = |hour| {
-            let target = self.make_slot(slot_of(hour))?;
+            let target = self.slots.partition(slot_of(hour))?;
             target.log()?.check_failure()?;
             let deletions = self.deletions.read();
             let mut batch = BatchBuilder::new();
@@ -321,33 +326,7 @@ impl Schedule {
 
     /// The topic of the schedule, if anything was ever scheduled.
     pub(super) fn topic(&self) -> Result<Option<Arc<Topic>>> {
-        match self.topics.get(SCHEDULE_TOPIC) {
-            Ok(topic) => Ok(Some(topic)),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// A partition of the topic, which are made when they are first needed.
-    fn make_slot(&self, number: i32) -> Result<Arc<Partition>> {
-        let topic = match self.topic()? {
-            Some(topic) => topic,
-            None => {
-                self.topics.get_or_create_on_demand(SCHEDULE_TOPIC, SCHEDULE_PARTITIONS, Some(number), settings())?
-            }
-        };
-        let slot = topic.partition(number)?;
-        self.topics.make(slot)?;
-        Ok(Arc::clone(slot))
-    }
-
-    /// The topic may come from another version, or from a repair that had to guess.
-    fn correct_settings(&self, topic: &Topic) {
-        if *topic.config() != settings()
-            && let Err(error) = self.topics.alter(SCHEDULE_TOPIC, settings())
-        {
-            tracing::warn!("{SCHEDULE_TOPIC} keeps the settings that it was made with: {error}");
-        }
+        self.slots.existing()
     }
 
     /// Has fewer entries of an hour in memory.

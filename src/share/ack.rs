@@ -1,110 +1,115 @@
-//! What becomes of an acknowledgement that nobody waits for.
+//! The result of acknowledging a record of a share group.
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use crate::error::Result;
-use crate::sync::Arc;
-use crate::topic::Partition;
-use crate::types::{Durability, Offset};
-use crate::wait::Waiter;
+use crate::error::{Error, Result};
+use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::topic::PendingWrite;
+use crate::wait::{Completion, CompletionFuture, Waiter};
 
-/// A change of a share group's state that is in the log.
-#[derive(Clone, Debug)]
-pub(crate) struct Written {
-    pub(super) log: Arc<Partition>,
-    /// End (exclusive) of its record.
-    pub(super) end: Offset,
-    /// What it is to survive once somebody has waited for it.
-    pub(super) durability: Durability,
+/// The result of acknowledging a record.
+///
+/// You can [`wait`](ShareAck::wait) for it, `await` it, [check it](ShareAck::try_wait) without blocking, or
+/// [`detach`](ShareAck::detach) it.
+///
+/// A successful acknowledgement is already in the log, and survives a process crash. Once this resolves, it is as durable as
+/// `share.coordinator.state.topic.durability` requires. If the acknowledgement failed and you drop this without reading the result,
+/// the error is logged.
+#[derive(Debug)]
+pub struct ShareAck {
+    write: CompletionFuture<StateWrite>,
+    /// Whether the application has received the result.
+    is_reported: AtomicBool,
 }
 
-impl Written {
-    /// Blocks until that holds. The calling thread does the syncing if nobody else is at it.
-    pub(crate) fn wait(&self) -> Result<()> {
-        if self.log.keeps_promise(self.end, self.durability)? { Ok(()) } else { self.log.sync_to(self.end) }
+/// The append of the acknowledgement to the state topic. It holds `Ok(None)` if there was nothing to write.
+#[derive(Debug)]
+struct StateWrite(Result<Option<PendingWrite>>);
+
+impl Completion for StateWrite {
+    type Output = Result<()>;
+
+    fn try_get(&self) -> Option<Result<()>> {
+        match &self.0 {
+            Ok(Some(write)) => write.try_get(),
+            Ok(None) => Some(Ok(())),
+            Err(error) => Some(Err(error.clone())),
+        }
     }
 
-    fn look(&self) -> Option<Result<()>> {
-        match self.log.keeps_promise(self.end, self.durability) {
-            Ok(true) => Some(Ok(())),
-            Ok(false) => self.log.log().and_then(|log| log.check_failure()).err().map(Err),
-            Err(error) => Some(Err(error)),
+    fn register(&self, waiter: &Arc<Waiter>) {
+        if let Ok(Some(write)) = &self.0 {
+            write.register(waiter);
+        }
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        if let Ok(Some(write)) = &self.0 {
+            write.unregister(waiter);
         }
     }
 }
 
-/// The outcome of saying what has become of a record: [`wait`](ShareAck::wait) for it, `await` it, or drop it.
-///
-/// It is in the log already, and survives the end of the process. Whoever waits knows that it survives a power cut as well, as
-/// `share.coordinator.state.topic.durability` promises. A failure that nobody learns of is logged.
-#[derive(Debug)]
-pub struct ShareAck {
-    /// `None`: there was nothing to write.
-    outcome: Result<Option<Written>>,
-    /// Made when a task first has to wait.
-    waiter: Option<Arc<Waiter>>,
-    is_told: bool,
-}
-
 impl ShareAck {
-    pub(crate) fn new(outcome: Result<Option<Written>>) -> Self {
-        ShareAck { outcome, waiter: None, is_told: false }
+    pub(crate) fn new(write: Result<Option<PendingWrite>>) -> Self {
+        ShareAck { write: CompletionFuture::new(StateWrite(write)), is_reported: AtomicBool::new(false) }
     }
 
-    /// Blocks until it is durable. Threads that wait at the same time share one sync.
+    /// Blocks until the acknowledgement is durable. Threads that wait at the same time share one fsync.
     ///
     /// # Errors
     ///
-    /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the record was not in the hands of this delivery any more,
-    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if its topic was deleted,
-    /// [`Closed`](crate::ErrorKind::Closed), and what the disk answers.
-    pub fn wait(mut self) -> Result<()> {
-        self.is_told = true;
-        self.outcome.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), Written::wait)
+    /// - [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the record was no longer acquired by this delivery.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if its topic was deleted.
+    /// - [`Closed`](crate::ErrorKind::Closed), or a disk error.
+    pub fn wait(self) -> Result<()> {
+        self.mark_reported();
+        self.write.completion().0.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), PendingWrite::wait)
     }
 
-    /// Lets go of it: an error is logged.
+    /// Blocks like [`wait`](ShareAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
+    ///
+    /// A timeout does not undo the acknowledgement, and you can wait again.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`wait`](ShareAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<()> {
+        let result = self.write.completion().wait_timeout(timeout).inspect(|_| self.mark_reported());
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the record's new state", timeout)))
+    }
+
+    /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
+    pub fn try_wait(&mut self) -> Option<Result<()>> {
+        self.write.completion().try_get().inspect(|_| self.mark_reported())
+    }
+
+    /// Discards the result. If the acknowledgement has failed, the error is logged.
     pub fn detach(self) {}
 
-    /// What has become of it, if that is known by now.
-    pub fn try_wait(&mut self) -> Option<Result<()>> {
-        let outcome = match &self.outcome {
-            Ok(Some(written)) => written.look(),
-            Ok(None) => Some(Ok(())),
-            Err(error) => Some(Err(error.clone())),
-        };
-        self.is_told |= outcome.is_some();
-        outcome
+    fn mark_reported(&self) {
+        self.is_reported.store(true, Ordering::Relaxed);
     }
 }
 
-/// The future never blocks on the disk's sync: the broker's background thread does that.
+/// The future never blocks on an fsync. The broker's background thread performs it.
 impl Future for ShareAck {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(outcome) = self.try_wait() {
-            return Poll::Ready(outcome);
-        }
-        let waiter = Arc::clone(self.waiter.get_or_insert_default());
-        let Ok(Some(written)) = &self.outcome else { return Poll::Pending };
-        written.log.waiters().remove(&waiter);
-        while waiter.poll(context.waker()) {} // wake-ups of earlier polls
-        written.log.waiters().add(written.end, &waiter);
-        written.log.hurry_sync(written.durability);
-        self.try_wait().map_or(Poll::Pending, Poll::Ready)
+        let result = ready!(Pin::new(&mut self.write).poll(context));
+        self.mark_reported();
+        Poll::Ready(result)
     }
 }
 
 impl Drop for ShareAck {
     fn drop(&mut self) {
-        if let (Some(waiter), Ok(Some(written))) = (&self.waiter, &self.outcome) {
-            written.log.waiters().remove(waiter);
-        }
-        if let Err(error) = &self.outcome
-            && !self.is_told
+        if let Err(error) = &self.write.completion().0
+            && !self.is_reported.load(Ordering::Relaxed)
         {
             tracing::warn!("the acknowledgement of a record failed: {error}");
         }

@@ -39,7 +39,6 @@ mod state_record;
 mod stored_settings;
 
 pub use ack::ShareAck;
-pub(crate) use ack::Written;
 pub(crate) use dead_letters::{EMPTY_COPY_HEADER, PREFIX as DEAD_LETTER_PREFIX};
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,

@@ -9,9 +9,9 @@ use super::in_flight::InFlight;
 use super::state_log::{Stored, replay};
 use super::state_record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{GroupListing, GroupState, RecordedGroups, SHARE_PROTOCOL_TYPE, SharedTopic, partition_for_group};
+use crate::group::{GroupListing, GroupState, RecordedGroups, SHARE_PROTOCOL_TYPE, SharedTopic};
 use crate::sync::Arc;
-use crate::topic::{Partition, SHARE_STATE_TOPIC, TopicPlace};
+use crate::topic::{Partition, SHARE_STATE_TOPIC, TopicPlace, partition_for_group};
 use crate::types::{Offset, TopicPartition};
 
 /// Describes a share group by what is recorded of it. Records whose delivery has begun and not ended count as in somebody's hands.

@@ -16,7 +16,6 @@ use std::time::Duration;
 pub(crate) use self::acknowledge::Verdict;
 pub(crate) use self::acquire::{Acquired, Want};
 use self::overruns::Overruns;
-use super::ack::Written;
 use super::group::ShareGroup;
 use super::in_flight::{Change, InFlight, Micros};
 use super::reading::Reader;
@@ -25,7 +24,7 @@ use super::state_log::StateWriter;
 use super::state_record::Update;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
-use crate::topic::Partition;
+use crate::topic::{Partition, PendingWrite};
 use crate::types::{Offset, TopicPartition};
 
 /// What a group knows of one partition, and the way to it.
@@ -98,7 +97,7 @@ pub(crate) struct Counts {
 
 /// What is appended together.
 #[derive(Debug, Default)]
-pub(crate) struct Round(OnceLock<Result<Written>>);
+pub(crate) struct Round(OnceLock<Result<PendingWrite>>);
 
 /// Time until what could not be written is tried again.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -162,7 +161,7 @@ impl SharePartition {
     }
 
     /// Appends what is marked, unless somebody has. The caller holds no lock.
-    pub(crate) fn write(&self, round: &Arc<Round>) -> Result<Written> {
+    pub(crate) fn write(&self, round: &Arc<Round>) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();
         }
@@ -210,13 +209,13 @@ impl SharePartition {
                 // What fails is tried again with the next change.
                 let _ = self.write_snapshot(&mut writer, false);
             }
-            let written = |end| Written { log: Arc::clone(&writer.log), end, durability: shared.log.durability };
+            let written = |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.log.durability);
             let outcome = outcome.map(written).map_err(|error| error.in_partition(self.partition.name()));
             let _ = round.0.set(outcome.clone());
             (outcome, frees)
         };
         if let Ok(written) = &outcome {
-            written.log.wake_waiters();
+            written.partition().wake_waiters();
         }
         if frees {
             self.group.tell_free();

@@ -14,11 +14,11 @@ use super::notes::{Note, Notes};
 use super::spans::{Span, Spans};
 use super::state_record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Coordinator, SharedTopic, partition_for_group};
-use crate::record::{BatchBuilder, Compression};
+use crate::error::{Error, Result};
+use crate::group::{Coordinator, SharedTopic};
+use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
-use crate::topic::{FetchOptions, Partition, SHARE_STATE_TOPIC, Topic, Topics};
+use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// Bytes of updates behind a snapshot before there is a new one, at least.
@@ -33,9 +33,7 @@ const NOTES_MAX: usize = 100;
 /// The topic, and how it is made.
 #[derive(Debug)]
 pub(super) struct StateLog {
-    topics: Arc<Topics>,
-    partitions: i32,
-    segment_bytes: u64,
+    topic: InternalTopic,
     pub(super) durability: Durability,
     /// Partitions that could not be read as a whole.
     damaged: Mutex<HashMap<i32, Damaged>>,
@@ -180,11 +178,17 @@ impl Stored {
 
 impl StateLog {
     pub(super) fn new(topics: &Arc<Topics>, settings: &BrokerConfig) -> Self {
+        let durability = settings.get_share_coordinator_state_topic_durability();
+        // Callers that wait for durability request their own fsync. Otherwise the topic is synced once a second.
+        let config = TopicConfig::new()
+            .cleanup_policy(CleanupPolicy::Delete)
+            .retention(None)
+            .segment_bytes(settings.get_share_coordinator_state_topic_segment_bytes())
+            .durability(durability.min(Durability::Interval));
+        let partitions = settings.get_share_coordinator_state_topic_num_partitions();
         StateLog {
-            topics: Arc::clone(topics),
-            partitions: settings.get_share_coordinator_state_topic_num_partitions(),
-            segment_bytes: settings.get_share_coordinator_state_topic_segment_bytes(),
-            durability: settings.get_share_coordinator_state_topic_durability(),
+            topic: InternalTopic::on_demand(topics, SHARE_STATE_TOPIC, partitions, config),
+            durability,
             damaged: Mutex::default(),
             unused: HashMap::new(),
             lost: Mutex::new(Some(BTreeMap::new())),
@@ -200,12 +204,7 @@ impl StateLog {
     /// Why something could not be read that the next open can read: nothing may be appended anywhere before that.
     pub(super) fn replay(&mut self) -> Result<BTreeMap<StateKey, Stored>> {
         let mut states = BTreeMap::new();
-        let topic = match self.existing_topic() {
-            Ok(Some(topic)) => topic,
-            Ok(None) => return Ok(states),
-            Err(error) if matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => return Err(error),
-            Err(_) => return Ok(states), // damage is there at the next open, too
-        };
+        let Some(topic) = self.topic.existing_for_replay()? else { return Ok(states) };
         for partition in topic.partitions().iter().filter(|partition| partition.is_made()) {
             let (found, error) = match replay(partition) {
                 Err(error) if partition.log().is_ok() => return Err(error),
@@ -355,12 +354,7 @@ impl StateLog {
 
     /// Gives the topic the settings that it would be made with now: it may come from Kafka.
     pub(super) fn correct_settings(&self) {
-        let Ok(Some(topic)) = self.existing_topic() else { return };
-        if *topic.config() != self.settings()
-            && let Err(error) = self.topics.alter(SHARE_STATE_TOPIC, self.settings())
-        {
-            tracing::warn!("{SHARE_STATE_TOPIC} keeps the settings that it was made with: {error}");
-        }
+        self.topic.apply_config();
     }
 
     /// The partition that has the state of `key`, made if there is none.
@@ -369,35 +363,12 @@ impl StateLog {
     ///
     /// Why nobody knows what is recorded there.
     pub(super) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
-        let topic = match self.existing_topic()? {
-            Some(topic) => topic,
-            None => {
-                let first = partition_for_group(&key.place(), self.partitions);
-                self.topics.get_or_create_on_demand(SHARE_STATE_TOPIC, self.partitions, Some(first), self.settings())?
-            }
-        };
         self.check(key)?;
-        let number = partition_for_group(&key.place(), topic.partition_count());
-        let partition = Arc::clone(topic.partition(number)?);
-        self.topics.make(&partition)?;
-        Ok(partition)
+        self.topic.partition_for(&key.place())
     }
 
     pub(super) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
-        match self.topics.get(SHARE_STATE_TOPIC) {
-            Ok(topic) => Ok(Some(topic)),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Those who wait for a sync ask for one: the topic itself is synced once a second.
-    fn settings(&self) -> TopicConfig {
-        TopicConfig::new()
-            .cleanup_policy(CleanupPolicy::Delete)
-            .retention(None)
-            .segment_bytes(self.segment_bytes)
-            .durability(self.durability.min(Durability::Interval))
+        self.topic.existing()
     }
 }
 
@@ -532,31 +503,12 @@ fn too_long(cause: crate::primitive::TooLong) -> Error {
 ///
 /// Another process may write it, and delete what it has replaced by new snapshots: then those have all that counts.
 pub(super) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored>, Option<Error>)> {
-    let (mut states, mut damage, mut tries) = (BTreeMap::new(), None, 0);
-    let (mut offset, mut end) = (partition.log_start()?, partition.high_watermark()?);
-    while offset < end && tries < DAMAGED_MAX {
-        match read(partition, offset, &mut states, damage.is_some()) {
-            Ok(next) if next <= offset => break, // nothing visible is left
-            Ok(next) => offset = next,
-            Err(error) => match error.kind() {
-                ErrorKind::CorruptRecord { offset: at, .. } => {
-                    offset = offset.max(*at) + 1;
-                    tries += 1;
-                    states.clear();
-                    damage.get_or_insert(error);
-                }
-                ErrorKind::OffsetOutOfRange { requested, log_start, .. } if requested < log_start => {
-                    (offset, end) = (*log_start, partition.high_watermark()?);
-                    (damage, tries) = (None, 0);
-                    states.clear();
-                }
-                _ => return Err(error),
-            },
-        }
+    let mut replayed = ReplayedStates::default();
+    match topic::replay(partition, &mut 0, &mut replayed) {
+        Err(error) if replayed.skipped < DAMAGED_MAX => return Err(error),
+        _ => {}
     }
-    if tries == DAMAGED_MAX {
-        states.clear();
-    }
+    let ReplayedStates { mut states, mut damage, .. } = replayed;
     if let Err(error) = partition.log()?.check_end() {
         states.clear();
         damage.get_or_insert(error);
@@ -567,27 +519,39 @@ pub(super) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored
 /// Records that are looked at behind damage, to find where it ends.
 const DAMAGED_MAX: usize = 100_000;
 
-/// Reads some records, and returns the offset behind them.
-fn read(
-    partition: &Partition,
-    offset: Offset,
-    states: &mut BTreeMap<StateKey, Stored>,
-    is_damaged: bool,
-) -> Result<Offset> {
-    let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
-    for record in &records {
+/// The states that the replay of one partition has found so far.
+#[derive(Default)]
+struct ReplayedStates {
+    states: BTreeMap<StateKey, Stored>,
+    /// The first corruption that the replay met.
+    damage: Option<Error>,
+    /// The number of corrupt offsets that were skipped.
+    skipped: usize,
+}
+
+impl Replay for ReplayedStates {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let key = record.key().unwrap_or_default();
-        let decoded = StateRecord::decode(key, record.value()).map_err(|malformed| {
-            let kind = ErrorKind::CorruptRecord { offset: record.offset(), reason: malformed.to_string() };
-            Error::new(kind).in_partition(partition.name())
-        })?;
-        match &decoded {
-            // What it changes is not known.
-            StateRecord::Update(key, _) if is_damaged && !states.contains_key(key) => {}
-            _ => apply(states, decoded, record.value().map_or(0, <[u8]>::len), record.timestamp()),
+        match StateRecord::decode(key, record.value()).map_err(|malformed| malformed.to_string())? {
+            // The snapshot that this update changes was lost.
+            StateRecord::Update(key, _) if self.damage.is_some() && !self.states.contains_key(&key) => {}
+            decoded => apply(&mut self.states, decoded, record.value().map_or(0, <[u8]>::len), record.timestamp()),
         }
+        Ok(())
     }
-    Ok(records.next_offset())
+
+    /// Discards all states, because the corrupt record may have changed any of them.
+    fn on_corruption(&mut self, error: Error) -> Result<()> {
+        self.states.clear();
+        self.skipped += 1;
+        let first = self.damage.get_or_insert(error);
+        if self.skipped < DAMAGED_MAX { Ok(()) } else { Err(first.clone()) }
+    }
+
+    /// Starts again, because records are deleted only after every state has a later snapshot.
+    fn on_log_start_moved(&mut self) {
+        *self = ReplayedStates::default();
+    }
 }
 
 fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usize, written: Timestamp) {

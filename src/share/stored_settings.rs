@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use super::group::Shared;
 use crate::config::{CleanupPolicy, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression};
-use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, Partition};
-use crate::types::{Durability, Offset, TopicPartition};
+use crate::error::{Error, Result};
+use crate::log::Fetched;
+use crate::record::{BatchBuilder, Compression, Record};
+use crate::sync::{Mutex, MutexGuard};
+use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, Replay, replay};
+use crate::types::{Durability, Offset};
 
 pub(super) type Settings = BTreeMap<String, String>;
 
@@ -35,7 +36,9 @@ impl StoredSettings {
     /// Reads the topic up to its end.
     pub(super) fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
         let mut known = self.known.lock();
-        find_partition(shared)?.map(|partition| known.read_to_end(&partition)).transpose()?;
+        if let Some(topic) = settings_topic(shared).existing()? {
+            known.read_to_end(topic.partition(0)?)?;
+        }
         Ok(known)
     }
 
@@ -46,13 +49,7 @@ impl StoredSettings {
     /// Replaces the settings of a group, durably.
     pub(super) fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
         let text = to_text(settings);
-        let partition = match find_partition(shared)? {
-            Some(partition) => partition,
-            None => {
-                let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
-                Arc::clone(shared.topics.create(GROUP_CONFIGS_TOPIC, 1, config)?.partition(0)?)
-            }
-        };
+        let partition = settings_topic(shared).partition(0)?;
         let mut batch = BatchBuilder::new();
         let value = (!text.is_empty()).then_some(text.as_bytes());
         batch.push(shared.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
@@ -67,44 +64,43 @@ pub(super) fn to_text(settings: &Settings) -> String {
     settings.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n")
 }
 
-fn find_partition(shared: &Shared) -> Result<Option<Arc<Partition>>> {
-    match shared.topics.partition(&TopicPartition::new(GROUP_CONFIGS_TOPIC, 0)) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-        found => found.map(Some),
+fn settings_topic(shared: &Shared) -> InternalTopic {
+    let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
+    InternalTopic::single(&shared.topics, GROUP_CONFIGS_TOPIC, config)
+}
+
+impl Replay for Known {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
+        let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
+        match record.value() {
+            Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
+            None => self.by_group.remove(&name),
+        };
+        Ok(())
+    }
+
+    /// Fetches one batch at a time, so that a corrupt batch does not hide its neighbours.
+    fn fetch(&self, partition: &Partition, offset: Offset) -> Result<Fetched> {
+        partition.fetch(offset, &FetchOptions::new().max_bytes(1))
+    }
+
+    /// Logs and skips the batch, so that it does not stop the queues whose settings are in other batches.
+    fn on_corruption(&mut self, error: Error) -> Result<()> {
+        if self.damage.is_none() {
+            tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");
+            self.damage = Some(error);
+        }
+        Ok(())
     }
 }
 
 impl Known {
-    /// Reads the new records. A corrupt batch is logged and skipped, so that it does not stop the queues of other batches.
+    /// Reads the records that were appended since the last call.
     pub(super) fn read_to_end(&mut self, partition: &Partition) -> Result<()> {
-        self.next_offset = self.next_offset.max(partition.log_start()?);
-        while self.next_offset < partition.high_watermark()? {
-            let fetched = partition.fetch(self.next_offset, &FetchOptions::new().max_bytes(1));
-            let records = match fetched.and_then(|fetched| fetched.decode(true)) {
-                Ok(records) => records,
-                Err(error) => {
-                    let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
-                    self.next_offset = self.next_offset.max(*offset).saturating_add(1);
-                    if self.damage.is_none() {
-                        tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");
-                        self.damage = Some(error);
-                    }
-                    continue;
-                }
-            };
-            for record in &records {
-                let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
-                match record.value() {
-                    Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
-                    None => self.by_group.remove(&name),
-                };
-            }
-            if records.next_offset() <= self.next_offset {
-                break;
-            }
-            self.next_offset = records.next_offset();
-        }
-        Ok(())
+        let mut next_offset = self.next_offset;
+        let result = replay(partition, &mut next_offset, self);
+        self.next_offset = next_offset;
+        result
     }
 
     /// Returns the settings of a group.

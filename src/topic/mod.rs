@@ -72,8 +72,9 @@ pub(crate) use file_names::{
     TOPIC_FILE_EXTENSION, is_meta_properties, marks_data_directory, topic_of_file,
 };
 pub(crate) use flusher::Flusher;
-pub(crate) use partition::OpenBatches;
+pub(crate) use internal::{InternalTopic, Replay, partition_for_group, replay};
 pub use partition::Partition;
+pub(crate) use partition::{OpenBatches, PendingWrite};
 pub(crate) use read_marks::{ReadMark, Unread};
 pub use report::{CheckpointReport, RecoveryReport};
 pub(crate) use small_file::read_text;

@@ -2,6 +2,7 @@
 
 mod flushes;
 mod offsets;
+mod pending_write;
 mod retention;
 mod syncs;
 
@@ -21,6 +22,7 @@ use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, Weak};
 use crate::sys::Process;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiters;
+pub(crate) use pending_write::PendingWrite;
 
 /// A partition of a topic, for reading by offset without a consumer. [`Broker::partition`] returns one.
 ///

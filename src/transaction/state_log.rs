@@ -7,11 +7,10 @@ use super::record::{
     FORMER, TransactionMetadata, TransactionState, decode_former, decode_key, encode_former, encode_key,
 };
 use crate::config::{CleanupPolicy, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
-use crate::group::partition_for_group;
-use crate::record::{BatchBuilder, Compression};
+use crate::error::{Error, Result};
+use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, TRANSACTION_STATE_TOPIC, Topics};
+use crate::topic::{self, InternalTopic, Partition, Replay, TRANSACTION_STATE_TOPIC, Topics};
 use crate::types::{Durability, Offset};
 
 /// As in Kafka. Only those are made that are needed.
@@ -24,13 +23,9 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const OVERHEAD_MAX: usize = 256;
 
 /// The partition that has the records of `id`, made if there is none. The caller holds no lock.
-pub(super) fn partition_of(topics: &Topics, id: &str) -> Result<Arc<Partition>> {
+pub(super) fn partition_of(topics: &Arc<Topics>, id: &str) -> Result<Arc<Partition>> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
-    let first = Some(partition_for_group(id, PARTITIONS));
-    let topic = topics.get_or_create_on_demand(TRANSACTION_STATE_TOPIC, PARTITIONS, first, config)?;
-    let partition = topic.partition(partition_for_group(id, topic.partition_count()))?;
-    topics.make(partition)?;
-    Ok(Arc::clone(partition))
+    InternalTopic::on_demand(topics, TRANSACTION_STATE_TOPIC, PARTITIONS, config).partition_for(id)
 }
 
 /// Appends what is known of `id`, or that it is forgotten. Returns the offset behind the record. It is synced with the next step
@@ -70,31 +65,31 @@ fn batch_len_max(partition: &Partition) -> Result<usize> {
 
 /// What a partition says of each id.
 pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, TransactionMetadata>> {
-    let (mut known, mut offset) = (HashMap::new(), partition.log_start()?);
-    loop {
-        let records = partition.fetch(offset, &FetchOptions::new())?.decode(true)?;
-        if records.next_offset() <= offset {
-            return partition.log()?.check_failure().map(|()| known);
-        }
-        for record in &records {
-            let corrupt = |why: &dyn std::fmt::Display| {
-                let kind = ErrorKind::CorruptRecord { offset: record.offset(), reason: why.to_string() };
-                Error::new(kind).in_partition(partition.name())
-            };
-            let Some(id) = decode_key(record.key().unwrap_or_default()).map_err(|why| corrupt(&why))? else { continue };
-            let header = |name| record.headers().get(name)?.value();
-            match record.value().map(TransactionMetadata::decode) {
-                None => known.remove(id),
-                Some(Ok(Some(metadata))) => {
-                    let former = header(FORMER).and_then(decode_former);
-                    let acknowledged = header(ACKNOWLEDGED)
-                        .and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
-                    known.insert(id.to_owned(), TransactionMetadata { former, acknowledged, ..metadata })
-                }
-                Some(Ok(None)) => return Err(corrupt(&"the record of a transaction is of a newer version")),
-                Some(Err(why)) => return Err(corrupt(&why)),
-            };
-        }
-        offset = records.next_offset();
+    let mut transactions = ReplayedTransactions(HashMap::new());
+    topic::replay(partition, &mut 0, &mut transactions)?;
+    partition.log()?.check_failure()?;
+    Ok(transactions.0)
+}
+
+/// The latest metadata of each `transactional.id`.
+struct ReplayedTransactions(HashMap<String, TransactionMetadata>);
+
+impl Replay for ReplayedTransactions {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
+        let Some(id) = decode_key(record.key().unwrap_or_default()).map_err(|why| why.to_string())? else {
+            return Ok(());
+        };
+        let Some(value) = record.value() else {
+            self.0.remove(id);
+            return Ok(());
+        };
+        let metadata = TransactionMetadata::decode(value).map_err(|why| why.to_string())?;
+        let metadata = metadata.ok_or("the record of a transaction is of a newer version")?;
+        let header = |name| record.headers().get(name)?.value();
+        let former = header(FORMER).and_then(decode_former);
+        let acknowledged =
+            header(ACKNOWLEDGED).and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
+        self.0.insert(id.to_owned(), TransactionMetadata { former, acknowledged, ..metadata });
+        Ok(())
     }
 }

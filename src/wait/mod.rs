@@ -1,11 +1,13 @@
 //! Primitives for waiting, shared by threads and async tasks.
 //!
 //! - [`Waiter`] is one waiting thread or task. [`Waiters`] wakes each waiter when a counter reaches its target.
+//! - [`Completion`] is the protocol for waiting on a result, as a blocking call or as a [`CompletionFuture`].
 //! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout.
 //!
 //! The module stores nothing on disk. No lock is held while a waker or a callback runs, because that is application code and may
 //! call back into the crate.
 
+mod completion;
 mod deadlines;
 mod due_queue;
 #[cfg(feature = "kafka")]
@@ -17,6 +19,7 @@ mod waiters;
 mod waiters_tests;
 mod waker;
 
+pub(crate) use completion::{Completion, CompletionFuture};
 pub(crate) use deadlines::{Deadlines, Ticket};
 pub(crate) use due_queue::Agenda;
 #[cfg(feature = "kafka")]

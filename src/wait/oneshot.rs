@@ -1,9 +1,8 @@
 //! What becomes of something that others do.
 
-use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Instant;
 
+use super::completion::Completion;
 use super::deadlines::Deadlines;
 use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex};
@@ -45,11 +44,6 @@ impl<T: Clone> Outcome<T> {
         waiters.iter().for_each(|waiter| waiter.wake_among_others());
     }
 
-    /// What has become of it, if that is known.
-    pub(crate) fn look(&self) -> Option<T> {
-        self.0.lock().settled.clone()
-    }
-
     /// Has `callback` called when it is known, on the thread that brings it about, or now.
     pub(crate) fn then(&self, callback: Callback<T>) {
         let mut state = self.0.lock();
@@ -62,40 +56,35 @@ impl<T: Clone> Outcome<T> {
         }
     }
 
-    /// Has `waiter` woken when it is known. Look once more after this call.
-    pub(crate) fn listen(&self, waiter: &Arc<Waiter>) {
+    /// Waits for the value in an async task. Returns `None` if `deadline` passes first.
+    pub(crate) async fn wait_async(&self, deadlines: &Deadlines, deadline: Option<Instant>) -> Option<T> {
+        let waiter = Arc::<Waiter>::default();
+        let _ticket = deadline.map(|at| deadlines.add(at, &waiter));
+        self.register(&waiter);
+        if self.try_get().is_none() {
+            waiter.woken().await;
+        }
+        self.unregister(&waiter);
+        self.try_get()
+    }
+}
+
+impl<T: Clone> Completion for Outcome<T> {
+    type Output = T;
+
+    fn try_get(&self) -> Option<T> {
+        self.0.lock().settled.clone()
+    }
+
+    fn register(&self, waiter: &Arc<Waiter>) {
         let mut state = self.0.lock();
         if state.settled.is_none() {
             state.waiters.push(Arc::clone(waiter));
         }
     }
 
-    pub(crate) fn forget(&self, waiter: &Arc<Waiter>) {
+    fn unregister(&self, waiter: &Arc<Waiter>) {
         self.0.lock().waiters.retain(|other| !Arc::ptr_eq(other, waiter));
-    }
-
-    /// Blocks until it is known, or until `deadline`.
-    pub(crate) fn wait(&self, deadline: Option<Instant>) -> Option<T> {
-        let waiter = Arc::<Waiter>::default();
-        self.listen(&waiter);
-        while self.look().is_none() && waiter.wait_until(deadline) {}
-        self.forget(&waiter);
-        self.look()
-    }
-
-    /// The same for a task.
-    pub(crate) async fn wait_async(&self, deadlines: &Deadlines, deadline: Option<Instant>) -> Option<T> {
-        let waiter = Arc::<Waiter>::default();
-        let _ticket = deadline.map(|at| deadlines.add(at, &waiter));
-        self.listen(&waiter);
-        poll_fn(
-            |context| {
-                if self.look().is_some() || waiter.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }
-            },
-        )
-        .await;
-        self.forget(&waiter);
-        self.look()
     }
 }
 
@@ -113,14 +102,14 @@ mod tests {
             Box::new(move |value| _ = sum.fetch_add(value, Ordering::Relaxed))
         };
         outcome.then(add(&sum));
-        assert_eq!(outcome.wait(Some(SystemClock.instant())), None);
+        assert_eq!(outcome.wait_until(Some(SystemClock.instant())), None);
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| outcome.wait(None));
+            let waiting = scope.spawn(|| outcome.wait_until(None));
             outcome.settle(3);
             outcome.settle(4);
             assert_eq!(waiting.join().unwrap(), Some(3));
         });
         outcome.then(add(&sum));
-        assert_eq!((outcome.look(), sum.load(Ordering::Relaxed)), (Some(3), 6));
+        assert_eq!((outcome.try_get(), sum.load(Ordering::Relaxed)), (Some(3), 6));
     }
 }

@@ -8,8 +8,9 @@
 //!
 //! No lock is held while somebody is woken: a waker is the application's code, and may come back here.
 
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
@@ -111,6 +112,11 @@ impl Waiter {
         drop(state);
         drop(other); // the last of a task, it may be, which may come back here
         is_woken
+    }
+
+    /// Waits for the next wake-up and consumes it. Returns immediately if a wake-up is pending.
+    pub(crate) async fn woken(&self) {
+        poll_fn(|context| if self.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// Drops the waker that [`poll`](Waiter::poll) left.

@@ -14,8 +14,9 @@ use crate::consumer::auto_commit::AutoCommit;
 use crate::consumer::commit_ack::{Commit, CommitAck, retriable_commit_failed};
 use crate::consumer::sent_commits::SentCommits;
 use crate::error::Result;
-use crate::group::Recorded;
 use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::topic::PendingWrite;
+use crate::wait::Completion;
 
 /// The commits of a consumer: those that are due, and those that were sent.
 pub(super) struct Commits {
@@ -51,7 +52,7 @@ impl Commits {
     }
 
     /// Keeps a commit that nobody waits for, until the application knows what has become of it.
-    pub(super) fn keep(&mut self, offsets: Offsets, sent: Result<Option<Recorded>>) -> CommitAck {
+    pub(super) fn keep(&mut self, offsets: Offsets, sent: Result<Option<PendingWrite>>) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
         let left_out = offsets.check_complete().err().map(retriable_commit_failed);
         let commit = Commit::partial(offsets.into_list(), sent, left_out, &self.is_closing);
@@ -91,7 +92,7 @@ impl Commits {
     /// Logs the failures of commits that a callback has made just now: nobody will be told any more.
     pub(super) fn close(&mut self) {
         for commit in self.sent.take_all() {
-            if let Some(Err(error)) = commit.look() {
+            if let Some(Err(error)) = commit.try_get() {
                 tracing::warn!("a commit failed: {error}");
             }
         }

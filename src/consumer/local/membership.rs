@@ -22,8 +22,9 @@ use crate::client::{ClusterMember, ConsumerGroupMetadata, OffsetAndMetadata, Reb
 use crate::config::GroupProtocol;
 use crate::consumer::group_metrics::GroupCounters;
 use crate::error::{Error, Result};
-use crate::group::{Member, MemberSettings, Recorded, Refusal};
+use crate::group::{Member, MemberSettings, Refusal};
 use crate::sync::Arc;
+use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -136,7 +137,7 @@ impl Membership {
         subscription: &Subscription,
         (offsets, named): (&Offsets, &[(TopicPartition, OffsetAndMetadata)]),
         is_awaited: bool,
-    ) -> result::Result<Recorded, Refusal> {
+    ) -> result::Result<PendingWrite, Refusal> {
         match self.member() {
             // As Kafka's consumer, which does not ask then.
             Some(_) if self.is_joining() && !offsets.is_kept() => Err(Refusal::RebalanceInProgress),

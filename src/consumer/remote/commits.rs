@@ -10,7 +10,7 @@ use crate::consumer::telling::Tells;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
 use crate::types::TopicPartition;
-use crate::wait::Outcome;
+use crate::wait::{Completion, Outcome};
 
 /// What will tell the outcome of a commit, if there was something to send.
 type Sent = Result<Option<Arc<Outcome<Result<()>>>>>;
@@ -92,9 +92,9 @@ impl RemoteConsumer {
             return Ok(());
         };
         let deadline = now().checked_add(timeout);
-        outcome.listen(&self.waiter);
+        outcome.register(&self.waiter);
         let committed = loop {
-            if let Some(committed) = outcome.look() {
+            if let Some(committed) = outcome.try_get() {
                 break committed;
             }
             if deadline.is_some_and(|deadline| deadline <= now()) {
@@ -109,7 +109,7 @@ impl RemoteConsumer {
             }
             self.waiter.wait_until(deadline);
         };
-        outcome.forget(&self.waiter);
+        outcome.unregister(&self.waiter);
         self.waiter.wake(); // a wake-up may have been for records
         self.tell_commits();
         committed?;
@@ -150,7 +150,7 @@ impl RemoteConsumer {
 
     pub(super) fn auto_commit_if_due(&mut self) {
         let Some(interval) = self.auto_commit.interval() else { return };
-        if let Some(committed) = self.last_auto_commit.as_ref().and_then(|commit| commit.look()) {
+        if let Some(committed) = self.last_auto_commit.as_ref().and_then(|commit| commit.try_get()) {
             self.last_auto_commit = None;
             if committed.is_err() {
                 self.auto_commit.note_moved(); // or it would be repeated only with the next record
@@ -181,9 +181,9 @@ impl RemoteConsumer {
     pub(super) fn waits_for_commits(&mut self) -> bool {
         let Some(last) = &self.last_commit else { return false }; // they are sent one after the other
         let until = *self.commits_until.get_or_insert_with(|| now() + COMMITS_MAX);
-        last.forget(&self.waiter); // of the look before
-        last.listen(&self.waiter);
-        let waits = last.look().is_none() && now() < until;
+        last.unregister(&self.waiter); // of the look before
+        last.register(&self.waiter);
+        let waits = last.try_get().is_none() && now() < until;
         self.commits_until = waits.then_some(until);
         waits
     }
@@ -192,7 +192,7 @@ impl RemoteConsumer {
     /// made while it had the partitions get `time` to go out first.
     pub(super) fn end_generation(&mut self, time: Duration) {
         if let Some(last) = &self.last_commit {
-            last.wait(Some(now() + time)); // they are sent one after the other
+            last.wait_until(Some(now() + time)); // they are sent one after the other
         }
         self.commits_until = None;
         self.generation.fetch_add(1, Ordering::AcqRel);

@@ -72,7 +72,6 @@ mod coordinator_record;
 mod error;
 mod group_metadata;
 mod member_assignment;
-mod partition;
 #[cfg(test)]
 mod samples;
 mod share_group_record;
@@ -86,5 +85,4 @@ pub(crate) use consumer_member::ConsumerMember;
 pub(crate) use coordinator_record::CoordinatorRecord;
 pub(crate) use group_metadata::{GroupMetadata, MemberMetadata};
 pub(crate) use member_assignment::{MemberAssignment, MemberState, TopicIdPartition};
-pub(crate) use partition::partition_for_group;
 pub(crate) use share_group_record::{ShareGroupRecord, SharedTopic, SharedTopics};

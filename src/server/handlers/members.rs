@@ -2,7 +2,6 @@
 
 use uuid::Uuid;
 
-use super::waiting::woken;
 use super::{Request, Underway, at_once, millis, owned};
 use crate::group::remote::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
@@ -180,7 +179,7 @@ async fn answered(asked: Asked) -> Result<group::Answer, Refusal> {
     loop {
         match call.take() {
             Some(answer) => return Ok(answer),
-            None => woken(&waiter).await,
+            None => waiter.woken().await,
         }
     }
 }

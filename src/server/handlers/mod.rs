@@ -22,7 +22,6 @@ mod share_offsets;
 mod topics;
 mod transaction_states;
 mod transactions;
-mod waiting;
 
 use std::future::{Future, ready};
 use std::pin::Pin;

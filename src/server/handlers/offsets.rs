@@ -4,10 +4,8 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use super::metadata::{FoundTopic, find_topic, latest_epoch};
-use super::waiting::kept;
 use super::{Request, Underway};
 use crate::config::IsolationLevel;
-use crate::group::Recorded;
 use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
@@ -15,7 +13,8 @@ use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOff
 use crate::server::protocol::{Answer, Call, Closing, ErrorCode, Refused, check_count, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, PendingWrite};
+use crate::wait::{Completion, CompletionFuture};
 
 /// A topic's name, and the offset lookup requested for each of its partitions.
 type Wanted = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), Refused>)>);
@@ -26,12 +25,12 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closi
     let ((topics, level), Request { client, call, .. }) = (request.apart(plan).await?, request);
     let wanted = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, wanted)| wanted.as_ref().ok());
     let at_end = wanted.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
-    let unseen = at_end.filter_map(|(partition, _)| appended(partition)).filter(|all| all.look().is_none());
+    let unseen = at_end.filter_map(|(partition, _)| appended(partition)).filter(|all| all.try_get().is_none());
     let unseen: Vec<_> = unseen.collect();
-    unseen.iter().for_each(Recorded::hurry);
+    unseen.iter().for_each(PendingWrite::request_sync);
     Ok(Box::pin(async move {
         for recorded in unseen {
-            let _ = kept(&recorded).await; // a failed log reports its current offsets
+            let _ = CompletionFuture::new(recorded).await; // a failed log reports its current offsets
         }
         client.wait_for(Lane::Questions, move |_| answer(&call, level, topics)).await?
     }))
@@ -105,8 +104,8 @@ fn list_offset(
 }
 
 /// Returns a handle for waiting until everything appended to the partition so far is visible to readers.
-fn appended(partition: &Arc<Partition>) -> Option<Recorded> {
-    Some(Recorded::new(Arc::clone(partition), partition.log_end().ok()?))
+fn appended(partition: &Arc<Partition>) -> Option<PendingWrite> {
+    Some(PendingWrite::new(Arc::clone(partition), partition.log_end().ok()?))
 }
 
 pub(super) fn offset_for_leader_epoch(

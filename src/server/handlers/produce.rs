@@ -3,11 +3,9 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::metadata::{FoundTopic, find_topic};
-use super::waiting::kept;
 use super::{Request, Underway, millis, transactions};
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
-use crate::group::Recorded;
 use crate::record::{BatchHeader, Compression, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -15,8 +13,9 @@ use crate::server::protocol::wire::PartitionProduceResponse;
 use crate::server::protocol::{Answer, Call, Closing, ErrorCode, ProduceRequest, Refused, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
-use crate::topic::{AppendedBatch, Partition};
+use crate::topic::{AppendedBatch, Partition, PendingWrite};
 use crate::types::{Durability, NO_TIMESTAMP};
+use crate::wait::CompletionFuture;
 
 const ACKS_ALL: i16 = -1;
 
@@ -53,8 +52,8 @@ struct PendingBatch {
 }
 
 impl PendingBatch {
-    fn recorded(&self) -> Recorded {
-        Recorded::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
+    fn recorded(&self) -> PendingWrite {
+        PendingWrite::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
     }
 
     /// Whether the response waits for durability. A transactional batch always does, because its producer cannot send it again
@@ -89,7 +88,7 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
     let deadline = Instant::now() + millis(request.timeout_ms);
     // Request the syncs after all appends, so that the partitions of a request are synced together.
     for pending in taken.iter().flatten().filter(|pending| pending.is_awaited(&request)) {
-        pending.recorded().hurry();
+        pending.recorded().request_sync();
     }
     Ok(Box::pin(async move {
         let (mut taken, mut responses) = (taken.into_iter(), Vec::with_capacity(request.topics.len()));
@@ -173,7 +172,7 @@ async fn acknowledge(
 ) -> Result<PartitionProduceResponse, Failure> {
     let pending = taken?;
     if pending.is_awaited(request) {
-        let kept = timeout_at(deadline, kept(&pending.recorded())).await;
+        let kept = timeout_at(deadline, CompletionFuture::new(pending.recorded())).await;
         kept.map_err(|_| Refused::from(ErrorCode::RequestTimedOut))??;
     }
     let PendingBatch { batch, partition, producer } = pending;

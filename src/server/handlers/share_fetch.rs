@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use super::metadata::find_topic_by_id;
 use super::share_groups::{in_millis, member_name};
-use super::waiting::woken;
 use super::{LARGE, Request, Underway, millis};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -242,7 +241,7 @@ impl Begun {
                     Err(refused) => part.fetched = refused,
                 }
             }
-            if is_over || timeout_at(deadline, woken(&waiter)).await.is_err() {
+            if is_over || timeout_at(deadline, waiter.woken()).await.is_err() {
                 return Ok(Ok(()));
             }
         }

@@ -1,9 +1,9 @@
 //! What a remote member says of records, which it knows by their offsets alone.
 
-use super::super::ack::Written;
 use super::super::in_flight::Part;
 use super::super::share_partition::{SharePartition, Verdict};
 use crate::error::{Error, Result};
+use crate::topic::PendingWrite;
 use crate::types::Offset;
 
 /// Kafka's `AcknowledgementBatch`.
@@ -51,7 +51,7 @@ impl SharePartition {
         holder: u32,
         said: &[Acknowledgement],
         may_renew: bool,
-    ) -> Result<Option<Written>> {
+    ) -> Result<Option<PendingWrite>> {
         if !said.iter().all(|one| one.holds(may_renew)) || !said.is_sorted_by(|one, next| one.last < next.first) {
             let reason =
                 "acknowledgements have to be in the order of their offsets, with a known type for all or for each";

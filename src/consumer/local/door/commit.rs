@@ -9,7 +9,8 @@ use crate::consumer::local::commits::{Offsets, Retries};
 use crate::consumer::refusals::{Why, commit_failed};
 use crate::consumer::telling::Tells;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Recorded, Refusal};
+use crate::group::Refusal;
+use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 
 /// What the application asks for.
@@ -167,7 +168,7 @@ impl LocalConsumer {
     /// partitions for the moment may commit after each poll. Rule: `ConsumerCoordinator.commitOffsetsSync`.
     ///
     /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
-    fn send(&mut self, offsets: &mut Offsets, is_awaited: bool) -> Result<Option<Recorded>> {
+    fn send(&mut self, offsets: &mut Offsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
         let LocalConsumer { setup, subscription, positions, membership, commits, counters, .. } = self;
         setup.engine().check_open().map_err(|error| match error.kind() {
             ErrorKind::Closed => error.caused_by(Why::BrokerClosed),

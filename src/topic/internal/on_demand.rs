@@ -10,16 +10,16 @@
 
 use std::io;
 
-use super::administration::check_partition_count;
-use super::partition::Partition;
-use super::topic::Topic;
-use super::topic_file::{TopicFile, TopicState};
-use super::topic_name::{holds_state, is_kafkas_own_topic};
-use super::topics::Topics;
-use super::without_file::is_created_before_its_file;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
+use crate::topic::administration::check_partition_count;
+use crate::topic::partition::Partition;
+use crate::topic::topic::Topic;
+use crate::topic::topic_file::{TopicFile, TopicState};
+use crate::topic::topic_name::{holds_state, is_kafkas_own_topic};
+use crate::topic::topics::Topics;
+use crate::topic::without_file::is_created_before_its_file;
 use crate::types::TopicPartition;
 use uuid::Uuid;
 

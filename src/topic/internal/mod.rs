@@ -1,0 +1,123 @@
+//! Internal topics, in which the engine stores its own state: committed offsets, share-group state, transactions, scheduled
+//! records, schemas and group settings.
+//!
+//! [`InternalTopic`] creates a topic on first use and finds its partitions. [`replay`] reads a partition back. The owner of each
+//! topic supplies the record format and the policy for corrupt records.
+
+mod on_demand;
+mod partitioning;
+mod replay;
+
+pub(crate) use partitioning::partition_for_group;
+pub(crate) use replay::{Replay, replay};
+
+use crate::config::TopicConfig;
+use crate::error::{ErrorKind, Result};
+use crate::sync::Arc;
+use crate::topic::{Partition, Topic, Topics};
+
+/// The definition of an internal topic, which may not exist yet.
+#[derive(Clone, Debug)]
+pub(crate) struct InternalTopic {
+    topics: Arc<Topics>,
+    name: &'static str,
+    layout: TopicLayout,
+    config: TopicConfig,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum TopicLayout {
+    /// One partition, which is created together with the topic.
+    Single,
+    /// Each partition is created when it is first written. The count applies only if the topic does not exist yet.
+    OnDemand { partitions: i32 },
+}
+
+impl InternalTopic {
+    /// Defines a topic whose partitions are created when they are first written.
+    pub(crate) fn on_demand(topics: &Arc<Topics>, name: &'static str, partitions: i32, config: TopicConfig) -> Self {
+        InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::OnDemand { partitions }, config }
+    }
+
+    /// Defines a topic with one partition.
+    pub(crate) fn single(topics: &Arc<Topics>, name: &'static str, config: TopicConfig) -> Self {
+        InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::Single, config }
+    }
+
+    /// Returns the topic, or `None` if it has not been created.
+    pub(crate) fn existing(&self) -> Result<Option<Arc<Topic>>> {
+        match self.topics.get(self.name) {
+            Ok(topic) => Ok(Some(topic)),
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the topic for the replay at open, or `None` if it does not exist or is corrupt. Corruption does not prevent the
+    /// broker from opening; it is reported to each caller that needs the topic.
+    ///
+    /// # Errors
+    ///
+    /// An I/O error or a full disk, after which the next open may succeed.
+    pub(crate) fn existing_for_replay(&self) -> Result<Option<Arc<Topic>>> {
+        match self.existing() {
+            Err(error) if !matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => Ok(None),
+            found => found,
+        }
+    }
+
+    /// Returns partition `number`, after durably creating the topic and the partition if necessary.
+    pub(crate) fn partition(&self, number: i32) -> Result<Arc<Partition>> {
+        let topic = match (self.existing()?, self.layout) {
+            (Some(topic), _) => topic,
+            (None, TopicLayout::OnDemand { partitions }) => self.create_on_demand(partitions, Some(number))?,
+            (None, TopicLayout::Single) => match self.topics.create(self.name, 1, self.config.clone()) {
+                // Another thread created it first.
+                Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                    self.topics.get(self.name)?
+                }
+                created => created?,
+            },
+        };
+        let partition = topic.partition(number)?;
+        self.topics.make(partition)?;
+        Ok(Arc::clone(partition))
+    }
+
+    /// Returns the partition that stores the records of `key`, after durably creating the topic and the partition if necessary.
+    pub(crate) fn partition_for(&self, key: &str) -> Result<Arc<Partition>> {
+        let topic = match (self.existing()?, self.layout) {
+            (Some(topic), _) => topic,
+            (None, TopicLayout::OnDemand { partitions }) => {
+                self.create_on_demand(partitions, Some(partition_for_group(key, partitions)))?
+            }
+            (None, TopicLayout::Single) => return self.partition(0),
+        };
+        let partition = topic.partition(partition_for_group(key, topic.partition_count()))?;
+        self.topics.make(partition)?;
+        Ok(Arc::clone(partition))
+    }
+
+    /// Returns the topic, after creating it with `partitions` partitions if it does not exist. Only partition `first` gets a
+    /// directory.
+    pub(crate) fn create_on_demand(&self, partitions: i32, first: Option<i32>) -> Result<Arc<Topic>> {
+        self.topics.get_or_create_on_demand(self.name, partitions, first, self.config.clone())
+    }
+
+    /// Gives an existing topic the configuration of this definition. It may have been created by Kafka, by another version, or by
+    /// a repair.
+    pub(crate) fn apply_config(&self) {
+        self.apply_other_config(&self.config);
+    }
+
+    /// Gives an existing topic `config`. A failure is only logged: the topic works with any configuration, so a full disk must not
+    /// prevent the broker from opening.
+    pub(crate) fn apply_other_config(&self, config: &TopicConfig) {
+        if let Ok(Some(topic)) = self.existing()
+            && *topic.config() != *config
+            && let Err(error) = self.topics.alter(self.name, config.clone())
+        {
+            tracing::warn!("cannot update the configuration of {}; the next open tries again: {error}", self.name);
+        }
+    }
+}

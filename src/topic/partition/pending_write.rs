@@ -1,0 +1,83 @@
+//! Waiting until an append to a partition is durable.
+
+use super::Partition;
+use crate::error::Result;
+use crate::sync::Arc;
+use crate::types::{Durability, Offset};
+use crate::wait::{Completion, Waiter};
+
+/// Records that are in a partition's log, but may not be durable or visible yet.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingWrite {
+    partition: Arc<Partition>,
+    /// The offset after the last record.
+    end: Offset,
+    requirement: Requirement,
+}
+
+/// The condition that completes a [`PendingWrite`]. Both include the topic's own durability.
+#[derive(Clone, Copy, Debug)]
+enum Requirement {
+    /// Every fsync that an append has requested for records below the end has finished.
+    Acknowledgeable,
+    /// The records have reached at least this durability.
+    Durability(Durability),
+}
+
+impl PendingWrite {
+    /// Tracks the records below `end` until they are as durable as their topic and their appends require.
+    pub(crate) fn new(partition: Arc<Partition>, end: Offset) -> Self {
+        PendingWrite { partition, end, requirement: Requirement::Acknowledgeable }
+    }
+
+    /// Tracks the records below `end` until they are as durable as their topic and `durability` require.
+    pub(crate) fn with_durability(partition: Arc<Partition>, end: Offset, durability: Durability) -> Self {
+        PendingWrite { partition, end, requirement: Requirement::Durability(durability) }
+    }
+
+    pub(crate) fn partition(&self) -> &Arc<Partition> {
+        &self.partition
+    }
+
+    /// Blocks until the write is complete. The calling thread performs the fsync unless another thread is already syncing.
+    pub(crate) fn wait(&self) -> Result<()> {
+        if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end) }
+    }
+
+    /// Asks the background thread to sync now if the write needs an fsync.
+    pub(crate) fn request_sync(&self) {
+        self.partition.hurry_sync(match self.requirement {
+            Requirement::Acknowledgeable => Durability::Os,
+            Requirement::Durability(durability) => durability,
+        });
+    }
+
+    fn is_complete(&self) -> Result<bool> {
+        match self.requirement {
+            Requirement::Acknowledgeable => self.partition.keeps_promises(self.end),
+            Requirement::Durability(durability) => self.partition.keeps_promise(self.end, durability),
+        }
+    }
+}
+
+impl Completion for PendingWrite {
+    type Output = Result<()>;
+
+    fn try_get(&self) -> Option<Result<()>> {
+        match self.is_complete() {
+            Ok(true) => Some(Ok(())),
+            Ok(false) => self.partition.log().and_then(|log| log.check_failure()).err().map(Err),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Also requests the fsync, because a registered waiter does not perform it.
+    fn register(&self, waiter: &Arc<Waiter>) {
+        self.partition.waiters().add(self.end, waiter);
+        self.request_sync();
+    }
+
+    fn unregister(&self, waiter: &Arc<Waiter>) {
+        self.partition.waiters().remove(waiter);
+    }
+}
