@@ -1,4 +1,4 @@
-//! When those who wait as tasks have waited long enough.
+//! Timeouts for async tasks, which have no thread of their own to block.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use super::timer::{Task, Timer};
 use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex, Weak};
 
-/// Deadlines of waiters that no thread of their own keeps: the timer's thread wakes them.
+/// The deadlines of waiting tasks. The timer thread wakes each waiter when its deadline passes.
 #[derive(Debug)]
 pub(crate) struct Deadlines {
     timer: Arc<Timer>,
@@ -17,15 +17,15 @@ pub(crate) struct Deadlines {
 #[derive(Debug)]
 struct DeadlinesState {
     agenda: Agenda<Weak<Ticket>>,
-    /// Number at which those are looked for that nobody waits for any more.
+    /// The queue length at which entries with dropped tickets are pruned.
     prune_at: usize,
 }
 
-/// A wait for a deadline: dropping it gives the deadline up. The waiter may wait again, for a later one.
+/// A registered deadline. Dropping it cancels the wake-up, and the waiter can register another deadline.
 #[derive(Debug)]
 pub(crate) struct Ticket(Arc<Waiter>);
 
-/// Least of `prune_at`.
+/// The minimum value of `prune_at`.
 const PRUNE_MIN: usize = 64;
 
 impl Deadlines {
@@ -39,8 +39,8 @@ impl Deadlines {
         deadlines
     }
 
-    /// Has `waiter` woken at `at`, if the ticket is still there.
-    #[must_use = "dropping the ticket ends the wait"]
+    /// Wakes `waiter` at `at`, unless the returned ticket is dropped first.
+    #[must_use = "dropping the ticket cancels the deadline"]
     pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket(Arc::clone(waiter)));
         let mut state = self.state.lock();
@@ -81,13 +81,13 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn who_is_there_is_woken_when_it_is_time() {
+    fn waiters_are_woken_at_their_deadlines_unless_cancelled() {
         let start = SystemClock.instant();
         let deadlines = Deadlines::new(&Arc::default());
         let (first, second) = (Arc::new(Waiter::default()), Arc::new(Waiter::default()));
         let _second = deadlines.add(start + Duration::from_secs(20), &second);
         let _first = deadlines.add(start + Duration::from_secs(10), &first);
-        drop(deadlines.add(start + Duration::from_secs(5), &second)); // given up at once
+        drop(deadlines.add(start + Duration::from_secs(5), &second)); // cancelled immediately
         let is_woken = |waiter: &Waiter| waiter.wait_until(Some(start));
         assert_eq!(deadlines.run(start + Duration::from_secs(9)), Some(start + Duration::from_secs(10)));
         assert!(!is_woken(&first) && !is_woken(&second));
@@ -98,11 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn those_who_went_do_not_pile_up() {
+    fn cancelled_deadlines_are_pruned() {
         let (start, deadlines) = (SystemClock.instant(), Deadlines::new(&Arc::default()));
         let waiter = Arc::default();
         for _ in 0..100_000 {
-            drop(deadlines.add(start + Duration::from_secs(3600), &waiter)); // a fetcher that waits again and again
+            drop(deadlines.add(start + Duration::from_secs(3600), &waiter)); // like a fetcher that waits repeatedly
         }
         assert!(deadlines.state.lock().agenda.len() < 1000);
     }

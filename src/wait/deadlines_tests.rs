@@ -1,6 +1,6 @@
-//! Wakers that misbehave, in the hands of those who end waits.
+//! Tests with wakers that panic or that call back into the waiter.
 
-#![allow(unsafe_code, reason = "a waker whose clone does something has no other way to be made")]
+#![allow(unsafe_code, reason = "only a raw waker can run code when it is cloned")]
 
 use std::panic::panic_any;
 use std::sync::mpsc;
@@ -19,9 +19,9 @@ impl Wake for Panics {
     }
 }
 
-/// As many tasks as are due at the same time, of which the first panics when it is woken: the others have to be woken, too.
+/// Two tasks are due at the same time and the first waker panics. The second task must still be woken.
 #[test]
-fn a_waker_that_panics_keeps_nobody_elses_deadline_from_being_noticed() {
+fn panicking_waker_does_not_prevent_other_wake_ups() {
     let (timer, clock) = (Arc::new(Timer::default()), SystemClock);
     let deadlines = Deadlines::new(&timer);
     let now = clock.instant();
@@ -29,13 +29,13 @@ fn a_waker_that_panics_keeps_nobody_elses_deadline_from_being_noticed() {
     assert!(!first.poll(&Waker::from(Arc::new(Panics))));
     let _tickets = [deadlines.add(now, &first), deadlines.add(now, &second)];
     timer.run_due(&clock);
-    timer.run_due(&clock); // whatever it thinks is due next
-    assert!(second.wait_until(Some(now)), "the second one is due as well");
+    timer.run_due(&clock); // runs again in case the timer was rescheduled
+    assert!(second.wait_until(Some(now)), "the second waiter was due as well");
 }
 
-/// One that comes later has to be noticed, too: the timer has to know that there is one.
+/// After a waker has panicked, the timer must still be scheduled for the later deadlines.
 #[test]
-fn deadlines_behind_a_waker_that_panicked_are_kept() {
+fn later_deadlines_fire_after_a_waker_panics() {
     let (timer, clock) = (Arc::new(Timer::default()), SystemClock);
     let deadlines = Deadlines::new(&timer);
     let now = clock.instant();
@@ -65,17 +65,17 @@ const VTABLE: RawWakerVTable = RawWakerVTable::new(
     |_| {},
 );
 
-/// Cloning a waker is the application's code as well.
+/// Cloning a waker runs application code, which may call back into the waiter.
 #[test]
 fn no_lock_is_held_while_a_waker_is_cloned() {
     let (ended, has_ended) = mpsc::channel();
     thread::spawn(move || {
         let waiter = Arc::new(Waiter::default());
         *REENTERED.lock() = Some(Arc::clone(&waiter));
-        // SAFETY: the functions of the table touch no data.
+        // SAFETY: the vtable functions never use the data pointer, so it may be null.
         let waker = unsafe { Waker::from_raw(RawWaker::new(std::ptr::null(), &VTABLE)) };
         let _ = waiter.poll(&waker);
         ended.send(()).unwrap();
     });
-    has_ended.recv_timeout(Duration::from_secs(20)).expect("a clone that wakes the waiter waits for nobody");
+    has_ended.recv_timeout(Duration::from_secs(20)).expect("a waker whose clone wakes the waiter must not deadlock");
 }

@@ -1,14 +1,14 @@
-//! What is due, and when.
+//! A priority queue of items ordered by their due time.
 //!
-//! An agenda is a heap: an entry cannot be moved or taken back. The [`Timer`](super::Timer), the groups and the locks of share
-//! groups move their times again and again, so each of them has an ordered set. The waits of share groups and scheduled records
-//! are no `Instant`s, and their heaps are built in one go from what a log says.
+//! The queue is a binary heap, so an entry cannot be rescheduled or removed. The [`Timer`](super::Timer), consumer
+//! groups and acquisition locks reschedule often, and use ordered sets instead. Retry delays and scheduled records are
+//! not `Instant`s, and their heaps are built in bulk from the log.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::time::Instant;
 
-/// Things by the time at which they are due.
+/// A min-heap of items keyed by the instant at which they are due.
 #[derive(Debug)]
 pub(crate) struct Agenda<T>(BinaryHeap<Reverse<Entry<T>>>);
 
@@ -19,25 +19,25 @@ struct Entry<T> {
 }
 
 impl<T> Agenda<T> {
-    /// Adds what is due at `at`. Returns whether it is the next thing now.
+    /// Adds an item that is due at `at`. Returns whether it is now the earliest one.
     pub(crate) fn add(&mut self, at: Instant, thing: T) -> bool {
         let is_next = self.next().is_none_or(|next| at < next);
         self.0.push(Reverse(Entry { at, thing }));
         is_next
     }
 
-    /// When the next thing is due.
+    /// Returns the due time of the earliest item.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.0.peek().map(|Reverse(next)| next.at)
     }
 
-    /// Takes the next thing if it is due at `now`.
+    /// Removes and returns the earliest item if it is due at `now`.
     pub(crate) fn take(&mut self, now: Instant) -> Option<T> {
         self.next().filter(|next| *next <= now)?;
         self.0.pop().map(|Reverse(due)| due.thing)
     }
 
-    /// Takes everything, whenever it is due.
+    /// Removes all items, whether or not they are due.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> {
         self.0.drain().map(|Reverse(due)| due.thing)

@@ -1,4 +1,4 @@
-//! What becomes of something that others do.
+//! A value that one thread produces once, and that other threads and tasks wait for.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use super::deadlines::Deadlines;
 use super::waiters::Waiter;
 use crate::sync::{Arc, Mutex};
 
-/// Settled once, by whoever does the work. Any number may wait for it, and have functions called.
+/// A value that is set once. Any number of threads and tasks can wait for it or register callbacks.
 pub(crate) struct Outcome<T>(Mutex<OutcomeState<T>>);
 
 struct OutcomeState<T> {
@@ -26,12 +26,12 @@ impl<T> Default for Outcome<T> {
 
 impl<T> std::fmt::Debug for Outcome<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Outcome").field("is_settled", &self.0.lock().settled.is_some()).finish()
+        f.debug_struct("OneShot").field("is_complete", &self.0.lock().settled.is_some()).finish()
     }
 }
 
 impl<T: Clone> Outcome<T> {
-    /// Says what has become of it. The first one who says so counts.
+    /// Sets the value, runs the callbacks and wakes the waiters. Later calls have no effect.
     pub(crate) fn settle(&self, value: T) {
         let mut state = self.0.lock();
         if state.settled.is_some() {
@@ -44,7 +44,7 @@ impl<T: Clone> Outcome<T> {
         waiters.iter().for_each(|waiter| waiter.wake_among_others());
     }
 
-    /// Has `callback` called when it is known, on the thread that brings it about, or now.
+    /// Runs `callback` on the thread that sets the value, or immediately if the value is already set.
     pub(crate) fn then(&self, callback: Callback<T>) {
         let mut state = self.0.lock();
         match state.settled.clone() {
@@ -95,7 +95,7 @@ mod tests {
     use crate::sync::{AtomicU32, Ordering};
 
     #[test]
-    fn everybody_learns_of_the_first_outcome() {
+    fn waiters_and_callbacks_receive_the_first_value() {
         let (outcome, sum) = (Arc::<Outcome<u32>>::default(), Arc::<AtomicU32>::default());
         let add = |sum: &Arc<AtomicU32>| {
             let sum = Arc::clone(sum);

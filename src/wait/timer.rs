@@ -1,4 +1,4 @@
-//! Things that are due at a certain time.
+//! The timer that runs background tasks when they are due.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -7,13 +7,13 @@ use super::panics::Panics;
 use crate::clock::Clock;
 use crate::sync::{Condvar, Mutex, Weak};
 
-/// Something that has to be done at a certain time.
+/// Background work that the [`Timer`] runs at scheduled times.
 pub(crate) trait Task: Send + Sync {
-    /// Does what is due at `now` and returns when there is something to do next.
+    /// Performs the work that is due at `now`, and returns when the task must run next.
     fn run(&self, now: Instant) -> Option<Instant>;
 }
 
-/// Runs tasks when they are due, each at its own time: what an event costs does not grow with the number of tasks.
+/// Runs each task at its own due time. Scheduling or running one task does not scan the others.
 #[derive(Default)]
 pub(crate) struct Timer {
     state: Mutex<TimerState>,
@@ -24,9 +24,9 @@ pub(crate) struct Timer {
 #[derive(Default)]
 struct TimerState {
     tasks: HashMap<TaskId, Entry>,
-    /// The tasks that have something to do, the next first: one place for each that has.
+    /// The scheduled tasks, earliest first. Each task has at most one entry.
     dues: BTreeSet<(Instant, TaskId)>,
-    /// Number of tasks at which those are looked for that are gone.
+    /// The number of tasks at which dropped tasks are pruned.
     prune_at: usize,
     has_thread: bool,
     stopped: bool,
@@ -34,17 +34,17 @@ struct TimerState {
 
 struct Entry {
     task: Weak<dyn Task>,
-    /// As the list has it.
+    /// The time of the task's entry in `schedule_order`, if it is scheduled.
     due: Option<Instant>,
 }
 
-/// Where the task is: nobody else is there as long as the timer has its `Weak`.
+/// The address of a task. It is unique, because the timer's `Weak` keeps the allocation from being reused.
 type TaskId = usize;
 
-/// Least of `prune_at`.
+/// The minimum value of `prune_at`.
 const PRUNE_MIN: usize = 64;
 
-/// The time after which a task is asked again that panicked, and did not say when it wants to be.
+/// The delay before a task runs again after it panicked, and therefore returned no due time.
 const PANIC_PAUSE: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for Timer {
@@ -58,7 +58,7 @@ impl TimerState {
         self.dues.first().map(|(at, _)| *at)
     }
 
-    /// Has a task run at `at` at the latest. Returns whether that is before all others.
+    /// Schedules a task for `at`, unless it is already due earlier. Returns whether it is now the earliest task.
     fn schedule(&mut self, id: TaskId, at: Instant) -> bool {
         let Some(entry) = self.tasks.get_mut(&id) else { return false };
         if entry.due.is_some_and(|due| due <= at) {
@@ -72,7 +72,7 @@ impl TimerState {
         is_next
     }
 
-    /// The tasks that are due at `now`, which are not any more then.
+    /// Unschedules and returns the tasks that are due at `now`.
     fn take_due(&mut self, now: Instant) -> Vec<(TaskId, Weak<dyn Task>)> {
         let mut due = Vec::new();
         while let Some((_, id)) = self.dues.first().copied().filter(|(at, _)| *at <= now) {
@@ -99,7 +99,7 @@ impl TimerState {
 }
 
 impl Timer {
-    /// Adds a task, which has nothing to do before it [says so](Timer::wake_at). It is forgotten when it is dropped.
+    /// Registers a task without scheduling it; see [`wake_at`](Timer::wake_at). A dropped task is pruned later.
     pub(crate) fn add(&self, task: Weak<dyn Task>) {
         let mut state = self.state.lock();
         if state.prune_at <= state.tasks.len() {
@@ -108,8 +108,8 @@ impl Timer {
         state.tasks.insert(task.as_ptr().addr(), Entry { task, due: None });
     }
 
-    /// Has a task that was added run at `at` at the latest. Wakes the thread only if it would sleep longer, so under a steady
-    /// load nobody pays for a wake-up.
+    /// Schedules a registered task for `at`, unless it is already due earlier. The timer thread is notified only if it
+    /// would otherwise sleep past `at`, so a steady load causes no extra wake-ups.
     pub(crate) fn wake_at(&self, task: &dyn Task, at: Instant) {
         let is_next = self.state.lock().schedule(std::ptr::from_ref(task).addr(), at);
         if is_next {
@@ -117,12 +117,12 @@ impl Timer {
         }
     }
 
-    /// Says that a thread is going to [run](Timer::run) it.
+    /// Records that a dedicated thread will call [`run`](Timer::run).
     pub(crate) fn start(&self) {
         self.state.lock().has_thread = true;
     }
 
-    /// Whether a thread runs the tasks, and not a caller now and then.
+    /// Returns whether a dedicated thread runs the tasks. Otherwise they run only when a caller asks for it.
     pub(crate) fn has_thread(&self) -> bool {
         self.state.lock().has_thread
     }
@@ -132,7 +132,7 @@ impl Timer {
         let tasks: Vec<_> = self.state.lock().tasks.values().map(|entry| Weak::clone(&entry.task)).collect();
         let now = clock.instant();
         for task in tasks.iter().filter_map(Weak::upgrade) {
-            self.panics.catch("what was due", || task.run(now));
+            self.panics.catch("a timer task", || task.run(now));
         }
     }
 
@@ -160,13 +160,15 @@ impl Timer {
         let due = self.state.lock().take_due(now);
         for (id, task) in due {
             let Some(running) = task.upgrade() else { continue };
-            let next = self.panics.catch("what was due", || running.run(now)).unwrap_or(Some(now + PANIC_PAUSE));
-            drop(running); // with no lock held: it may be the last one
-            next.into_iter().for_each(|next| _ = self.state.lock().schedule(id, next));
+            let next = self.panics.catch("a timer task", || running.run(now)).unwrap_or(Some(now + PANIC_PAUSE));
+            drop(running); // This may drop the task itself, so no lock may be held.
+            if let Some(next) = next {
+                self.state.lock().schedule(id, next);
+            }
         }
     }
 
-    /// Ends [`run`](Timer::run).
+    /// Makes [`run`](Timer::run) return.
     pub(crate) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_all();
@@ -179,7 +181,7 @@ mod tests {
     use crate::clock::SystemClock;
     use crate::sync::{Arc, AtomicU64, Ordering};
 
-    /// Counts its runs, and wants no more of them.
+    /// A task that counts its runs and never reschedules itself.
     #[derive(Default)]
     struct Counts(AtomicU64);
 
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tasks_that_are_due_are_run() {
+    fn only_due_tasks_run() {
         let (timer, clock) = (Timer::default(), SystemClock);
         let (tasks, now) = (tasks(&timer, 3), clock.instant());
         let runs = || tasks.iter().map(|task| task.0.load(Ordering::Relaxed)).collect::<Vec<_>>();
@@ -208,8 +210,8 @@ mod tests {
         assert_eq!(runs(), [0, 0, 0]);
         timer.wake_at(&*tasks[0], now + Duration::from_secs(3600));
         timer.wake_at(&*tasks[1], now + Duration::from_secs(3600));
-        timer.wake_at(&*tasks[1], now); // the earlier time counts,
-        timer.wake_at(&*tasks[1], now + Duration::from_secs(2 * 3600)); // in whatever order they come
+        timer.wake_at(&*tasks[1], now); // The earliest time wins,
+        timer.wake_at(&*tasks[1], now + Duration::from_secs(2 * 3600)); // regardless of the order of the calls.
         timer.run_due(&clock);
         timer.run_due(&clock);
         assert_eq!(runs(), [0, 1, 0]);
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_are_gone_do_not_pile_up() {
+    fn dropped_tasks_are_pruned() {
         let (timer, now) = (Timer::default(), SystemClock.instant());
         for _ in 0..10_000 {
             timer.wake_at(&*tasks(&timer, 1)[0], now + Duration::from_secs(3600));

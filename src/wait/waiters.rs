@@ -1,12 +1,13 @@
-//! Those who wait for a partition to move.
+//! Threads and tasks that wait for a counter, such as the end offset of a partition, to reach a target.
 //!
-//! The protocol that loses no wake-up: check, [`add`](Waiters::add), check again, wait; on the other side: move the end,
-//! then [`wake`](Waiters::wake). A fence on each side puts the two stores before the two loads, so at least one side
-//! sees the other. While nobody waits for what was reached, `wake` is one load.
+//! No wake-up is lost under this protocol. The waiting side checks the counter, calls [`add`](Waiters::add), checks
+//! again, and waits. The other side advances the counter and then calls [`wake`](Waiters::wake). A fence on each side
+//! orders its store before its load, so at least one side sees the other's store. If no target has been reached, `wake`
+//! costs one fence and one load.
 //!
-//! `tests/long/loom` runs this file in every interleaving.
+//! `tests/long/loom` model-checks this file.
 //!
-//! No lock is held while somebody is woken: a waker is the application's code, and may come back here.
+//! No lock is held during a wake-up, because a waker is application code and may call back into this module.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,16 +16,16 @@ use std::time::Instant;
 
 use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
 
-/// Somebody who waits, for one partition or for several: a thread, or a task by its waker.
+/// A thread or an async task that waits on one or more [`Waiters`] lists.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     state: Mutex<WaiterState>,
     woken: Condvar,
-    /// What is still to come, in all partitions together, of what is waited for. Taken from by those who
-    /// [wake](Waiters::wake).
+    /// The total progress, across all lists, that is still needed before the waiter is woken. [`Waiters::wake`]
+    /// decrements it.
     missing: AtomicI64,
-    /// Additions of it that stand in lists. Raised by whoever waits, taken from under the list's lock; a stale value is too
-    /// large and costs a look at the list.
+    /// The number of list entries that refer to this waiter. The waiting thread increments it, and it is decremented
+    /// under a list's lock. A stale value is too large, which only costs a scan of the list.
     listed: AtomicUsize,
 }
 
@@ -47,19 +48,18 @@ impl Default for Waiter {
 }
 
 impl Waiter {
-    /// Ends the wait that is under way, or the next one.
+    /// Ends the current wait, or the next one if the waiter is not waiting.
     pub(crate) fn wake(&self) {
         self.wake_with(|_| {});
     }
 
-    /// As [`wake`](Waiter::wake), and has [`take_interruption`](Waiter::take_interruption) say so: whoever waits is to
-    /// stop waiting, whatever has come.
+    /// Wakes the waiter and sets the flag that [`take_interruption`](Waiter::take_interruption) returns. The waiting
+    /// call must then return, even if its condition is not met.
     pub(crate) fn interrupt(&self) {
         self.wake_with(|state| state.interrupted = true);
     }
 
-    /// As [`wake`](Waiter::wake), for somebody who has others to wake as well: a waker is the application's code. If it
-    /// panics, the others are woken all the same.
+    /// Wakes the waiter and catches a panic of its waker, so that the caller can still wake other waiters.
     pub(crate) fn wake_among_others(&self) {
         let _ = catch_unwind(AssertUnwindSafe(|| self.wake()));
     }
@@ -77,12 +77,13 @@ impl Waiter {
         }
     }
 
-    /// Whether there was an interruption since this was asked last.
+    /// Returns whether the waiter was interrupted since the last call, and clears the flag.
     pub(crate) fn take_interruption(&self) -> bool {
         std::mem::take(&mut self.state.lock().interrupted)
     }
 
-    /// Blocks until [`wake`](Waiter::wake) or `deadline`, and takes the wake-up. Returns whether there was one.
+    /// Blocks until [`wake`](Waiter::wake) is called or `deadline` passes. Consumes the wake-up, and returns whether
+    /// there was one.
     pub(crate) fn wait_until(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         while !state.woken {
@@ -95,14 +96,15 @@ impl Waiter {
         std::mem::take(&mut state.woken)
     }
 
-    /// Has `waker` called at the next wake-up, or returns `true` and takes the wake-up that came already.
+    /// Consumes a pending wake-up and returns `true`. Otherwise stores `waker` for the next wake-up and returns
+    /// `false`.
     pub(crate) fn poll(&self, waker: &Waker) -> bool {
         let is_known = |state: &WaiterState| state.waker.as_ref().is_some_and(|known| known.will_wake(waker));
         let mut state = self.state.lock();
         let mut other = None;
         if !state.woken && !is_known(&state) {
             drop(state);
-            other = Some(waker.clone()); // the application's code, which may come back here
+            other = Some(waker.clone()); // Application code, so it runs without the lock.
             state = self.state.lock();
             if !state.woken {
                 std::mem::swap(&mut state.waker, &mut other);
@@ -110,7 +112,7 @@ impl Waiter {
         }
         let is_woken = std::mem::take(&mut state.woken);
         drop(state);
-        drop(other); // the last of a task, it may be, which may come back here
+        drop(other); // This may drop a task, whose destructor may call back into this waiter.
         is_woken
     }
 
@@ -119,48 +121,49 @@ impl Waiter {
         poll_fn(|context| if self.poll(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Drops the waker that [`poll`](Waiter::poll) left.
+    /// Drops the waker that [`poll`](Waiter::poll) stored.
     pub(crate) fn forget_task(&self) {
         let waker = self.state.lock().waker.take();
-        drop(waker); // the application's code, which may come back here
+        drop(waker); // Application code, so it runs without the lock.
     }
 
-    /// Begins to wait for `count` of something, to come in several places: see [`Waiters::add_part`].
+    /// Sets the total progress to wait for across several lists; see [`Waiters::add_part`].
     pub(crate) fn expect(&self, count: i64) {
-        self.missing.store(count, Ordering::Relaxed); // the additions that follow publish it
+        self.missing.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
     }
 
-    /// Takes note of `count` that came. Returns whether it was the last of what was missing, which is so once.
+    /// Subtracts `count` from the progress that is still needed. Returns `true` for the one call that exhausts it.
     fn note(&self, count: i64) -> bool {
         let missing = self.missing.fetch_sub(count, Ordering::AcqRel);
         0 < missing && missing <= count
     }
 }
 
-/// Those who wait for a number to grow: the end of a partition, as an offset or in bytes.
+/// The waiters for one increasing counter, such as the end of a partition as an offset or in bytes.
 #[derive(Debug)]
 pub(crate) struct Waiters {
-    /// The smallest target in `list`, so that moving an end that nobody waits for touches nothing else. Stored under the
-    /// lock of `list`.
+    /// The smallest target in `list`, so that `wake` needs no lock if no target was reached. Written under the lock of
+    /// `list`.
     nearest: AtomicI64,
-    /// Sorted, the nearest target at the end, so that those who wait for more cost those who do not nothing.
+    /// Sorted by descending target, so that a wake-up pops from the end and never visits waiters with later targets.
     list: Mutex<Vec<Waiting>>,
 }
 
-/// One addition.
+/// One registration of a waiter in a list.
 #[derive(Debug)]
 struct Waiting {
-    /// The number at which something is to be done.
+    /// The counter value that triggers this entry.
     target: i64,
-    /// Whether the waiter is woken then, or counts what came with others.
+    /// If set, the progress is added to the waiter's total across lists. Otherwise the waiter is woken directly.
     is_part: bool,
     waiter: Arc<Waiter>,
 }
 
-/// The nearest target while there is none.
+/// The nearest target of an empty list.
 const NOBODY: i64 = i64::MAX;
 
-/// The target of who waits for no number. Not [`NOBODY`]: lists with somebody in them [are not idle](Waiters::are_idle).
+/// The target of a waiter that only `wake_all` wakes. It differs from [`NOBODY`] so that the list [is not
+/// idle](Waiters::are_idle).
 const NEVER: i64 = NOBODY - 1;
 
 impl Default for Waiters {
@@ -170,19 +173,21 @@ impl Default for Waiters {
 }
 
 impl Waiters {
-    /// Has `waiter` woken when the number reaches `target`. Check once more after this call, then wait.
+    /// Registers `waiter` to be woken when the counter reaches `target`. The caller must check again before it waits.
     pub(crate) fn add(&self, target: i64, waiter: &Arc<Waiter>) {
         self.push(Waiting { target, is_part: false, waiter: Arc::clone(waiter) });
     }
 
-    /// Has what comes from `from` on counted as a part of what `waiter` [expects](Waiter::expect), which is woken when all
-    /// has come, here or elsewhere. [Wake](Waiters::wake) with the number as it is after this call, in each of the places, then
-    /// wait: what came before the call nobody else would count.
+    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::expect). The
+    /// waiter is woken when the progress of all its lists reaches that total.
+    ///
+    /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current counter value.
+    /// Otherwise progress from before the registration would not be counted.
     pub(crate) fn add_part(&self, from: i64, waiter: &Arc<Waiter>) {
         self.push(Waiting { target: from.saturating_add(1), is_part: true, waiter: Arc::clone(waiter) });
     }
 
-    /// Has `waiter` woken by [`wake_all`](Waiters::wake_all) only.
+    /// Registers `waiter` to be woken only by [`wake_all`](Waiters::wake_all).
     pub(crate) fn add_for_all(&self, waiter: &Arc<Waiter>) {
         self.add(NEVER, waiter);
     }
@@ -197,10 +202,10 @@ impl Waiters {
         fence(Ordering::SeqCst);
     }
 
-    /// Undoes all of `waiter`'s additions.
+    /// Removes all registrations of `waiter` from this list.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
         if waiter.listed.load(Ordering::Relaxed) == 0 {
-            return; // as it is after a wake-up, mostly: the list is left to those who wake others
+            return; // The usual case after a wake-up, in which the lock is not needed.
         }
         let mut list = self.list.lock();
         let before = list.len();
@@ -211,7 +216,7 @@ impl Waiters {
         }
     }
 
-    /// Wakes those whose target `reached` has come to. Called after the number has moved, without any lock held.
+    /// Wakes the waiters whose target is at most `reached`. Call it after advancing the counter, with no lock held.
     #[inline]
     pub(crate) fn wake(&self, reached: i64) {
         fence(Ordering::SeqCst);
@@ -220,15 +225,15 @@ impl Waiters {
         }
     }
 
-    /// Whether nobody waits for any of these numbers to grow. Asked after they have moved, as [`wake`](Waiters::wake) is
-    /// called.
+    /// Returns whether both lists are empty. Like [`wake`](Waiters::wake), it must be called after advancing the
+    /// counters.
     #[inline]
     pub(crate) fn are_idle(lists: [&Waiters; 2]) -> bool {
         fence(Ordering::SeqCst);
         lists.iter().all(|list| list.nearest.load(Ordering::Relaxed) == NOBODY)
     }
 
-    /// Wakes everybody: there is something else to know than that the number has grown.
+    /// Wakes all waiters regardless of their targets, for example after a failure or a shutdown.
     pub(crate) fn wake_all(&self) {
         fence(Ordering::SeqCst);
         let all = {
@@ -265,13 +270,13 @@ impl Waiters {
         self.nearest.store(list.last().map_or(NOBODY, |waiting| waiting.target), Ordering::Relaxed);
     }
 
-    /// Keeps everybody else out.
+    /// Locks the list, so that a test can block other threads.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Sized + '_ {
         self.list.lock()
     }
 
-    /// Whether the list is in order, and its nearest target known.
+    /// Returns whether the list is sorted and `nearest` matches it.
     #[cfg(test)]
     pub(crate) fn is_in_order(&self) -> bool {
         let list = self.list.lock();
@@ -279,7 +284,7 @@ impl Waiters {
         list.is_sorted_by(|far, near| near.target <= far.target) && self.nearest.load(Ordering::Relaxed) == nearest
     }
 
-    /// Number of additions that were not undone.
+    /// Returns the number of registrations in the list.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
         self.list.lock().len()
@@ -287,14 +292,14 @@ impl Waiters {
 }
 
 impl Waiting {
-    /// Who waits, not in the list any more.
+    /// Returns the waiter of an entry that was removed from its list, and decrements its registration count.
     fn take_out(self) -> Arc<Waiter> {
-        self.waiter.listed.fetch_sub(1, Ordering::Relaxed); // before the wake-up, which publishes it
+        self.waiter.listed.fetch_sub(1, Ordering::Relaxed); // The wake-up that follows publishes this.
         self.waiter
     }
 }
 
-/// Puts `waiting` into its place: those with the same target that came before are woken before.
+/// Inserts an entry in sorted order. Entries with the same target are woken in the order of their registration.
 fn insert(list: &mut Vec<Waiting>, waiting: Waiting) {
     let at = list.partition_point(|other| waiting.target < other.target);
     list.insert(at, waiting);

@@ -1,4 +1,4 @@
-//! Those who wait, one after the other and as a game of catch.
+//! Tests of waiter lists, on one thread and with two racing threads.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use super::waiters::{Waiter, Waiters};
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
 
 #[test]
-fn only_those_are_woken_whose_target_is_reached() {
+fn only_waiters_whose_target_is_reached_are_woken() {
     let waiters = Waiters::default();
     let (near, far) = (Arc::new(Waiter::default()), Arc::new(Waiter::default()));
     waiters.add(5, &near);
@@ -23,7 +23,7 @@ fn only_those_are_woken_whose_target_is_reached() {
 }
 
 #[test]
-fn a_removed_waiter_is_not_woken() {
+fn removed_waiter_is_not_woken() {
     let waiters = Waiters::default();
     let waiter = Arc::new(Waiter::default());
     waiters.add(1, &waiter);
@@ -34,14 +34,14 @@ fn a_removed_waiter_is_not_woken() {
 }
 
 #[test]
-fn parts_are_counted_together_and_wake_once() {
+fn progress_is_summed_across_lists_and_wakes_once() {
     let (a, b) = (Waiters::default(), Waiters::default());
     let waiter = Arc::new(Waiter::default());
     waiter.expect(100);
     a.add_part(1000, &waiter);
     b.add_part(50, &waiter);
-    a.wake(1000); // nothing came
-    b.wake(40); // the reader stands before what can be seen
+    a.wake(1000); // no progress
+    b.wake(40); // The reader's position is beyond the visible end.
     a.wake(1060);
     a.wake(1060);
     b.wake(89);
@@ -54,21 +54,21 @@ fn parts_are_counted_together_and_wake_once() {
 }
 
 #[test]
-fn who_waits_for_everybody_is_woken_with_all_only() {
+fn waiter_without_target_is_woken_only_by_wake_all() {
     let waiters = Waiters::default();
     let waiter = Arc::new(Waiter::default());
     waiters.add_for_all(&waiter);
     waiters.wake(i64::MAX - 2);
     assert!(
         !is_woken(&waiter) && !Waiters::are_idle([&waiters; 2]),
-        "somebody is there, and has to be told of a failure"
+        "the list must not be idle, because its waiter must be notified of a failure"
     );
     waiters.wake_all();
     assert!(is_woken(&waiter));
 }
 
 #[test]
-fn an_interruption_is_told_once() {
+fn interruption_is_reported_once() {
     let waiter = Waiter::default();
     waiter.interrupt();
     assert!(is_woken(&waiter) && waiter.take_interruption() && !waiter.take_interruption());
@@ -76,7 +76,7 @@ fn an_interruption_is_told_once() {
     assert!(is_woken(&waiter) && !waiter.take_interruption());
 }
 
-/// Two threads in a game of catch: each round ends only when the wake-up arrives.
+/// Two threads alternate, and each round ends only when the wake-up arrives.
 #[test]
 fn no_wake_up_is_lost() {
     const ROUNDS: i64 = 100_000;
@@ -116,7 +116,7 @@ fn deadline(after: Duration) -> Instant {
 }
 
 #[test]
-fn those_with_one_target_are_woken_in_their_order() {
+fn waiters_with_equal_targets_are_woken_in_registration_order() {
     struct Note(usize, Arc<Mutex<Vec<usize>>>);
     impl std::task::Wake for Note {
         fn wake(self: Arc<Self>) {
@@ -134,7 +134,7 @@ fn those_with_one_target_are_woken_in_their_order() {
 }
 
 #[test]
-fn the_list_stays_sorted_whoever_comes_and_goes() {
+fn list_stays_sorted_across_additions_and_removals() {
     let waiters = Waiters::default();
     let added: Vec<_> = (0..200_i64).map(|number| (number * 77 % 100, Arc::new(Waiter::default()))).collect();
     let nobody_else = Arc::new(Waiter::default());

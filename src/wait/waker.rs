@@ -1,10 +1,11 @@
-//! Ending a wait from another thread.
+//! Interrupting a blocked call from another thread.
 
 use super::waiters::Waiter;
 use crate::sync::Arc;
 
-/// Ends the call in which a [`Consumer`](crate::Consumer) or a [`Fetcher`](crate::fetch::Fetcher) waits, from any thread or task. Made by
-/// [`Consumer::waker`](crate::Consumer::waker) and [`Fetcher::waker`](crate::fetch::Fetcher::waker).
+/// Interrupts a waiting call of a [`Consumer`](crate::Consumer) or a [`Fetcher`](crate::fetch::Fetcher) from any thread
+/// or task. Returned by [`Consumer::waker`](crate::Consumer::waker) and
+/// [`Fetcher::waker`](crate::fetch::Fetcher::waker).
 #[derive(Clone, Debug)]
 pub struct Waker {
     waiter: Arc<Waiter>,
@@ -15,11 +16,12 @@ impl Waker {
         Waker { waiter: Arc::clone(waiter) }
     }
 
-    /// Ends the call that waits, or the next one that would: once, however often this was called before. It takes a lock, so a
-    /// signal handler has to leave it to a thread.
+    /// Interrupts the call that is waiting, or else the next call that would wait. Several calls in a row cause one
+    /// interruption. This takes a lock, so do not call it from a signal handler.
     ///
-    /// A fetcher returns what there is. A consumer's call fails with [`Wakeup`](crate::ErrorKind::Wakeup), and no record is lost
-    /// by that: a poll that has records for the application returns them, and the next one fails.
+    /// A fetcher returns the records that are available. A consumer's call fails with
+    /// [`Wakeup`](crate::ErrorKind::Wakeup). No record is lost: a poll that already has records returns them, and the
+    /// next poll fails.
     pub fn wake(&self) {
         self.waiter.interrupt();
     }

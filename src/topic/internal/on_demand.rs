@@ -1,12 +1,12 @@
-//! Partitions that are made when they are first needed: those of the offsets topic, and those of the schedule.
+//! Topics whose partitions are created on first use, such as the offsets topic and the schedule.
 //!
-//! A group has its place by the hash of its id modulo the number of partitions, which is Kafka's, 50, and most directories
-//! have groups in few of them. So the topic is there with its file alone, which says which partitions have been made. It
-//! says so before anything is appended, and then a directory that is missing is a loss. One that was never needed reads as
-//! empty.
+//! As in Kafka, a group is mapped to one of 50 partitions by the hash of its id, and most data directories use few of
+//! them. Such a topic therefore starts as only a topic file, which lists the partitions that have been created. A
+//! partition is listed before anything is appended to it, so a listed partition without a directory means data loss. An
+//! unlisted partition reads as empty.
 //!
-//! The first consumer may come when the disk is full of what it is to consume: what it needs is made with the
-//! [reserve](Reserve)'s space.
+//! The first consumer may start when the disk is already full, so partitions for internal state may use the disk space
+//! reserve.
 
 use std::io;
 
@@ -24,8 +24,8 @@ use crate::types::TopicPartition;
 use uuid::Uuid;
 
 impl Topics {
-    /// The topic of this name. If it is not there, it is created with `partitions`, of which `first` alone is made, if any is;
-    /// durable when it returns.
+    /// Returns the topic `name`. If it does not exist, durably creates it with `partitions` partitions, of which only
+    /// `first` gets a directory.
     ///
     /// The first consumer waits for this, so an internal topic writes its file only once, after the partition. The next open
     /// recognises the empty directory that a crash in between leaves by its name. Any other name could belong to an imported log,
@@ -68,11 +68,11 @@ impl Topics {
         Ok(topic)
     }
 
-    /// Makes the directory of a partition, if that has not been done; durable when it returns.
+    /// Durably creates the directory of a partition, unless it exists.
     ///
     /// # Errors
     ///
-    /// What the disk answers, and that somebody has put something else in the place of the directory.
+    /// A disk error, or an error if foreign files occupy the directory's path.
     pub(crate) fn make(&self, partition: &Partition) -> Result<()> {
         if partition.is_made() {
             return Ok(());
@@ -85,25 +85,28 @@ impl Topics {
         self.make_with_file(partition, self.get(partition.name().topic())?.file())
     }
 
-    /// Makes the directory of a partition, and then has the topic's file, which does not count it yet, do so. These are the syncs
-    /// that it takes, each of which has to be over before the next step:
+    /// Creates the directory of a partition and then adds the partition to the topic file. Each of these is synced
+    /// before the next:
     ///
-    /// 1. the partition's files, its checkpoint last, and their names;
-    /// 2. the name of its directory: a file that counts one which a crash has taken speaks of a loss;
-    /// 3. the topic's file and its name, before anything is appended: a partition that it does not count reads as empty.
+    /// 1. The partition's files, with the checkpoint last, and their directory entries.
+    /// 2. The entry of the partition's directory. If the topic file listed a directory that a crash had lost, the next
+    ///    open would report data loss.
+    /// 3. The topic file and its directory entry. This precedes the first append, because an unlisted partition reads
+    ///    as empty.
     fn make_with_file(&self, partition: &Partition, file: TopicFile) -> Result<()> {
         let (name, number) = (partition.name().topic(), partition.name().partition());
         let leftovers = self.place.leftovers(name, number..number + 1, None)?;
         if !leftovers.is_empty() {
-            self.place.write_topic_file_beside(name, &file)?; // what failed may have left one that counts it
+            self.place.write_topic_file_beside(name, &file)?; // A failed attempt may have left a topic file that lists it.
             self.place.remove(&leftovers)?;
         }
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
         let make = || self.place.make_partition(partition.name(), &file);
-        // Half of the reserve stays for those who make room, and all of it where records of applications are to go.
+        // Internal state may use half of the reserve, and the rest stays for freeing space. Application records may use
+        // none.
         let made = if holds_state(name) { self.place.reserve.with_half(make, is_full) } else { make() };
         made.map_err(|error| {
-            // Whatever is there by now takes room and inodes, and the next attempt begins anew.
+            // The partial directory uses space and inodes, and the next attempt starts from scratch.
             let _ = self.place.disk.remove_dir(&self.place.partition_dir(partition.name()));
             self.made_anew_next(partition, error)
         })?;
@@ -112,13 +115,13 @@ impl Topics {
         Ok(())
     }
 
-    /// The error of an attempt to make a partition. A log that fails takes no more records until it is opened again; here the
-    /// next attempt makes another one.
+    /// Converts a `Storage` error from creating a partition into an `Io` error. `Storage` means that the log stays
+    /// failed until it is reopened, whereas here the next attempt creates a new log.
     fn made_anew_next(&self, partition: &Partition, error: Error) -> Error {
         if !matches!(error.kind(), ErrorKind::Storage { .. }) {
             return error;
         }
         let cause = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-        Error::io("make the partition", &self.place.partition_dir(partition.name()), io::Error::other(cause))
+        Error::io("create the partition", &self.place.partition_dir(partition.name()), io::Error::other(cause))
     }
 }

@@ -1,9 +1,9 @@
-//! Where the records of a group are.
+//! The mapping of group ids and other keys to the partitions of an internal topic.
 
-/// The partition of `__consumer_offsets`, of `partitions` (1 or more), that has the records of `group`.
+/// Returns the partition, out of `partitions` (at least 1), that stores the records of `group`.
 ///
-/// Rule: Java's `String.hashCode` over UTF-16 code units, then `Utils.abs`, whose value for `i32::MIN`
-/// is 0.
+/// As in Kafka, this is Java's `String.hashCode` over UTF-16 code units, followed by `Utils.abs`, which maps `i32::MIN`
+/// to 0.
 pub(crate) fn partition_for_group(group: &str, partitions: i32) -> i32 {
     java_hash(group).checked_abs().unwrap_or(0) % partitions.max(1)
 }
@@ -17,8 +17,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_live_where_kafka_puts_them() {
-        // group, hash, partition of 50
+    fn group_partitions_match_kafka() {
+        // Each row is a group id, its hash, and its partition out of 50.
         for (group, hash, partition) in [
             ("group", 98629247, 47),
             ("payments", 1382682413, 13),
