@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 use crate::types::TopicPartition;
 
+mod exhausted;
 mod kind;
-mod lack;
-mod long_texts;
 mod messages;
 mod record_error;
+mod shorten;
 
+use exhausted::Lack;
 pub use kind::ErrorKind;
-use lack::Lack;
-use long_texts::{cut, cut_partition, cut_texts};
 pub use record_error::RecordError;
+use shorten::{cut, cut_partition, cut_texts};
 
 /// The result of every fallible call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::consumer::Consumer;
-use super::refusals::for_closed;
-use super::telling::Tells;
+use super::group_errors::for_closed;
+use super::notify::Tells;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};

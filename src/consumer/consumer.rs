@@ -3,23 +3,23 @@
 use std::fmt;
 use std::time::Duration;
 
+#[cfg(feature = "kafka")]
+use super::cluster::RemoteConsumer;
 use super::local::LocalConsumer;
 use super::rebalance::RebalanceListener;
 use super::records::ConsumerRecords;
-#[cfg(feature = "kafka")]
-use super::remote::RemoteConsumer;
 use crate::broker::Broker;
-use crate::client::TopicPattern;
-use crate::config::ConsumerConfig;
+use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata, TopicPattern};
 #[cfg(doc)]
 use crate::config::GroupProtocol;
+use crate::config::{CloseOptions, ConsumerConfig};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
-use crate::topic::check_topic_name;
-use crate::types::TopicPartition;
+use crate::topic::{Waker, check_topic_name};
+use crate::types::{Offset, TopicPartition};
 
 /// Reads records, and commits its progress for its group. [`Broker::consumer`] creates a consumer.
 ///
@@ -207,6 +207,230 @@ impl Consumer {
     /// The records before an error are returned first.
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         on_side!(&mut self.side, poll(timeout))
+    }
+
+    /// Returns the offset at which the next `poll` reads. The next record has this offset or a higher one.
+    ///
+    /// If the position is not known yet, the call looks up the group's committed offset. If there is none,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides.
+    ///
+    /// # Errors
+    ///
+    /// - [`IllegalState`](ErrorKind::IllegalState) if the partition is not assigned.
+    /// - [`NoOffsetForPartition`](ErrorKind::NoOffsetForPartition) or [`LogTruncation`](ErrorKind::LogTruncation) if the reset
+    ///   policy is `None`.
+    /// - [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if the topic was deleted and recreated since the last poll.
+    /// - [`Wakeup`](ErrorKind::Wakeup), or the error from reading the partition or the group's records.
+    pub fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
+        on_side!(&mut self.side, position(partition))
+    }
+
+    /// Returns the number of records between the position and the readable end of the partition.
+    ///
+    /// The result is `None` while the position is unknown. The call does not block, and does not look up the position.
+    ///
+    /// At [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), polls may skip some of the counted records.
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalState`](ErrorKind::IllegalState) if the partition is not assigned.
+    pub fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
+        on_side!(&self.side, current_lag(partition))
+    }
+
+    /// Sets the offset at which the next poll reads `partition`. Seeking commits nothing.
+    ///
+    /// You can pass a plain offset, a [committed](Consumer::committed) offset, one of a poll's
+    /// [next offsets](crate::ConsumerRecords::next_offsets), or an offset [found by time](Consumer::offsets_for_times). The next
+    /// poll checks whether the offset exists.
+    ///
+    /// An [`OffsetAndMetadata`] can carry the leader epoch of the preceding record. If a crash has since lost that record, the
+    /// next poll resumes at the first offset that changed. If the log does not know the epoch,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides. If that policy is `None`, the poll fails with
+    /// [`LogTruncation`](crate::ErrorKind::LogTruncation) instead.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// # broker.create_topic("orders", 1, TopicConfig::new())?;
+    /// # let producer = broker.producer(ProducerConfig::new())?;
+    /// # (0..5).try_for_each(|_| producer.send(ProducerRecord::new("orders", "a pear"))?.wait().map(drop))?;
+    /// let partition = TopicPartition::new("orders", 0);
+    /// let mut consumer = broker.consumer(ConsumerConfig::new())?;
+    /// consumer.assign(&[partition.clone()])?;
+    /// consumer.seek(&partition, 3)?;
+    /// let records = consumer.poll(Duration::from_secs(1))?;
+    /// assert_eq!(records.iter().map(|record| record.offset()).collect::<Vec<_>>(), [3, 4]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if the partition is not assigned.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a negative offset.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) for an offset from an earlier topic with the same name.
+    ///   Any offset fails this way if the topic was deleted and recreated since the last poll. Poll first in that case.
+    pub fn seek(&mut self, partition: &TopicPartition, to: impl Into<OffsetAndMetadata>) -> Result<()> {
+        let to = to.into();
+        if to.offset() < 0 {
+            return Err(Error::illegal_argument(format!("cannot seek to offset {}: it is negative", to.offset())));
+        }
+        on_side!(&mut self.side, seek(partition, to))
+    }
+
+    /// Seeks to the log start of these partitions, or of all assigned partitions if the list is empty.
+    ///
+    /// The log start is looked up when the position is next needed, not during this call.
+    ///
+    /// # Errors
+    ///
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if a partition is not assigned.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll.
+    ///   Poll first in that case.
+    ///
+    /// No position changes after an error.
+    pub fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        on_side!(&mut self.side, seek_to_beginning(partitions))
+    }
+
+    /// Seeks to the end of these partitions, or of all assigned partitions if the list is empty.
+    ///
+    /// The end is looked up at the next call of [`poll`](Consumer::poll) or [`position`](Consumer::position). Records that are
+    /// sent before then are skipped.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`seek_to_beginning`](Consumer::seek_to_beginning).
+    pub fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        on_side!(&mut self.side, seek_to_end(partitions))
+    }
+
+    /// Stops polls from returning records of these partitions until they are [resumed](Consumer::resume).
+    ///
+    /// The partitions stay assigned, and their fetched records are kept. Use this when your application cannot take more records.
+    /// It can then keep polling, and so stays in its group.
+    ///
+    /// A partition stays paused if the consumer keeps it in a rebalance. It is no longer paused if it returns after it was lost
+    /// or assigned to another member, or if its topic was deleted and recreated.
+    ///
+    /// # Errors
+    ///
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if a partition is not assigned.
+    /// - [`InconsistentTopicId`](crate::ErrorKind::InconsistentTopicId) if a topic was deleted and recreated since the last poll.
+    ///   Poll first in that case.
+    ///
+    /// Nothing changes after an error.
+    pub fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        on_side!(&mut self.side, pause(partitions))
+    }
+
+    /// Resumes paused partitions. Polls continue at their positions.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`pause`](Consumer::pause).
+    pub fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        on_side!(&mut self.side, resume(partitions))
+    }
+
+    /// Returns the paused partitions, sorted.
+    pub fn paused(&self) -> Vec<TopicPartition> {
+        on_side!(&self.side, paused())
+    }
+
+    /// Triggers a rebalance at the next poll. `reason` is logged.
+    ///
+    /// Use this if your assignor depends on something that has changed without the group's knowledge. The call does nothing
+    /// during a rebalance. It also does nothing with [`GroupProtocol::Consumer`], where the coordinator decides when to
+    /// rebalance.
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalState`](crate::ErrorKind::IllegalState) without a subscription.
+    pub fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
+        on_side!(&mut self.side, enforce_rebalance(reason))
+    }
+
+    /// Returns the consumer's current identity in its group.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidGroupId`](crate::ErrorKind::InvalidGroupId) without a `group.id`.
+    pub fn group_metadata(&self) -> Result<ConsumerGroupMetadata> {
+        on_side!(&self.side, group_metadata())
+    }
+
+    /// Returns a waker that interrupts the consumer from another thread, for example to stop a poll loop on Ctrl-C.
+    ///
+    /// It interrupts [`poll`](Consumer::poll), [`commit_sync`](Consumer::commit_sync), lookups of offsets and topics, and
+    /// [`position`](Consumer::position) if that needs a lookup. An interrupted commit still completes. The waker does not
+    /// interrupt [`close`](Consumer::close).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use thalweg::{Broker, ConsumerConfig, ErrorKind, TopicConfig};
+    /// # fn on_ctrl_c(stop: impl Fn() + Send + 'static) { stop() }
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// # broker.create_topic("orders", 1, TopicConfig::new())?;
+    /// let mut consumer = broker.consumer(ConsumerConfig::new().group_id("billing"))?;
+    /// consumer.subscribe(&["orders"])?;
+    /// let waker = consumer.waker();
+    /// on_ctrl_c(move || waker.wake()); // a signal crate's, which calls it in a thread
+    /// loop {
+    ///     match consumer.poll(Duration::from_secs(60)) {
+    ///         Ok(records) => records.iter().for_each(|record| println!("{record:?}")),
+    ///         Err(error) if *error.kind() == ErrorKind::Wakeup => break,
+    ///         Err(error) => return Err(error),
+    ///     }
+    /// }
+    /// consumer.close() // commits what was processed, and leaves the group at once
+    /// # }
+    /// ```
+    pub fn waker(&self) -> Waker {
+        on_side!(&self.side, waker())
+    }
+
+    /// Leaves the group, and clears the subscription and the assignment.
+    ///
+    /// The call commits nothing, even with automatic commits or manually assigned partitions. The listener is notified that the
+    /// partitions are revoked, which is the last chance to commit.
+    ///
+    /// The next consumer of a partition resumes at the committed offset. If there is none,
+    /// [`auto_offset_reset`](crate::ConsumerConfig::auto_offset_reset) decides, but never moves this consumer past its previous
+    /// position.
+    ///
+    /// # Errors
+    ///
+    /// [`CallbackFailed`](crate::ErrorKind::CallbackFailed) if the listener failed. The consumer still leaves the group.
+    pub fn unsubscribe(&mut self) -> Result<()> {
+        on_side!(&mut self.side, unsubscribe())
+    }
+
+    /// Closes the consumer and leaves the group. It commits first if automatic commits are on.
+    ///
+    /// The group reassigns the partitions immediately. A consumer with a `group.instance.id` stays a member instead, so that it
+    /// can return before its session expires. After a transient disk error, the commit is retried for 30 seconds.
+    ///
+    /// # Errors
+    ///
+    /// The first error of the commit or the listener. The consumer still leaves the group.
+    pub fn close(self) -> Result<()> {
+        self.close_with(CloseOptions::new())
+    }
+
+    /// Closes the consumer like [`close`](Consumer::close). The options determine whether it leaves the group.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`close`](Consumer::close).
+    pub fn close_with(mut self, options: CloseOptions) -> Result<()> {
+        on_side!(&mut self.side, close_now(options))
     }
 
     #[cfg(test)]

@@ -16,30 +16,24 @@ mod consumer;
 
 mod async_committer;
 mod auto_commit;
-mod close;
+#[cfg(feature = "kafka")]
+mod cluster;
 mod commit_ack;
 mod commits;
+mod group_errors;
 mod group_metrics;
 mod interceptors;
 mod local;
 mod lookups;
-mod membership;
 mod metrics;
+#[cfg(feature = "simulation")]
+mod mock_script;
 mod mode;
-mod pause;
-mod position;
+mod notify;
+mod pending_commits;
 mod rebalance;
 mod records;
-mod refusals;
-#[cfg(feature = "kafka")]
-mod remote;
-#[cfg(feature = "simulation")]
-mod script;
-mod seek;
-mod sent_commits;
 mod stream;
-mod telling;
-mod wakeup;
 
 pub use self::async_committer::AsyncCommitter;
 pub use self::commit_ack::CommitAck;
@@ -57,6 +51,6 @@ pub use crate::client::{
 pub use crate::types::ConsumedRecord;
 pub use crate::wait::Waker;
 #[cfg(feature = "kafka")]
-pub(crate) use remote::{Reader, Received, StillValid, Taken};
+pub(crate) use cluster::{Reader, Received, StillValid, Taken};
 #[cfg(feature = "simulation")]
-pub(crate) use script::Script;
+pub(crate) use mock_script::Script;

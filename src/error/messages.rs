@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::ErrorKind;
-use super::lack::Lack;
+use super::exhausted::Lack;
 
 impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

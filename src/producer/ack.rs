@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::accumulator::Alone;
-use super::batch::SentBatch;
-use super::callbacks::is_in_callback;
-use super::habit;
+use super::local::accumulator::Alone;
+use super::local::batch::SentBatch;
+use super::local::callbacks::is_in_callback;
+use super::local::sync_sender;
 use crate::client::{ProducerRecord, RecordMetadata};
 #[cfg(feature = "kafka")]
 use crate::clock::{Clock, SystemClock};
@@ -171,7 +171,7 @@ impl Ack {
     #[inline]
     pub fn wait(self) -> Result<RecordMetadata> {
         if let AckState::Written(alone, facts) = &self.state {
-            habit::note_wait();
+            sync_sender::note_wait();
             return Ok(alone.metadata(*facts));
         }
         self.resolve()
@@ -199,7 +199,7 @@ impl Ack {
         batch.queue.wait(batch, None);
         let (_, appended) = batch.appended(*delta).unwrap_or_else(|| Err(never_settled()))?;
         if appended.end == appended.base_offset + 1 {
-            habit::note_wait();
+            sync_sender::note_wait();
         }
         if waits_for_sync && !partition.keeps_promise(appended.end, *wanted)? {
             partition.sync_to(appended.end)?;
@@ -244,7 +244,7 @@ impl Ack {
         match &self.state {
             AckState::Refused(error) => {
                 let error = error.clone();
-                super::callbacks::call_outside("a callback of a producer", move || callback(Err(error)));
+                super::local::callbacks::call_outside("a callback of a producer", move || callback(Err(error)));
             }
             AckState::Sent(Sent { batch, delta, .. }) => {
                 let (queue, place) = (Arc::clone(&batch.queue), (batch.number, *delta));
@@ -258,7 +258,7 @@ impl Ack {
             }
             #[cfg(feature = "kafka")]
             AckState::Cluster(delivery) => delivery.then(Box::new(move |outcome| {
-                super::callbacks::call_outside("a callback of a producer", move || callback(outcome));
+                super::local::callbacks::call_outside("a callback of a producer", move || callback(outcome));
             })),
         }
     }

@@ -13,43 +13,26 @@
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod producer;
 
-mod accumulator;
 mod ack;
-mod batch;
-mod callbacks;
-mod compression_ratio;
-mod habit;
+#[cfg(feature = "kafka")]
+mod cluster;
 mod interceptors;
 mod local;
-mod made_queues;
-mod memory;
-#[cfg(test)]
-mod memory_tests;
-mod missing_topics;
 mod partition_writer;
 mod partitioner;
-mod recent_time;
-#[cfg(feature = "kafka")]
-mod remote;
-mod room;
 mod schedule;
 mod send_all;
 mod send_future;
-mod sending;
-mod shared;
-mod split;
 mod stats;
-mod topic_queues;
-mod transactional;
 mod transactions;
 
 pub use self::ack::Ack;
 #[cfg(feature = "kafka")]
 pub(crate) use self::ack::Delivery;
+#[cfg(feature = "kafka")]
+pub(crate) use self::cluster::{PartitionCount, Writer};
 pub use self::partition_writer::PartitionWriter;
 pub use self::producer::{Producer, TrySendError};
-#[cfg(feature = "kafka")]
-pub(crate) use self::remote::{PartitionCount, Writer};
 pub use self::send_all::SentAll;
 pub use self::send_future::SendFuture;
 pub use self::stats::ProducerStats;

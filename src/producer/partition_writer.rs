@@ -1,11 +1,11 @@
 //! One partition, written to by one thread.
 
-use super::accumulator::ALONE_MAX;
-use super::local::LocalProducer;
+use super::local::accumulator::ALONE_MAX;
+use super::local::cached_clock;
+use super::local::producer::LocalProducer;
+use super::local::topic_queues::{TopicQueue, batch_limits};
 #[cfg(doc)]
 use super::producer::Producer;
-use super::recent_time;
-use super::topic_queues::{TopicQueue, batch_limits};
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::ProducerConfig;
@@ -104,7 +104,7 @@ impl PartitionWriter {
         if !is_simple || target.version != shared.engine.topics.version() {
             return None;
         }
-        let now = recent_time::now(&*shared.engine.clock);
+        let now = cached_clock::now(&*shared.engine.clock);
         target.queues.check(record, now, now).ok().filter(|size| *size <= ALONE_MAX)?;
         builder.clear();
         builder.push_within(usize::MAX, now, (record.key, record.value), &record.headers)?;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::ack::Ack;
-use super::local::LocalProducer;
 #[cfg(feature = "kafka")]
-use super::remote::RemoteProducer;
+use super::cluster::RemoteProducer;
+use super::local::producer::LocalProducer;
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::ProducerStats;

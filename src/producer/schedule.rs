@@ -1,9 +1,9 @@
 //! Sending for later.
 
-use super::local::LocalProducer;
+use super::local::producer::LocalProducer;
+use super::local::producer_core::Shared;
 use super::partitioner::choose;
 use super::producer::{Producer, on_side};
-use super::shared::Shared;
 use crate::client::ProducerRecord;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;

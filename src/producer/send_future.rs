@@ -6,10 +6,10 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use super::ack::Ack;
-use super::memory::{MemoryWait, Share};
-use super::sending::{Attempt, Need, Unsent};
-use super::shared::Shared;
-use super::transactional::SentIn;
+use super::local::memory::{MemoryWait, Share};
+use super::local::producer_core::Shared;
+use super::local::sending::{Attempt, Need, Unsent};
+use super::local::transaction_manager::SentIn;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::batch::SentBatch;
+use super::local::batch::SentBatch;
 use super::transactions::Step;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 

@@ -26,7 +26,7 @@ impl Callbacks {
         self.listener.take()
     }
 
-    /// The flag that [`Tells`](crate::consumer::telling::Tells) keeps.
+    /// The flag that [`Tells`](crate::consumer::notify::Tells) keeps.
     pub(super) fn is_telling(&mut self) -> &mut bool {
         &mut self.is_telling
     }

@@ -7,12 +7,12 @@ use std::time::Instant;
 
 pub(super) use self::offsets::Offsets;
 pub(super) use self::retries::Retries;
+use super::context::Setup;
 use super::positions::{Positions, is_made_anew};
-use super::setup::Setup;
 use super::subscription::Subscription;
 use crate::consumer::auto_commit::AutoCommit;
 use crate::consumer::commit_ack::{Commit, CommitAck, retriable_commit_failed};
-use crate::consumer::sent_commits::SentCommits;
+use crate::consumer::pending_commits::SentCommits;
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::PendingWrite;
@@ -75,7 +75,7 @@ impl Commits {
         self.sent.last().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
-    /// Those that [`Tells`](crate::consumer::telling::Tells) tells of.
+    /// Those that [`Tells`](crate::consumer::notify::Tells) tells of.
     pub(super) fn sent(&mut self) -> &mut SentCommits {
         &mut self.sent
     }

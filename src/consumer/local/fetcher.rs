@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use super::context::Setup;
 use super::positions::{Found, PartitionState, Partitions, Positions};
-use super::setup::Setup;
 use crate::config::ConsumerConfig;
 use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind};

@@ -4,9 +4,9 @@
 //! does. Both speak to the group by themselves. What needs a commit or the listener they leave to the consumer, as a [`Step`].
 
 mod classic;
+mod errors;
 mod leader;
 mod reconciliation;
-mod refusals;
 
 use std::result;
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ use self::classic::ClassicMembership;
 pub(super) use self::classic::Handover;
 use self::reconciliation::{Reconciliation, Target};
 use super::commits::Offsets;
+use super::context::Setup;
 use super::positions::Positions;
-use super::setup::Setup;
 use super::subscription::Subscription;
 use crate::client::{ClusterMember, ConsumerGroupMetadata, OffsetAndMetadata, RebalanceProtocol};
 use crate::config::GroupProtocol;

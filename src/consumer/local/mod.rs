@@ -18,12 +18,12 @@
 
 mod callbacks;
 mod commits;
-mod door;
+mod consumer;
+mod context;
 mod fetcher;
 mod membership;
 mod positions;
-mod setup;
 mod subscription;
 mod waiting;
 
-pub(super) use door::LocalConsumer;
+pub(super) use consumer::LocalConsumer;

@@ -4,21 +4,21 @@
 //! `resolution` finds out a position that is not known. `left` remembers it when a partition goes, and `renewal` says what
 //! becomes of all that when a topic is made anew.
 
-mod left;
+mod former;
 mod partition_state;
 mod partitions;
 mod position;
-mod renewal;
+mod recreated_topics;
 mod resolution;
 
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use self::left::Left;
+use self::former::Left;
 pub(super) use self::partition_state::PartitionState;
 pub(super) use self::partitions::{Found, Partitions};
 pub(super) use self::position::Position;
-pub(super) use self::renewal::is_made_anew;
+pub(super) use self::recreated_topics::is_made_anew;
 pub(super) use self::resolution::{UNSTABLE_PAUSE, wait_until_stable};
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};

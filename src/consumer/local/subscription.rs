@@ -1,11 +1,11 @@
 //! What a consumer wants to read.
 
-mod since;
+mod start_time;
 
 use std::mem::discriminant;
 
-use self::since::Since;
-use super::setup::Setup;
+use self::start_time::Since;
+use super::context::Setup;
 use crate::consumer::mode::{Mode, exclusive_modes};
 use crate::error::{Error, Result};
 use crate::sync::Arc;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::watch::Watch;
 #[cfg(feature = "simulation")]
-use crate::consumer::script::Script;
+use crate::consumer::mock_script::Script;
 #[cfg(feature = "simulation")]
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};

@@ -12,7 +12,7 @@ mod end;
 mod error;
 mod hand_over;
 #[expect(dead_code, reason = "what the producer uses and no scenario does")]
-#[path = "../../../src/producer/memory.rs"]
+#[path = "../../../src/producer/local/memory.rs"]
 mod memory;
 mod memory_waits;
 mod parts;

@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::broker::Engine;
-use crate::consumer::local::setup::Setup;
+use crate::consumer::local::context::Setup;
 use crate::consumer::local::waiting::Waiting;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;

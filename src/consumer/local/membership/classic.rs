@@ -3,8 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::result;
 
+use super::errors::error_of;
 use super::leader::SharedOut;
-use super::refusals::error_of;
 use super::{Round, Step};
 use crate::assignor::client_assignor;
 use crate::client::{PartitionAssignor, RebalanceProtocol};

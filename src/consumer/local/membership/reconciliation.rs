@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::result;
 
-use super::refusals::error_of;
+use super::errors::error_of;
 use super::{Round, Step};
 use crate::consumer::local::subscription::Subscription;
 use crate::error::Result;

@@ -7,7 +7,7 @@ use super::{PartitionState, Position, Positions};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
 use crate::config::AutoOffsetReset;
-use crate::consumer::local::setup::Setup;
+use crate::consumer::local::context::Setup;
 use crate::consumer::local::subscription::Subscription;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;

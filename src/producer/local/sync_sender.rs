@@ -11,7 +11,7 @@ thread_local! {
 
 /// This thread has waited for a record that went into the log alone.
 #[inline]
-pub(super) fn note_wait() {
+pub(in crate::producer) fn note_wait() {
     let _ = WAITS.try_with(|waits| waits.set(true));
 }
 

@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::writing::{Retrying, Turn, settle};
 use super::{Filling, PartitionQueue};
 use crate::error::{Error, ErrorKind};
-use crate::producer::batch::Outcome;
-use crate::producer::shared::Shared;
+use crate::producer::local::batch::Outcome;
+use crate::producer::local::producer_core::Shared;
 use crate::sync::{Arc, Ordering};
 use crate::topic::OpenBatches;
 

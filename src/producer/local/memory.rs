@@ -14,7 +14,7 @@ use crate::wait::Waiter;
 
 /// The memory of a producer's batches.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     limit: usize,
     state: Mutex<MemoryState>,
     /// How many wait. Changed under `state`; a stale value costs a batch that is written early, or some time more.
@@ -36,7 +36,7 @@ struct MemoryState {
 
 /// Somebody who waits for memory. Dropping it gives up the place in the queue, and what was granted.
 #[derive(Debug)]
-pub(super) struct MemoryWait<'a> {
+pub(crate) struct MemoryWait<'a> {
     memory: &'a Memory,
     request: Arc<Request>,
 }
@@ -51,26 +51,26 @@ struct Request {
 
 /// A batch's share, with a builder to fill.
 #[derive(Debug)]
-pub(super) struct Share {
-    pub(super) builder: BatchBuilder,
+pub(crate) struct Share {
+    pub(crate) builder: BatchBuilder,
     /// Bytes that it counts for.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Memory {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         let (queue, spare, packed) = (VecDeque::new(), Vec::new(), Vec::new());
         let state = MemoryState { available: limit, spare, spare_bytes: 0, queue, packed };
         Memory { limit, state: Mutex::new(state), waiting: AtomicUsize::new(0) }
     }
 
     /// Most bytes that there are.
-    pub(super) fn limit(&self) -> usize {
+    pub(crate) fn limit(&self) -> usize {
         self.limit
     }
 
     /// Bytes that no batch has.
-    pub(super) fn available(&self) -> usize {
+    pub(crate) fn available(&self) -> usize {
         self.state.lock().available
     }
 
@@ -97,7 +97,7 @@ impl Memory {
     }
 
     /// Joins the queue of those who wait for `bytes`, which are at most the [limit](Memory::limit).
-    pub(super) fn wait(&self, bytes: usize) -> MemoryWait<'_> {
+    pub(crate) fn wait(&self, bytes: usize) -> MemoryWait<'_> {
         let request = Arc::new(Request { bytes, granted: AtomicBool::new(false), waiter: Arc::default() });
         let mut state = self.state.lock();
         state.queue.push_back(Arc::clone(&request));
@@ -161,7 +161,7 @@ impl Memory {
     }
 
     /// Memory to compress into.
-    pub(super) fn packed(&self) -> Vec<u8> {
+    pub(crate) fn packed(&self) -> Vec<u8> {
         self.state.lock().packed.pop().unwrap_or_default()
     }
 
@@ -172,7 +172,7 @@ impl Memory {
 
     /// The error of who did not get `bytes`.
     #[cold]
-    pub(super) fn exhausted(&self, bytes: usize) -> Error {
+    pub(crate) fn exhausted(&self, bytes: usize) -> Error {
         Error::new(ErrorKind::BufferExhausted { requested: bytes as u64, limit: self.limit as u64 })
     }
 }
@@ -207,10 +207,10 @@ impl Share {
 /// Those who have got memory and do not know it yet.
 #[derive(Debug)]
 #[must_use = "they wait"]
-pub(super) struct Granted(Vec<Arc<Request>>);
+pub(crate) struct Granted(Vec<Arc<Request>>);
 
 impl Granted {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -226,12 +226,12 @@ fn wake(granted: Vec<Arc<Request>>) {
 
 impl MemoryWait<'_> {
     /// Who is woken when it is served.
-    pub(super) fn waiter(&self) -> &Arc<Waiter> {
+    pub(crate) fn waiter(&self) -> &Arc<Waiter> {
         &self.request.waiter
     }
 
     /// What was waited for, if it has come.
-    pub(super) fn take(&self) -> Option<Share> {
+    pub(crate) fn take(&self) -> Option<Share> {
         let granted = &self.request.granted;
         // Written only once it is set: a model checker takes the store that sets it for one that a failed swap may hide.
         if !granted.load(Ordering::Acquire) || !granted.swap(false, Ordering::AcqRel) {

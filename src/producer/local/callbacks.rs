@@ -13,17 +13,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::{Context, Poll, Wake, Waker};
 
 use super::accumulator::PartitionQueue;
-use super::ack::Ack;
 use crate::client::RecordMetadata;
 use crate::error::Result;
+use crate::producer::ack::Ack;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 
 /// A function of the application.
-pub(super) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) + Send>;
+pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) + Send>;
 
 /// The callbacks of one partition.
 #[derive(Debug, Default)]
-pub(super) struct Callbacks {
+pub(in crate::producer) struct Callbacks {
     /// Number of those in `line` or in hand. Changed under the lock of `line`; a stale value is as if the caller had come
     /// earlier.
     count: AtomicUsize,
@@ -62,7 +62,7 @@ thread_local! {
 }
 
 /// Whether this thread is inside a callback: what waits there for records waits for itself, it may be.
-pub(super) fn is_in_callback() -> bool {
+pub(in crate::producer) fn is_in_callback() -> bool {
     DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
@@ -80,7 +80,7 @@ pub(super) fn call(what: &str, work: impl FnOnce()) {
 }
 
 /// As [`call`], behind the callback that this thread is in, if it is in one.
-pub(super) fn call_outside(what: &'static str, work: impl FnOnce() + 'static) {
+pub(in crate::producer) fn call_outside(what: &'static str, work: impl FnOnce() + 'static) {
     if !is_in_callback() {
         return call(what, work);
     }
@@ -106,12 +106,12 @@ fn run_later() {
 }
 
 impl Callbacks {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::producer) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
     /// Has `call` called with what becomes of `ack`, whose record has this place.
-    pub(super) fn add(&self, place: (u64, i32), ack: Ack, call: Callback) {
+    pub(in crate::producer) fn add(&self, place: (u64, i32), ack: Ack, call: Callback) {
         let mut line = self.line.lock();
         self.count.fetch_add(1, Ordering::AcqRel);
         let at = line.partition_point(|other| other.place <= place);
@@ -119,7 +119,7 @@ impl Callbacks {
     }
 
     /// Runs those that are ready. Called without any lock held.
-    pub(super) fn run(&self, queue: &Arc<PartitionQueue>) {
+    pub(in crate::producer) fn run(&self, queue: &Arc<PartitionQueue>) {
         if self.is_empty() {
             return;
         }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use super::accumulator::{BatchLimits, PartitionQueue};
 use super::compression_ratio::CompressionRatio;
-use super::made_queues::MadeQueues;
-use super::partitioner::StickyPartitioner;
-use super::shared::Shared;
+use super::lazy_queues::MadeQueues;
+use super::producer_core::Shared;
 use crate::client::ProducerRecord;
 use crate::config::{TopicCompression, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
+use crate::producer::partitioner::StickyPartitioner;
 use crate::record::{BatchBuilder, HEADER_LEN};
 use crate::sync::{Arc, RwLock};
 use crate::topic::{Topic, is_internal};
@@ -19,7 +19,7 @@ use crate::types::{Compression, Timestamp, TimestampType};
 
 /// The queues of a producer, by topic.
 #[derive(Debug, Default)]
-pub(super) struct TopicQueues(RwLock<HashMap<Arc<str>, Entry>>);
+pub(in crate::producer) struct TopicQueues(RwLock<HashMap<Arc<str>, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -30,9 +30,9 @@ struct Entry {
 /// The queues of one topic, and what `send` has to know of it. It holds no partition: threads remember the one they used
 /// last, also when the producer is gone.
 #[derive(Debug)]
-pub(super) struct TopicQueue {
-    pub(super) name: Arc<str>,
-    pub(super) sticky: StickyPartitioner,
+pub(in crate::producer) struct TopicQueue {
+    pub(in crate::producer) name: Arc<str>,
+    pub(in crate::producer) sticky: StickyPartitioner,
     /// Number of partitions.
     count: usize,
     /// The queues of those that have had a record. Made under the lock of [`TopicQueues`], and only in what it holds: a later
@@ -63,7 +63,7 @@ impl TopicQueues {
     /// What `work` makes of the queues of a topic, or `missing` of `UnknownTopicOrPartition`, or `InvalidTopic` for an
     /// internal one.
     #[inline]
-    pub(super) fn with<R>(
+    pub(in crate::producer) fn with<R>(
         &self,
         shared: &Shared,
         name: &str,
@@ -101,7 +101,7 @@ impl TopicQueues {
     }
 
     /// The queues of a topic.
-    pub(super) fn find(&self, shared: &Shared, name: &str) -> Result<Arc<TopicQueue>> {
+    pub(in crate::producer) fn find(&self, shared: &Shared, name: &str) -> Result<Arc<TopicQueue>> {
         if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current()) {
             return Ok(Arc::clone(&entry.queues));
         }
@@ -152,7 +152,7 @@ impl TopicQueues {
     }
 
     /// All queues.
-    pub(super) fn all(&self) -> Vec<Arc<PartitionQueue>> {
+    pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
         self.0.read().values().flat_map(|entry| entry.queues.made.iter().map(|(_, queue)| Arc::clone(queue))).collect()
     }
 
@@ -197,7 +197,7 @@ impl TopicQueue {
 
     /// The queue of a partition, if that has had a record.
     #[inline]
-    pub(super) fn queue(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
+    pub(in crate::producer) fn queue(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
         self.made.get(number)
     }
 
@@ -207,13 +207,18 @@ impl TopicQueue {
     }
 
     /// Number of partitions.
-    pub(super) fn count(&self) -> i32 {
+    pub(in crate::producer) fn count(&self) -> i32 {
         i32::try_from(self.count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
 
     /// What the topic refuses. Checked record by record, so that one bad record harms no other. Returns
     /// the most bytes that the record takes as a batch of its own.
-    pub(super) fn check(&self, record: &ProducerRecord<'_>, timestamp: Timestamp, now: Timestamp) -> Result<usize> {
+    pub(in crate::producer) fn check(
+        &self,
+        record: &ProducerRecord<'_>,
+        timestamp: Timestamp,
+        now: Timestamp,
+    ) -> Result<usize> {
         let limits = &self.limits;
         if limits.needs_key && record.key.is_none() {
             return Err(self.refused(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }, ""));
@@ -266,7 +271,7 @@ impl RecordLimits {
 }
 
 /// When batches for a topic are full, and how they are written.
-pub(super) fn batch_limits(shared: &Shared, topic: &TopicConfig) -> BatchLimits {
+pub(in crate::producer) fn batch_limits(shared: &Shared, topic: &TopicConfig) -> BatchLimits {
     let config = &shared.config;
     let compression = topic.get_compression_type().target(config.get_compression_type());
     let level = match topic.get_compression_type() {

@@ -3,18 +3,18 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::ack::Ack;
 use super::callbacks::is_in_callback;
-use super::producer::TrySendError;
-use super::send_all::SentAll;
-use super::send_future::SendFuture;
-use super::shared::Shared;
-use super::stats::ProducerStats;
+use super::producer_core::Shared;
 use crate::broker::Engine;
 use crate::client::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::producer::ack::Ack;
+use crate::producer::producer::TrySendError;
+use crate::producer::send_all::SentAll;
+use crate::producer::send_future::SendFuture;
+use crate::producer::stats::ProducerStats;
 use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -22,13 +22,13 @@ use crate::wait::Task;
 
 /// Sends to a broker in this process.
 #[derive(Debug)]
-pub(super) struct LocalProducer {
+pub(in crate::producer) struct LocalProducer {
     shared: Arc<Shared>,
 }
 
 impl LocalProducer {
     /// `config` was checked.
-    pub(super) fn new(engine: &Arc<Engine>, config: ProducerConfig) -> Self {
+    pub(in crate::producer) fn new(engine: &Arc<Engine>, config: ProducerConfig) -> Self {
         let shared = Shared::new(Arc::clone(engine), config);
         let task: Arc<dyn Task> = Arc::clone(&shared) as Arc<dyn Task>;
         engine.lingering.add(Arc::downgrade(&task));
@@ -37,7 +37,7 @@ impl LocalProducer {
         LocalProducer { shared }
     }
 
-    pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
+    pub(in crate::producer) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         let shared = &*self.shared;
         if !shared.interceptors.is_empty() {
             return self.send_intercepted(&record);
@@ -54,7 +54,10 @@ impl LocalProducer {
         shared.intercept(owned, sent)
     }
 
-    pub(super) fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
+    pub(in crate::producer) fn try_send<'a>(
+        &self,
+        record: ProducerRecord<'a>,
+    ) -> std::result::Result<Ack, TrySendError<'a>> {
         let shared = &*self.shared;
         let taken = match shared.check_open() {
             Err(error) => Err(error),
@@ -68,11 +71,14 @@ impl LocalProducer {
         taken.map_err(|error| TrySendError { record, error })
     }
 
-    pub(super) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
+    pub(in crate::producer) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
         SendFuture::new(&self.shared, record)
     }
 
-    pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
+    pub(in crate::producer) fn send_all<'a>(
+        &self,
+        records: impl IntoIterator<Item = ProducerRecord<'a>>,
+    ) -> Result<SentAll> {
         let sent_in = self.shared.check_send()?;
         let mut sent = SentAll::new();
         let refused = |error| {
@@ -101,7 +107,7 @@ impl LocalProducer {
         Ok(sent)
     }
 
-    pub(super) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
+    pub(in crate::producer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         let shared = &*self.shared;
         let deadline = shared.deadline();
         loop {
@@ -119,21 +125,21 @@ impl LocalProducer {
     }
 
     /// What its parts share.
-    pub(super) fn shared(&self) -> &Shared {
+    pub(in crate::producer) fn shared(&self) -> &Shared {
         &self.shared
     }
 
-    pub(super) fn schemas(&self) -> Arc<dyn Schemas> {
+    pub(in crate::producer) fn schemas(&self) -> Arc<dyn Schemas> {
         Arc::clone(&self.shared.engine) as Arc<dyn Schemas>
     }
 
-    pub(super) fn stats(&self) -> ProducerStats {
+    pub(in crate::producer) fn stats(&self) -> ProducerStats {
         let shared = &*self.shared;
         let memory = (shared.memory.available(), shared.memory.limit());
         shared.stats.read(shared.engine.clock.instant(), memory)
     }
 
-    pub(super) fn flush(&self) -> Result<()> {
+    pub(in crate::producer) fn flush(&self) -> Result<()> {
         self.shared.engine.check_process()?;
         if is_in_callback() {
             return Err(Error::illegal_state("a callback cannot flush: it would wait for itself"));
@@ -141,11 +147,11 @@ impl LocalProducer {
         self.shared.flush(&self.shared.queues.all(), None).map(drop)
     }
 
-    pub(super) fn close(&self) -> Result<()> {
+    pub(in crate::producer) fn close(&self) -> Result<()> {
         self.close_until(None)
     }
 
-    pub(super) fn close_timeout(&self, timeout: Duration) -> Result<()> {
+    pub(in crate::producer) fn close_timeout(&self, timeout: Duration) -> Result<()> {
         self.close_until(Some(timeout))
     }
 

@@ -12,25 +12,25 @@
 //!
 //! What is settled is told without any lock held: those who wait may be tasks that send.
 
-mod alone;
-mod ending;
+mod direct_append;
+mod timers;
 mod writing;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-pub(super) use self::alone::{ALONE_MAX, Alone};
+pub(in crate::producer) use self::direct_append::{ALONE_MAX, Alone};
 use self::writing::{Turn, Writer};
 use super::batch::SentBatch;
 use super::callbacks::Callbacks;
 use super::compression_ratio::CompressionRatio;
 use super::memory::{Granted, Share};
+use super::producer_core::Shared;
 use super::sending::Attempt;
-use super::shared::Shared;
 use super::split::Pieces;
-use super::stats::AloneCounts;
 use crate::client::ProducerRecord;
 use crate::config::Acks;
+use crate::producer::stats::AloneCounts;
 use crate::record::BatchBuilder;
 use crate::sync::{Arc, AtomicI64, AtomicU64, CachePadded, Mutex, MutexGuard, Ordering, Weak};
 use crate::sys::prefetch_room;
@@ -39,26 +39,26 @@ use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
 
 /// When a batch is closed, and how it is written.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchLimits {
+pub(in crate::producer) struct BatchLimits {
     /// Bytes at which it is full.
-    pub(super) size: usize,
+    pub(in crate::producer) size: usize,
     /// Time after its first record at which it is written all the same.
     pub(super) linger: Duration,
     /// How it is compressed, and how hard.
-    pub(super) compression: Compression,
+    pub(in crate::producer) compression: Compression,
     pub(super) level: Option<i32>,
-    pub(super) acks: Acks,
+    pub(in crate::producer) acks: Acks,
 }
 
 /// The batches of one partition that are not in its log yet, and the way there.
 #[derive(Debug)]
-pub(super) struct PartitionQueue {
+pub(in crate::producer) struct PartitionQueue {
     /// Not kept alive: queues are remembered by threads that have sent.
     shared: Weak<Shared>,
     this: Weak<PartitionQueue>,
     /// How far the topic's batches compress.
     ratio: Arc<CompressionRatio>,
-    pub(super) name: TopicPartition,
+    pub(in crate::producer) name: TopicPartition,
     open: CachePadded<Mutex<Open>>,
     writer: CachePadded<Mutex<Writer>>,
     /// Bytes of complete batches that are not in the log yet. Added under `open`, taken away by who takes a batch off the
@@ -67,8 +67,8 @@ pub(super) struct PartitionQueue {
     /// End of what was appended from here, -1 while that is nothing. Raised under `writer`.
     written: AtomicI64,
     /// Records that were appended alone.
-    pub(super) alone: Arc<AloneCounts>,
-    pub(super) callbacks: Callbacks,
+    pub(in crate::producer) alone: Arc<AloneCounts>,
+    pub(in crate::producer) callbacks: Callbacks,
     /// Batches that were settled by somebody who could tell nobody then, and who has got their memory.
     untold: Mutex<Vec<(Arc<SentBatch>, Granted)>>,
 }
@@ -107,18 +107,18 @@ struct Filling {
 
 /// Where in its batch a record went. Filled in, not returned: what `send` returns is put together once.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Placed {
+pub(in crate::producer) struct Placed {
     /// Its place in the batch.
-    pub(super) delta: i32,
+    pub(in crate::producer) delta: i32,
     /// Bytes that it added.
-    pub(super) size: usize,
+    pub(in crate::producer) size: usize,
     /// Whether its batch is complete.
     pub(super) complete: bool,
 }
 
 /// Why a record was not placed.
 #[derive(Debug)]
-pub(super) enum Unplaced {
+pub(in crate::producer) enum Unplaced {
     /// A batch for it takes so many bytes, which are not to be had now.
     NeedsMemory(usize),
     /// The queue takes nothing any more.
@@ -138,7 +138,7 @@ const PREFETCH_MAX: usize = 2048;
 const BATCHES_MAX: usize = 32;
 
 impl PartitionQueue {
-    pub(super) fn new(
+    pub(in crate::producer) fn new(
         shared: &Shared,
         ratio: &Arc<CompressionRatio>,
         partition: Arc<Partition>,
@@ -186,7 +186,7 @@ impl PartitionQueue {
     /// Puts a record into the batch that is being filled, or into a new one, whose memory is `granted` or is there. Writes
     /// what is complete, unless somebody else is at it.
     #[inline]
-    pub(super) fn push(
+    pub(in crate::producer) fn push(
         self: &Arc<Self>,
         shared: &Shared,
         attempt: &mut Attempt<'_, '_>,
@@ -348,7 +348,7 @@ impl PartitionQueue {
     }
 
     /// Has `batch` written now, if it is still being filled, unless another thread writes: that one takes it along.
-    pub(super) fn hurry(self: &Arc<Self>, batch: &Arc<SentBatch>) {
+    pub(in crate::producer) fn hurry(self: &Arc<Self>, batch: &Arc<SentBatch>) {
         let Some(shared) = self.shared.upgrade() else { return };
         let mut open = self.open.lock();
         if open.filling.as_ref().is_some_and(|filling| Arc::ptr_eq(&filling.batch, batch)) {
@@ -359,7 +359,7 @@ impl PartitionQueue {
     }
 
     /// As [`hurry`](PartitionQueue::hurry), and waits until the batch is settled, or until `deadline`. Returns whether it is.
-    pub(super) fn wait(self: &Arc<Self>, batch: &Arc<SentBatch>, deadline: Option<Instant>) -> bool {
+    pub(in crate::producer) fn wait(self: &Arc<Self>, batch: &Arc<SentBatch>, deadline: Option<Instant>) -> bool {
         if !batch.is_settled() {
             self.hurry(batch);
         }
@@ -404,7 +404,7 @@ impl PartitionQueue {
     }
 
     /// Has what is here written by the timer's thread.
-    pub(super) fn press(self: &Arc<Self>, shared: &Shared) {
+    pub(in crate::producer) fn press(self: &Arc<Self>, shared: &Shared) {
         let mut open = self.open.lock();
         self.close(&mut open);
         if !open.line.is_empty() {
@@ -413,7 +413,7 @@ impl PartitionQueue {
     }
 
     /// End of everything that was appended from here, and where, if there is anything.
-    pub(super) fn written(&self) -> Option<(Arc<Partition>, Offset)> {
+    pub(in crate::producer) fn written(&self) -> Option<(Arc<Partition>, Offset)> {
         let partition = self.open.lock().partition.clone()?;
         Some((partition, self.written.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)
     }

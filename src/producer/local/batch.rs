@@ -12,14 +12,14 @@ use crate::wait::{Waiter, Waiters};
 
 /// A batch and what became of it; shared by the acknowledgements of its records.
 #[derive(Debug)]
-pub(super) struct SentBatch {
-    pub(super) queue: Arc<PartitionQueue>,
-    pub(super) partition: Arc<Partition>,
+pub(in crate::producer) struct SentBatch {
+    pub(in crate::producer) queue: Arc<PartitionQueue>,
+    pub(in crate::producer) partition: Arc<Partition>,
     /// Its place among the batches of the queue.
-    pub(super) number: u64,
-    pub(super) acks: Acks,
+    pub(in crate::producer) number: u64,
+    pub(in crate::producer) acks: Acks,
     /// When its first record came.
-    pub(super) opened: Instant,
+    pub(in crate::producer) opened: Instant,
     /// Set once: when the batch was written, could not be, or is not waited for any longer.
     outcome: OnceLock<Outcome>,
     /// Those who wait for it: [`SETTLED`] is reached then.
@@ -28,7 +28,7 @@ pub(super) struct SentBatch {
 
 /// What became of a batch.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(in crate::producer) enum Outcome {
     /// It was written, or failed, as a whole.
     Whole(Result<Appended>),
     /// It was too large and was written in pieces: the offset delta of each one's first record, in order.
@@ -37,7 +37,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// Why it failed, if it did.
-    pub(super) fn error(&self) -> Option<&Error> {
+    pub(in crate::producer) fn error(&self) -> Option<&Error> {
         match self {
             Outcome::Whole(appended) => appended.as_ref().err(),
             Outcome::Split(pieces) => pieces.iter().find_map(|(_, appended)| appended.as_ref().err()),
@@ -45,7 +45,7 @@ impl Outcome {
     }
 
     /// How many of the batch's `count` records failed.
-    pub(super) fn errors(&self, count: i32) -> i32 {
+    pub(in crate::producer) fn errors(&self, count: i32) -> i32 {
         match self {
             Outcome::Whole(appended) => {
                 if appended.is_ok() {
@@ -71,7 +71,7 @@ impl Outcome {
 const SETTLED: i64 = 1;
 
 impl SentBatch {
-    pub(super) fn new(
+    pub(in crate::producer) fn new(
         queue: Arc<PartitionQueue>,
         partition: Arc<Partition>,
         (number, acks, opened): (u64, Acks, Instant),
@@ -82,7 +82,7 @@ impl SentBatch {
 
     /// Sets the outcome, unless there is one. Those who wait are told by [`wake`](SentBatch::wake). Returns whether
     /// it was set.
-    pub(super) fn settle(&self, outcome: Outcome) -> bool {
+    pub(in crate::producer) fn settle(&self, outcome: Outcome) -> bool {
         self.outcome.set(outcome).is_ok()
     }
 
@@ -91,18 +91,18 @@ impl SentBatch {
         self.settled.wake(SETTLED);
     }
 
-    pub(super) fn is_settled(&self) -> bool {
+    pub(in crate::producer) fn is_settled(&self) -> bool {
         self.outcome.get().is_some()
     }
 
     /// Whether it was written in pieces, each with an outcome of its own.
-    pub(super) fn is_in_pieces(&self) -> bool {
+    pub(in crate::producer) fn is_in_pieces(&self) -> bool {
         matches!(self.outcome.get(), Some(Outcome::Split(_)))
     }
 
     /// Where the record with this offset delta is in the log: its offset, and the append that it was a part of. `None`
     /// while the batch has no outcome.
-    pub(super) fn appended(&self, delta: i32) -> Option<Result<(i64, Appended)>> {
+    pub(in crate::producer) fn appended(&self, delta: i32) -> Option<Result<(i64, Appended)>> {
         let at = |from: i32, appended: &Result<Appended>| {
             let appended = appended.as_ref().map_err(Error::clone)?;
             Ok((appended.base_offset + i64::from(delta - from), *appended))
@@ -117,17 +117,17 @@ impl SentBatch {
     }
 
     /// Why it failed, if it did.
-    pub(super) fn error(&self) -> Option<&Error> {
+    pub(in crate::producer) fn error(&self) -> Option<&Error> {
         self.outcome.get()?.error()
     }
 
     /// How many of its `count` records failed.
-    pub(super) fn error_count(&self, count: i32) -> i32 {
+    pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
         self.outcome.get().map_or(0, |outcome| outcome.errors(count))
     }
 
     /// The end of what was appended of the batch, if anything was.
-    pub(super) fn end(&self) -> Option<i64> {
+    pub(in crate::producer) fn end(&self) -> Option<i64> {
         match self.outcome.get()? {
             Outcome::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end),
             Outcome::Split(pieces) => {
@@ -137,11 +137,11 @@ impl SentBatch {
     }
 
     /// Has `waiter` woken when there is an outcome. Look once more after this call.
-    pub(super) fn add_waiter(&self, waiter: &Arc<Waiter>) {
+    pub(in crate::producer) fn add_waiter(&self, waiter: &Arc<Waiter>) {
         self.settled.add(SETTLED, waiter);
     }
 
-    pub(super) fn remove_waiter(&self, waiter: &Arc<Waiter>) {
+    pub(in crate::producer) fn remove_waiter(&self, waiter: &Arc<Waiter>) {
         self.settled.remove(waiter);
     }
 

@@ -4,32 +4,32 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 use super::accumulator::{ALONE_MAX, Alone, PartitionQueue, Placed, Unplaced};
-use super::ack::{Ack, Facts, Sent, Sizes};
 use super::batch::SentBatch;
-use super::habit;
+use super::cached_clock;
 use super::memory::Share;
-use super::partitioner::{Choice, choose};
-use super::recent_time;
-use super::room::make_room;
-use super::shared::Shared;
+use super::producer_core::Shared;
+use super::store_limit::make_room;
+use super::sync_sender;
 use super::topic_queues::TopicQueue;
-use super::transactional::{SentIn, too_late};
+use super::transaction_manager::{SentIn, too_late};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
+use crate::producer::ack::{Ack, Facts, Sent, Sizes};
+use crate::producer::partitioner::{Choice, choose};
 use crate::sync::Arc;
 use crate::topic::no_partition;
 use crate::types::{Durability, Timestamp};
 use crate::wait::Waiter;
 
 /// Why a record is in no batch.
-pub(super) enum Unsent {
+pub(in crate::producer) enum Unsent {
     Refused(Error),
     /// Something has to come first.
     Waits(Need),
 }
 
 /// What a record waits for.
-pub(super) enum Need {
+pub(in crate::producer) enum Need {
     /// So many bytes of the producer's memory.
     Memory(usize),
     /// The topic or the partition that this error names.
@@ -39,30 +39,30 @@ pub(super) enum Need {
 }
 
 /// A record on its way into a batch.
-pub(super) struct Attempt<'r, 'a> {
-    pub(super) record: &'r ProducerRecord<'a>,
-    pub(super) timestamp: Timestamp,
-    pub(super) sent_in: SentIn,
+pub(in crate::producer) struct Attempt<'r, 'a> {
+    pub(in crate::producer) record: &'r ProducerRecord<'a>,
+    pub(in crate::producer) timestamp: Timestamp,
+    pub(in crate::producer) sent_in: SentIn,
     /// What the application's partitioner said, which is asked once.
-    pub(super) chosen: Option<i32>,
+    pub(in crate::producer) chosen: Option<i32>,
     /// Memory that it has waited for.
-    pub(super) granted: Option<Share>,
+    pub(in crate::producer) granted: Option<Share>,
     /// Where it went.
-    pub(super) placed: Placed,
+    pub(in crate::producer) placed: Placed,
     /// Where it is, if it was appended alone.
-    pub(super) alone: Option<Alone>,
+    pub(in crate::producer) alone: Option<Alone>,
     /// Records that may follow it into its batch, as they are: of the same topic and time, and for the same partition.
-    pub(super) behind: &'r [ProducerRecord<'a>],
+    pub(in crate::producer) behind: &'r [ProducerRecord<'a>],
     /// How many of these did.
-    pub(super) taken: usize,
+    pub(in crate::producer) taken: usize,
 }
 
 /// The batch of a record that was placed; `None` if it was appended alone. Two words, like all that `send` passes on.
-pub(super) type Placement = std::result::Result<Option<Arc<SentBatch>>, Box<Unsent>>;
+pub(in crate::producer) type Placement = std::result::Result<Option<Arc<SentBatch>>, Box<Unsent>>;
 
 impl<'r, 'a> Attempt<'r, 'a> {
     #[inline]
-    pub(super) fn new(record: &'r ProducerRecord<'a>, timestamp: Timestamp, sent_in: SentIn) -> Self {
+    pub(in crate::producer) fn new(record: &'r ProducerRecord<'a>, timestamp: Timestamp, sent_in: SentIn) -> Self {
         Attempt {
             record,
             timestamp,
@@ -78,7 +78,7 @@ impl<'r, 'a> Attempt<'r, 'a> {
 
     /// The acknowledgement of the record, which was placed.
     #[inline]
-    pub(super) fn ack(&mut self, batch: Option<Arc<SentBatch>>) -> Ack {
+    pub(in crate::producer) fn ack(&mut self, batch: Option<Arc<SentBatch>>) -> Ack {
         let Attempt { record, timestamp, placed: Placed { delta, .. }, .. } = *self;
         let facts = Facts { sizes: Sizes::of(record), timestamp };
         match (batch, self.alone.take()) {
@@ -92,7 +92,7 @@ impl<'r, 'a> Attempt<'r, 'a> {
 impl Shared {
     /// Sends a record, and waits for what it needs.
     #[inline]
-    pub(super) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
+    pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, sent_in) = self.begin(record)?;
         let mut attempt = Attempt::new(record, timestamp, sent_in);
         match self.place(&mut attempt) {
@@ -128,7 +128,7 @@ impl Shared {
     }
 
     /// Takes back memory that an attempt had no use for.
-    pub(super) fn take_back(&self, attempt: &mut Attempt<'_, '_>) {
+    pub(in crate::producer) fn take_back(&self, attempt: &mut Attempt<'_, '_>) {
         if let Some(unused) = attempt.granted.take() {
             self.memory.give_back(unused);
         }
@@ -164,7 +164,7 @@ impl Shared {
     }
 
     /// Sends a record if that needs no waiting.
-    pub(super) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
+    pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, sent_in) = self.begin(record)?;
         let mut attempt = Attempt::new(record, timestamp, sent_in);
         let mut placed = self.place(&mut attempt);
@@ -194,7 +194,7 @@ impl Shared {
     }
 
     /// Has the interceptors told what becomes of a record, before its application is.
-    pub(super) fn intercept(&self, record: OwnedRecord, sent: Result<Ack>) -> Result<Ack> {
+    pub(in crate::producer) fn intercept(&self, record: OwnedRecord, sent: Result<Ack>) -> Result<Ack> {
         let headers = record.headers;
         match &sent {
             Ok(ack) => {
@@ -208,12 +208,12 @@ impl Shared {
 
     /// What `send` refuses by itself. Returns the record's time and transaction.
     #[inline]
-    pub(super) fn begin(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, SentIn)> {
+    pub(in crate::producer) fn begin(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, SentIn)> {
         let sent_in = self.check_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
             return Err(Error::illegal_argument(format!("a partition cannot be negative, as {partition} is")));
         }
-        let now = recent_time::now(&*self.engine.clock);
+        let now = cached_clock::now(&*self.engine.clock);
         match record.timestamp {
             None => Ok((now, sent_in)),
             Some(timestamp) if timestamp < 0 => {
@@ -225,7 +225,7 @@ impl Shared {
 
     /// The acknowledgement of what came of a record.
     #[inline]
-    pub(super) fn acknowledge(&self, sent_in: SentIn, outcome: Result<Ack>) -> Result<Ack> {
+    pub(in crate::producer) fn acknowledge(&self, sent_in: SentIn, outcome: Result<Ack>) -> Result<Ack> {
         match outcome {
             Ok(ack) => Ok(ack),
             Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::IllegalArgument { .. }) => Err(error),
@@ -239,7 +239,7 @@ impl Shared {
 
     /// Chooses the partition, checks the record against its topic, and puts it into a batch.
     #[inline]
-    pub(super) fn place(&self, attempt: &mut Attempt<'_, '_>) -> Placement {
+    pub(in crate::producer) fn place(&self, attempt: &mut Attempt<'_, '_>) -> Placement {
         let missing = |error| {
             let awaited = self.is_awaited(error);
             Err(Box::new(awaited.map_or_else(Unsent::Refused, |error| Unsent::Waits(Need::Topic(error)))))
@@ -250,7 +250,7 @@ impl Shared {
     #[inline]
     pub(super) fn place_in(&self, queues: &TopicQueue, attempt: &mut Attempt<'_, '_>) -> Placement {
         let Attempt { record, timestamp, .. } = *attempt;
-        let now = if record.timestamp.is_some() { recent_time::now(&*self.engine.clock) } else { timestamp };
+        let now = if record.timestamp.is_some() { cached_clock::now(&*self.engine.clock) } else { timestamp };
         let size = queues.check(record, timestamp, now).map_err(|error| Box::new(Unsent::Refused(error)))?;
         let count = queues.count();
         let choice = match attempt.chosen {
@@ -277,7 +277,11 @@ impl Shared {
             attempt.chosen = Some(choice.partition);
         }
         attempt.behind = attempt.behind.get(..self.joint(queues, attempt, now)).unwrap_or_default();
-        if record.durability == Durability::Os && habit::take_wait() && attempt.behind.is_empty() && size <= ALONE_MAX {
+        if record.durability == Durability::Os
+            && sync_sender::take_wait()
+            && attempt.behind.is_empty()
+            && size <= ALONE_MAX
+        {
             let _ = queue.append_alone(self, attempt, now);
         }
         let batch = match attempt.alone {
@@ -354,7 +358,7 @@ impl Shared {
     }
 
     /// When `max.block.ms` is over; `None` for never.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(in crate::producer) fn deadline(&self) -> Option<Instant> {
         self.engine.clock.instant().checked_add(self.config.get_max_block())
     }
 
@@ -407,11 +411,11 @@ impl Shared {
     }
 
     /// Has what is in memory written by the timer's thread.
-    pub(super) fn press(&self) {
+    pub(in crate::producer) fn press(&self) {
         self.queues.all().iter().for_each(|queue| queue.press(self));
     }
 
-    pub(super) fn make_room(&self, size: u64, deadline: Option<Instant>) -> Result<()> {
+    pub(in crate::producer) fn make_room(&self, size: u64, deadline: Option<Instant>) -> Result<()> {
         make_room(&self.engine, deadline, size)
     }
 
@@ -429,19 +433,19 @@ impl Shared {
 
     /// The error of a topic that did not come within `max.block.ms`.
     #[cold]
-    pub(super) fn never_came(&self, missing: Error) -> Error {
+    pub(in crate::producer) fn never_came(&self, missing: Error) -> Error {
         let what = format!("nobody created it within {:?}{}", self.config.get_max_block(), self.near(&missing));
         Error::new(ErrorKind::Timeout { what }).caused_by(missing)
     }
 
     /// Has everything in `queues` written. Returns whether all was settled by `deadline`.
-    pub(super) fn settle(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> bool {
+    pub(in crate::producer) fn settle(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> bool {
         let left: Vec<_> = queues.iter().filter_map(|queue| queue.write_out(self)).collect();
         left.iter().map(|batch| batch.wait_settled(deadline)).fold(true, |all, one| all & one)
     }
 
     /// Has everything in `queues` written and made as durable as it is to be. Returns whether all was settled by `deadline`.
-    pub(super) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
+    pub(in crate::producer) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let began = self.engine.clock.instant();
         let settled = self.settle(queues, deadline);
         let mut targets = Vec::new();

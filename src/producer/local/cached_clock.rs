@@ -27,7 +27,7 @@ thread_local! {
 
 /// The present time of `clock`.
 #[inline]
-pub(super) fn now(clock: &dyn Clock) -> Timestamp {
+pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
     let Some(tick) = ticks().filter(|_| clock.is_system()) else { return clock.now() };
     match LAST.try_with(Cell::get) {
         Ok(last) if last.from <= tick && tick < last.until => last.timestamp,

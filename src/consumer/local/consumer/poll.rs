@@ -8,10 +8,10 @@ use super::LocalConsumer;
 use crate::consumer::local::fetcher::{Fetcher, Short};
 use crate::consumer::local::positions::UNSTABLE_PAUSE;
 use crate::consumer::local::waiting::Watch;
-use crate::consumer::records::ConsumerRecords;
 #[cfg(feature = "simulation")]
-use crate::consumer::script::Script;
-use crate::consumer::telling::Tells;
+use crate::consumer::mock_script::Script;
+use crate::consumer::notify::Tells;
+use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind, Result};
 #[cfg(feature = "simulation")]
 use crate::sync::Arc;

@@ -9,8 +9,8 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use super::ack::{Ack, Delivery};
-use super::callbacks::is_in_callback;
 use super::interceptors::Interceptors;
+use super::local::callbacks::is_in_callback;
 use super::partitioner::{StickyPartitioner, choose};
 use super::producer::{Producer, Side, TrySendError};
 use super::send_all::SentAll;

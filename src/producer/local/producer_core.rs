@@ -4,35 +4,35 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::accumulator::PartitionQueue;
-use super::interceptors::Interceptors;
 use super::memory::Memory;
 use super::missing_topics::MissingTopics;
-use super::stats::Counters;
 use super::topic_queues::TopicQueues;
-use super::transactional::{SentIn, Transactional};
+use super::transaction_manager::{SentIn, Transactional};
 use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::producer::interceptors::Interceptors;
+use crate::producer::stats::Counters;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
 use crate::wait::{Agenda, Task};
 
 /// What the parts of a producer share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(in crate::producer) struct Shared {
     this: Weak<Shared>,
     /// Tells producers of this process apart.
-    pub(super) number: u64,
-    pub(super) engine: Arc<Engine>,
-    pub(super) config: ProducerConfig,
-    pub(super) memory: Memory,
-    pub(super) stats: Counters,
+    pub(in crate::producer) number: u64,
+    pub(in crate::producer) engine: Arc<Engine>,
+    pub(in crate::producer) config: ProducerConfig,
+    pub(in crate::producer) memory: Memory,
+    pub(in crate::producer) stats: Counters,
     pub(super) dues: Dues,
     pub(super) expiry: Arc<Expiry>,
-    pub(super) queues: TopicQueues,
-    pub(super) interceptors: Interceptors,
-    pub(super) missing: MissingTopics,
+    pub(in crate::producer) queues: TopicQueues,
+    pub(in crate::producer) interceptors: Interceptors,
+    pub(in crate::producer) missing: MissingTopics,
     producer_id: OnceLock<i64>,
-    pub(super) transactional: Option<Transactional>,
+    pub(in crate::producer) transactional: Option<Transactional>,
     /// Whether it is closed or transactional, so that others pay for one look with each record. Set after `closed`.
     may_refuse: AtomicBool,
     /// Set by `close`; a `send` that does not see it yet is as if it had come before.
@@ -42,7 +42,7 @@ pub(super) struct Shared {
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
 impl Shared {
-    pub(super) fn new(engine: Arc<Engine>, config: ProducerConfig) -> Arc<Self> {
+    pub(in crate::producer) fn new(engine: Arc<Engine>, config: ProducerConfig) -> Arc<Self> {
         let limit = usize::try_from(config.get_buffer_memory()).unwrap_or(usize::MAX);
         Arc::new_cyclic(|this| Shared {
             this: Weak::clone(this),
@@ -68,14 +68,14 @@ impl Shared {
     }
 
     /// What it is called in the log of the process.
-    pub(super) fn name(&self) -> String {
+    pub(in crate::producer) fn name(&self) -> String {
         match self.config.get_client_id() {
             "" => format!("producer-{}", self.number),
             id => id.to_owned(),
         }
     }
 
-    pub(super) fn check_open(&self) -> Result<()> {
+    pub(in crate::producer) fn check_open(&self) -> Result<()> {
         self.engine.check_open()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
@@ -95,7 +95,7 @@ impl Shared {
 
     /// Whether a send began in a transaction that takes no more records.
     #[inline]
-    pub(super) fn is_over(&self, sent_in: SentIn) -> bool {
+    pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
         sent_in.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.is_over(sent_in))
     }
 
@@ -117,7 +117,7 @@ impl Shared {
     }
 
     /// Takes no more records. Returns whether it was open.
-    pub(super) fn close(&self) -> bool {
+    pub(in crate::producer) fn close(&self) -> bool {
         let was_open = !self.closed.swap(true, Ordering::AcqRel);
         self.may_refuse.store(true, Ordering::Release);
         was_open
@@ -203,7 +203,7 @@ impl Task for Shared {
 
 /// Gives up batches that have waited for `delivery.timeout.ms`, also while every thread that writes is kept by the disk.
 #[derive(Debug)]
-pub(super) struct Expiry {
+pub(in crate::producer) struct Expiry {
     shared: Weak<Shared>,
     /// Whether it will look again. Set by who opens a batch, taken back when there is none.
     is_awaited: AtomicBool,
@@ -239,11 +239,11 @@ impl Task for Expiry {
 
 /// Queues in which there will be something to do.
 #[derive(Debug, Default)]
-pub(super) struct Dues(Mutex<Agenda<Arc<PartitionQueue>>>);
+pub(in crate::producer) struct Dues(Mutex<Agenda<Arc<PartitionQueue>>>);
 
 impl Dues {
     /// Has the timer look at `queue` of the producer `shared` at `at`.
-    pub(super) fn add(&self, at: Instant, queue: &Arc<PartitionQueue>, shared: &Shared) {
+    pub(in crate::producer) fn add(&self, at: Instant, queue: &Arc<PartitionQueue>, shared: &Shared) {
         let is_next = self.0.lock().add(at, Arc::clone(queue));
         if is_next {
             shared.engine.lingering.wake_at(shared, at);

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::shared::Shared;
+use super::producer_core::Shared;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Mutex;
 

@@ -1,9 +1,9 @@
 //! What a refusal of the group says about the membership, and which error the application gets for it.
 
 use super::{Membership, Place};
-use crate::consumer::local::setup::Setup;
+use crate::consumer::group_errors::{Why, commit_failed};
+use crate::consumer::local::context::Setup;
 use crate::consumer::local::subscription::Subscription;
-use crate::consumer::refusals::{Why, commit_failed};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Refusal;
 

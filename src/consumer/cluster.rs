@@ -4,8 +4,8 @@
 //! other side never chooses where to read.
 
 mod commits;
-mod failures;
 mod lookups;
+mod pending_errors;
 mod positions;
 mod reader;
 
@@ -18,17 +18,17 @@ use std::task::{Context, Poll};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::failures::Failures;
+use self::pending_errors::Failures;
 use super::auto_commit::AutoCommit;
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, Side};
 use super::interceptors::Interceptors;
 use super::metrics::Counters;
 use super::mode::{Mode, exclusive_modes};
+use super::notify::Tells;
+use super::pending_commits::SentCommits;
 use super::rebalance::{Event, RebalanceListener};
 use super::records::{ConsumerRecords, Origin};
-use super::sent_commits::SentCommits;
-use super::telling::Tells;
 use crate::client::TopicPattern;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use super::alone::Pause;
+use super::direct_append::Pause;
 use super::{BatchLimits, Filling, PartitionQueue};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Appended;
-use crate::producer::batch::{Outcome, SentBatch};
-use crate::producer::memory::{Granted, Share};
-use crate::producer::shared::Shared;
-use crate::producer::split::split;
+use crate::producer::local::batch::{Outcome, SentBatch};
+use crate::producer::local::memory::{Granted, Share};
+use crate::producer::local::producer_core::Shared;
+use crate::producer::local::split::split;
 use crate::record::{BatchBuilder, Malformed};
 use crate::sync::{Arc, MutexGuard, Ordering};
 use crate::types::Compression;

@@ -3,22 +3,22 @@
 use std::num::NonZeroU64;
 
 use super::callbacks::is_in_callback;
-use super::local::LocalProducer;
-use super::shared::Shared;
-use super::transactions::{Step, has_failed, not_transactional};
+use super::producer::LocalProducer;
+use super::producer_core::Shared;
 use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{MemberIdentity, Refusal, TransactionalCommit};
+use crate::producer::transactions::{Step, has_failed, not_transactional};
 use crate::record::ProducerEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
 
 /// The transaction in which a send began; `None` for a producer that has no transactions.
-pub(super) type SentIn = Option<NonZeroU64>;
+pub(in crate::producer) type SentIn = Option<NonZeroU64>;
 
 /// What a producer with a `transactional.id` knows of its transactions.
 #[derive(Debug)]
-pub(super) struct Transactional {
+pub(in crate::producer) struct Transactional {
     id: String,
     /// Held for a step of the application. Nobody waits for it.
     stepping: Mutex<()>,
@@ -45,7 +45,7 @@ enum Phase {
 }
 
 impl LocalProducer {
-    pub(super) fn transact(&self, step: Step<'_>) -> Result<()> {
+    pub(in crate::producer) fn transact(&self, step: Step<'_>) -> Result<()> {
         let shared = self.shared();
         shared.check_open()?;
         let transactional = shared.transactional.as_ref().ok_or_else(not_transactional)?;
@@ -64,7 +64,7 @@ impl LocalProducer {
 }
 
 impl Transactional {
-    pub(super) fn new(id: &str) -> Self {
+    pub(in crate::producer) fn new(id: &str) -> Self {
         Transactional {
             id: id.to_owned(),
             stepping: Mutex::default(),
@@ -76,7 +76,7 @@ impl Transactional {
     }
 
     /// As whom it writes now.
-    pub(super) fn producer(&self) -> ProducerEpoch {
+    pub(in crate::producer) fn producer(&self) -> ProducerEpoch {
         self.phase.read().1
     }
 
@@ -91,7 +91,7 @@ impl Transactional {
 
     /// Whether that transaction takes no more records.
     #[cold]
-    pub(super) fn is_over(&self, sent_in: SentIn) -> bool {
+    pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
         sent_in != NonZeroU64::new(self.number.load(Ordering::SeqCst))
     }
 
@@ -106,7 +106,7 @@ impl Transactional {
     }
 
     /// Has `append` write to `partition` as a part of the transaction.
-    pub(super) fn append<T>(
+    pub(in crate::producer) fn append<T>(
         &self,
         shared: &Shared,
         producer: ProducerEpoch,
@@ -297,11 +297,11 @@ fn out_of_order(phase: Phase) -> Error {
 mod tests {
     use std::time::Duration;
 
-    use super::super::producer::Side;
     use super::*;
     use crate::broker::Broker;
     use crate::client::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
+    use crate::producer::producer::Side;
 
     #[test]
     fn a_commit_that_a_close_overtakes_commits_nothing() {

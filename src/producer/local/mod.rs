@@ -1,0 +1,36 @@
+//! The producer for a broker in this process.
+//!
+//! It has no sender thread of its own. Each record is encoded once, into the open batch of its partition, and the sending thread
+//! normally appends that batch to the log. Batches exist only in memory, so a crash loses the records that were not yet appended.
+//! None of those has been acknowledged, except with `acks=0`.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `producer`, `producer_core` | the producer, and the state that it shares with its queues and futures |
+//! | `sending` | validates a record, chooses its partition and adds it to a batch |
+//! | `topic_queues`, `lazy_queues`, `missing_topics` | find or create the queue of a partition |
+//! | `accumulator` | queues the batches of one partition, and appends them when they are full, have lingered or are waited for |
+//! | `batch`, `callbacks` | the result of a batch, and the callbacks that report it in send order |
+//! | `memory`, `store_limit` | enforce `buffer.memory` and `store.max.bytes` |
+//! | `compression_ratio`, `split` | estimate the compressed size of batches, and split those that turn out too large |
+//! | `sync_sender`, `cached_clock` | shortcuts on the hot path |
+//! | `transaction_manager` | the state of the current transaction |
+
+pub(super) mod accumulator;
+pub(super) mod batch;
+pub(super) mod cached_clock;
+pub(super) mod callbacks;
+mod compression_ratio;
+mod lazy_queues;
+pub(super) mod memory;
+#[cfg(test)]
+mod memory_tests;
+mod missing_topics;
+pub(super) mod producer;
+pub(super) mod producer_core;
+pub(super) mod sending;
+mod split;
+mod store_limit;
+pub(super) mod sync_sender;
+pub(super) mod topic_queues;
+pub(super) mod transaction_manager;
