@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use self::pending_errors::Failures;
 use super::auto_commit::AutoCommit;
 use super::commit_ack::CommitAck;
-use super::consumer::{Consumer, Side};
+use super::consumer::{Consumer, ConsumerBackend};
 use super::interceptors::Interceptors;
 use super::metrics::Counters;
 use super::mode::{Mode, exclusive_modes};
@@ -140,7 +140,7 @@ impl fmt::Debug for RemoteConsumer {
 impl Consumer {
     /// A consumer that reads by way of `reader`, which wakes `waiter` when something has come. `config` was checked.
     pub(crate) fn remote(config: ConsumerConfig, reader: Arc<dyn Reader>, waiter: Arc<Waiter>) -> Self {
-        Consumer { side: Side::Cluster(Box::new(RemoteConsumer::new(config, reader, waiter))) }
+        Consumer { backend: ConsumerBackend::Cluster(Box::new(RemoteConsumer::new(config, reader, waiter))) }
     }
 }
 
@@ -597,9 +597,9 @@ impl Tells for RemoteConsumer {
         let nothing = ConsumerConfig::new().enable_auto_commit(false);
         let mut vacant = RemoteConsumer::new(nothing, Arc::clone(&self.reader), Arc::default());
         vacant.closed = true;
-        let mut consumer = Consumer { side: Side::Cluster(Box::new(std::mem::replace(self, vacant))) };
+        let mut consumer = Consumer { backend: ConsumerBackend::Cluster(Box::new(std::mem::replace(self, vacant))) };
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
-        if let Side::Cluster(mut own) = consumer.side {
+        if let ConsumerBackend::Cluster(mut own) = consumer.backend {
             std::mem::swap(self, &mut own);
         }
         outcome

@@ -1,7 +1,7 @@
 //! Committing, as the application asks for it.
 
 use super::commit_ack::CommitAck;
-use super::consumer::{Consumer, on_side};
+use super::consumer::{Consumer, dispatch};
 use crate::client::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -32,7 +32,7 @@ impl Consumer {
     /// - [`Wakeup`](ErrorKind::Wakeup) interrupts the wait, but not the commit. The commit continues as with
     ///   [`commit_async`](Consumer::commit_async), and [`close`](Consumer::close) waits for it.
     pub fn commit_sync(&mut self) -> Result<()> {
-        on_side!(&mut self.side, commit_sync())
+        dispatch!(&mut self.backend, commit_sync())
     }
 
     /// Commits exactly these offsets. Each is the offset of the next record to read. They are durable when the call returns.
@@ -50,7 +50,7 @@ impl Consumer {
     /// offsets is committed in these cases. If a whole topic is missing or was recreated, the call commits the other topics and
     /// then reports that one, as in Kafka.
     pub fn commit_sync_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
-        on_side!(&mut self.side, commit_sync_offsets(offsets))
+        dispatch!(&mut self.backend, commit_sync_offsets(offsets))
     }
 
     /// Commits the positions of all assigned partitions without waiting for the disk.
@@ -60,12 +60,12 @@ impl Consumer {
     /// The commit is never retried, because a retry could undo a newer commit. [`AsyncCommitter`](crate::AsyncCommitter) retries
     /// when that is safe.
     pub fn commit_async(&mut self) -> CommitAck {
-        on_side!(&mut self.side, commit_async())
+        dispatch!(&mut self.backend, commit_async())
     }
 
     /// Commits exactly these offsets without waiting for the disk, like [`commit_async`](Consumer::commit_async).
     pub fn commit_async_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> CommitAck {
-        on_side!(&mut self.side, commit_async_offsets(offsets))
+        dispatch!(&mut self.backend, commit_async_offsets(offsets))
     }
 
     /// Returns the group's committed offsets, in the order of `partitions`.
@@ -77,6 +77,6 @@ impl Consumer {
     /// [`InvalidGroupId`](ErrorKind::InvalidGroupId), [`Wakeup`](ErrorKind::Wakeup), or the error from reading the group's
     /// records.
     pub fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
-        on_side!(&self.side, committed(partitions))
+        dispatch!(&self.backend, committed(partitions))
     }
 }

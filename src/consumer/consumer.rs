@@ -18,8 +18,9 @@ use crate::error::ErrorKind;
 use crate::error::{Error, Result};
 use crate::serialization::Schemas;
 use crate::sync::Arc;
-use crate::topic::{Waker, check_topic_name};
+use crate::topic::check_topic_name;
 use crate::types::{Offset, TopicPartition};
+use crate::wait::Waker;
 
 /// Reads records, and commits its progress for its group. [`Broker::consumer`] creates a consumer.
 ///
@@ -34,12 +35,12 @@ use crate::types::{Offset, TopicPartition};
 /// One thread uses a consumer at a time. Dropping the consumer leaves the group. Call [`close`](Consumer::close) instead to see
 /// errors.
 pub struct Consumer {
-    pub(super) side: Side,
+    pub(super) backend: ConsumerBackend,
 }
 
 /// What a consumer reads from.
 #[cfg_attr(feature = "kafka", expect(clippy::large_enum_variant, reason = "what most use is a step nearer"))]
-pub(super) enum Side {
+pub(super) enum ConsumerBackend {
     /// A broker in this process.
     Local(LocalConsumer),
     /// A Kafka cluster.
@@ -48,20 +49,20 @@ pub(super) enum Side {
 }
 
 /// Calls the method of the side that there is.
-macro_rules! on_side {
-    ($side:expr, $method:ident($($argument:expr),*)) => {
-        match $side {
-            $crate::consumer::consumer::Side::Local(consumer) => consumer.$method($($argument),*),
+macro_rules! dispatch {
+    ($backend:expr, $method:ident($($argument:expr),*)) => {
+        match $backend {
+            $crate::consumer::consumer::ConsumerBackend::Local(consumer) => consumer.$method($($argument),*),
             #[cfg(feature = "kafka")]
-            $crate::consumer::consumer::Side::Cluster(consumer) => consumer.$method($($argument),*),
+            $crate::consumer::consumer::ConsumerBackend::Cluster(consumer) => consumer.$method($($argument),*),
         }
     };
 }
-pub(super) use on_side;
+pub(super) use dispatch;
 
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        on_side!(&self.side, fmt(f))
+        dispatch!(&self.backend, fmt(f))
     }
 }
 
@@ -75,7 +76,7 @@ impl Broker {
     pub fn consumer(&self, config: ConsumerConfig) -> Result<Consumer> {
         config.check()?;
         self.engine().check_open()?;
-        Ok(Consumer { side: Side::Local(LocalConsumer::new(Arc::clone(self.engine()), config)) })
+        Ok(Consumer { backend: ConsumerBackend::Local(LocalConsumer::new(Arc::clone(self.engine()), config)) })
     }
 }
 
@@ -109,7 +110,7 @@ impl Consumer {
         topics: &[S],
         listener: impl RebalanceListener + 'static,
     ) -> Result<()> {
-        on_side!(&self.side, group())?;
+        dispatch!(&self.backend, group())?;
         if topics.is_empty() {
             return self.unsubscribe();
         }
@@ -121,7 +122,7 @@ impl Consumer {
         names.dedup();
         // With others among them, which can be read, the first poll tells: programs count on that.
         names.iter().map(|name| check_topic_name(name)).reduce(Result::or).unwrap_or(Ok(()))?;
-        on_side!(&mut self.side, subscribe(names, Box::new(listener)))
+        dispatch!(&mut self.backend, subscribe(names, Box::new(listener)))
     }
 
     /// Subscribes like [`subscribe_with`](Consumer::subscribe_with) to all topics whose whole name matches a regular expression.
@@ -137,7 +138,7 @@ impl Consumer {
     /// invalid pattern.
     pub fn subscribe_pattern(&mut self, pattern: &str, listener: impl RebalanceListener + 'static) -> Result<()> {
         let pattern = understand(pattern)?;
-        on_side!(&mut self.side, subscribe_pattern(pattern, Box::new(listener)))
+        dispatch!(&mut self.backend, subscribe_pattern(pattern, Box::new(listener)))
     }
 
     /// Subscribes like [`subscribe_pattern`](Consumer::subscribe_pattern), but the group matches the topic names instead of each
@@ -153,7 +154,7 @@ impl Consumer {
     /// The errors of [`subscribe_pattern`](Consumer::subscribe_pattern), and [`IllegalState`](ErrorKind::IllegalState) with the
     /// classic protocol.
     pub fn subscribe_group_pattern(&mut self, pattern: &str, listener: impl RebalanceListener + 'static) -> Result<()> {
-        on_side!(&mut self.side, subscribe_group_pattern(pattern, Box::new(listener)))
+        dispatch!(&mut self.backend, subscribe_group_pattern(pattern, Box::new(listener)))
     }
 
     /// Assigns exactly these partitions to the consumer, replacing the previous assignment. The consumer does not join a group.
@@ -170,12 +171,12 @@ impl Consumer {
     /// - [`IllegalState`](ErrorKind::IllegalState) while the consumer is subscribed to topics.
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
     pub fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        on_side!(&mut self.side, assign(partitions))
+        dispatch!(&mut self.backend, assign(partitions))
     }
 
     /// Returns the currently assigned partitions, sorted. After `subscribe`, the list is empty until the first poll.
     pub fn assignment(&self) -> Vec<TopicPartition> {
-        on_side!(&self.side, assignment())
+        dispatch!(&self.backend, assignment())
     }
 
     /// Waits up to `timeout` for records, and returns at most `max.poll.records` of them.
@@ -206,7 +207,7 @@ impl Consumer {
     ///
     /// The records before an error are returned first.
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
-        on_side!(&mut self.side, poll(timeout))
+        dispatch!(&mut self.backend, poll(timeout))
     }
 
     /// Returns the offset at which the next `poll` reads. The next record has this offset or a higher one.
@@ -222,7 +223,7 @@ impl Consumer {
     /// - [`InconsistentTopicId`](ErrorKind::InconsistentTopicId) if the topic was deleted and recreated since the last poll.
     /// - [`Wakeup`](ErrorKind::Wakeup), or the error from reading the partition or the group's records.
     pub fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
-        on_side!(&mut self.side, position(partition))
+        dispatch!(&mut self.backend, position(partition))
     }
 
     /// Returns the number of records between the position and the readable end of the partition.
@@ -235,7 +236,7 @@ impl Consumer {
     ///
     /// [`IllegalState`](ErrorKind::IllegalState) if the partition is not assigned.
     pub fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
-        on_side!(&self.side, current_lag(partition))
+        dispatch!(&self.backend, current_lag(partition))
     }
 
     /// Sets the offset at which the next poll reads `partition`. Seeking commits nothing.
@@ -279,7 +280,7 @@ impl Consumer {
         if to.offset() < 0 {
             return Err(Error::illegal_argument(format!("cannot seek to offset {}: it is negative", to.offset())));
         }
-        on_side!(&mut self.side, seek(partition, to))
+        dispatch!(&mut self.backend, seek(partition, to))
     }
 
     /// Seeks to the log start of these partitions, or of all assigned partitions if the list is empty.
@@ -294,7 +295,7 @@ impl Consumer {
     ///
     /// No position changes after an error.
     pub fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        on_side!(&mut self.side, seek_to_beginning(partitions))
+        dispatch!(&mut self.backend, seek_to_beginning(partitions))
     }
 
     /// Seeks to the end of these partitions, or of all assigned partitions if the list is empty.
@@ -306,7 +307,7 @@ impl Consumer {
     ///
     /// The same as [`seek_to_beginning`](Consumer::seek_to_beginning).
     pub fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        on_side!(&mut self.side, seek_to_end(partitions))
+        dispatch!(&mut self.backend, seek_to_end(partitions))
     }
 
     /// Stops polls from returning records of these partitions until they are [resumed](Consumer::resume).
@@ -325,7 +326,7 @@ impl Consumer {
     ///
     /// Nothing changes after an error.
     pub fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        on_side!(&mut self.side, pause(partitions))
+        dispatch!(&mut self.backend, pause(partitions))
     }
 
     /// Resumes paused partitions. Polls continue at their positions.
@@ -334,12 +335,12 @@ impl Consumer {
     ///
     /// The same as [`pause`](Consumer::pause).
     pub fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        on_side!(&mut self.side, resume(partitions))
+        dispatch!(&mut self.backend, resume(partitions))
     }
 
     /// Returns the paused partitions, sorted.
     pub fn paused(&self) -> Vec<TopicPartition> {
-        on_side!(&self.side, paused())
+        dispatch!(&self.backend, paused())
     }
 
     /// Triggers a rebalance at the next poll. `reason` is logged.
@@ -352,7 +353,7 @@ impl Consumer {
     ///
     /// [`IllegalState`](crate::ErrorKind::IllegalState) without a subscription.
     pub fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
-        on_side!(&mut self.side, enforce_rebalance(reason))
+        dispatch!(&mut self.backend, enforce_rebalance(reason))
     }
 
     /// Returns the consumer's current identity in its group.
@@ -361,7 +362,7 @@ impl Consumer {
     ///
     /// [`InvalidGroupId`](crate::ErrorKind::InvalidGroupId) without a `group.id`.
     pub fn group_metadata(&self) -> Result<ConsumerGroupMetadata> {
-        on_side!(&self.side, group_metadata())
+        dispatch!(&self.backend, group_metadata())
     }
 
     /// Returns a waker that interrupts the consumer from another thread, for example to stop a poll loop on Ctrl-C.
@@ -393,7 +394,7 @@ impl Consumer {
     /// # }
     /// ```
     pub fn waker(&self) -> Waker {
-        on_side!(&self.side, waker())
+        dispatch!(&self.backend, waker())
     }
 
     /// Leaves the group, and clears the subscription and the assignment.
@@ -409,7 +410,7 @@ impl Consumer {
     ///
     /// [`CallbackFailed`](crate::ErrorKind::CallbackFailed) if the listener failed. The consumer still leaves the group.
     pub fn unsubscribe(&mut self) -> Result<()> {
-        on_side!(&mut self.side, unsubscribe())
+        dispatch!(&mut self.backend, unsubscribe())
     }
 
     /// Closes the consumer and leaves the group. It commits first if automatic commits are on.
@@ -430,42 +431,42 @@ impl Consumer {
     ///
     /// The same as [`close`](Consumer::close).
     pub fn close_with(mut self, options: CloseOptions) -> Result<()> {
-        on_side!(&mut self.side, close_now(options))
+        dispatch!(&mut self.backend, close_now(options))
     }
 
     #[cfg(test)]
     pub(super) fn local(&self) -> &LocalConsumer {
-        match &self.side {
-            Side::Local(consumer) => consumer,
+        match &self.backend {
+            ConsumerBackend::Local(consumer) => consumer,
             #[cfg(feature = "kafka")]
-            Side::Cluster(_) => unreachable!("made by a broker"),
+            ConsumerBackend::Cluster(_) => unreachable!("made by a broker"),
         }
     }
 
     /// Where the schemas of records are kept.
     pub(crate) fn schemas(&self) -> Arc<dyn Schemas> {
-        on_side!(&self.side, schemas())
+        dispatch!(&self.backend, schemas())
     }
 
     /// Keeps an error for the next poll, unless the partition that it concerns is sought first. The first one counts: others
     /// come again.
     pub(crate) fn hold_back(&mut self, error: Error) {
-        on_side!(&mut self.side, hold_back(error));
+        dispatch!(&mut self.backend, hold_back(error));
     }
 
     /// The generation of the group that the assignment belongs to, or its epoch, and the number of commits sent.
     pub(super) fn moment(&self) -> (Option<i32>, u64) {
-        on_side!(&self.side, moment())
+        dispatch!(&self.backend, moment())
     }
 
     /// Commits what polls have returned, for a listener.
     pub(super) fn commit_kept(&mut self) -> Result<()> {
-        on_side!(&mut self.side, commit_kept())
+        dispatch!(&mut self.backend, commit_kept())
     }
 
     /// Why a commit is refused after the partitions were lost.
     pub(super) fn lost(&self) -> Error {
-        on_side!(&self.side, lost())
+        dispatch!(&self.backend, lost())
     }
 }
 

@@ -1,6 +1,6 @@
 //! What can be asked about topics and partitions, whether they are assigned or not.
 
-use super::consumer::{Consumer, on_side};
+use super::consumer::{Consumer, dispatch};
 use crate::client::OffsetAndMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -93,7 +93,7 @@ impl Consumer {
             let reason = format!("cannot look for timestamp {time}: it is negative");
             return Err(Error::illegal_argument(reason).in_partition(partition));
         }
-        on_side!(&self.side, offsets_for_times(times))
+        dispatch!(&self.backend, offsets_for_times(times))
     }
 
     /// Returns the first readable offset of each partition, in the given order. Positions do not change.
@@ -103,7 +103,7 @@ impl Consumer {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), [`Wakeup`](ErrorKind::Wakeup),
     /// [`Closed`](ErrorKind::Closed), or the error from reading a partition.
     pub fn beginning_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        on_side!(&self.side, beginning_offsets(partitions))
+        dispatch!(&self.backend, beginning_offsets(partitions))
     }
 
     /// Returns the readable end (exclusive) of each partition, in the given order. Positions do not change.
@@ -115,7 +115,7 @@ impl Consumer {
     ///
     /// The same as [`beginning_offsets`](Consumer::beginning_offsets).
     pub fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        on_side!(&self.side, end_offsets(partitions))
+        dispatch!(&self.backend, end_offsets(partitions))
     }
 
     /// Returns the partitions of a topic, sorted by number. The list is empty if the topic does not exist.
@@ -124,7 +124,7 @@ impl Consumer {
     ///
     /// [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed), or the error from opening an existing topic.
     pub fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        on_side!(&self.side, partitions_for(topic))
+        dispatch!(&self.backend, partitions_for(topic))
     }
 
     /// Describes all topics, including internal ones, sorted by name.
@@ -134,6 +134,6 @@ impl Consumer {
     ///
     /// [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed).
     pub fn list_topics(&self) -> Result<Vec<TopicDescription>> {
-        on_side!(&self.side, list_topics())
+        dispatch!(&self.backend, list_topics())
     }
 }

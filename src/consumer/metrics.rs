@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::consumer::{Consumer, on_side};
+use super::consumer::{Consumer, dispatch};
 use super::group_metrics::{GroupCounters, GroupMetrics};
 use crate::types::TopicPartition;
 
@@ -132,7 +132,7 @@ pub struct PartitionMetrics {
 impl Consumer {
     /// Returns the consumer's metrics, including its current lag.
     pub fn metrics(&self) -> ConsumerMetrics {
-        on_side!(&self.side, metrics())
+        dispatch!(&self.backend, metrics())
     }
 }
 

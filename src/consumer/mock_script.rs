@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::consumer::{Consumer, Side};
+use super::consumer::{Consumer, ConsumerBackend};
 use crate::error::Result;
 use crate::sync::Arc;
 
@@ -22,19 +22,19 @@ pub(crate) trait Script: Send + Sync {
 impl Consumer {
     /// Has the polls follow `script`, which lives as long as the consumer.
     pub(crate) fn follow(&mut self, script: Arc<dyn Script>) {
-        match &mut self.side {
-            Side::Local(consumer) => consumer.follow(script),
+        match &mut self.backend {
+            ConsumerBackend::Local(consumer) => consumer.follow(script),
             #[cfg(feature = "kafka")]
-            Side::Cluster(_) => {}
+            ConsumerBackend::Cluster(_) => {}
         }
     }
 
     /// Ends the heartbeats, until it joins its group anew.
     pub(crate) fn stop_heartbeats(&self) {
-        match &self.side {
-            Side::Local(consumer) => consumer.stop_heartbeats(),
+        match &self.backend {
+            ConsumerBackend::Local(consumer) => consumer.stop_heartbeats(),
             #[cfg(feature = "kafka")]
-            Side::Cluster(_) => {}
+            ConsumerBackend::Cluster(_) => {}
         }
     }
 }

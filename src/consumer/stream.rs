@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::consumer::{Consumer, Side};
+use super::consumer::{Consumer, ConsumerBackend};
 use super::records::ConsumerRecords;
 use crate::error::Result;
 
@@ -51,10 +51,10 @@ impl Consumer {
     ///
     /// The same as [`poll`](Consumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
-        match &mut self.side {
-            Side::Local(consumer) => consumer.poll_async(timeout).await,
+        match &mut self.backend {
+            ConsumerBackend::Local(consumer) => consumer.poll_async(timeout).await,
             #[cfg(feature = "kafka")]
-            Side::Cluster(consumer) => consumer.poll_async(timeout).await,
+            ConsumerBackend::Cluster(consumer) => consumer.poll_async(timeout).await,
         }
     }
 
@@ -65,10 +65,10 @@ impl Consumer {
     ///
     /// The same as [`close`](Consumer::close).
     pub async fn close_async(mut self) -> Result<()> {
-        match &mut self.side {
-            Side::Local(consumer) => consumer.close_async().await,
+        match &mut self.backend {
+            ConsumerBackend::Local(consumer) => consumer.close_async().await,
             #[cfg(feature = "kafka")]
-            Side::Cluster(consumer) => consumer.close_async().await,
+            ConsumerBackend::Cluster(consumer) => consumer.close_async().await,
         }
     }
 }
@@ -101,10 +101,10 @@ mod polls {
         type Item = Result<ConsumerRecords>;
 
         fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-            match &mut self.get_mut().side {
-                Side::Local(consumer) => consumer.poll_next(context),
+            match &mut self.get_mut().backend {
+                ConsumerBackend::Local(consumer) => consumer.poll_next(context),
                 #[cfg(feature = "kafka")]
-                Side::Cluster(consumer) => consumer.poll_next(context),
+                ConsumerBackend::Cluster(consumer) => consumer.poll_next(context),
             }
         }
     }

@@ -1,6 +1,6 @@
-//! The producer of a cluster: what does not depend on how the cluster is talked to.
+//! The producer for a Kafka cluster, independent of the client library that talks to it.
 //!
-//! Partitions are chosen here, by the rules and the partitioners that there are for a broker in this process.
+//! Partitions are chosen here, with the same partitioners as for a local broker.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use super::ack::{Ack, Delivery};
 use super::interceptors::Interceptors;
 use super::local::callbacks::is_in_callback;
 use super::partitioner::{StickyPartitioner, choose};
-use super::producer::{Producer, Side, TrySendError};
+use super::producer::{Producer, ProducerBackend, TrySendError};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::{Counters, ProducerStats};
@@ -28,53 +28,55 @@ use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Outcome};
 
-/// Number of partitions of a topic; `None` if there is none.
+/// The result of a metadata request: the topic's partition count, or `None` if the topic does not exist.
 pub(crate) type PartitionCount = Result<Option<i32>>;
 
-/// Talks to the cluster.
+/// The operations that a producer needs from a Kafka client library.
 pub(crate) trait Writer: fmt::Debug + Send + Sync {
-    /// Asks for a topic. The answer comes later.
+    /// Requests a topic's partition count. The result arrives asynchronously.
     fn ask_for(&self, topic: &str) -> Arc<Outcome<PartitionCount>>;
 
-    /// Takes a record, and settles `delivery` later. False where there is no memory for it.
+    /// Queues a record, and completes `delivery` when its delivery report arrives. Returns `false` if the client's
+    /// buffer is full.
     ///
     /// # Errors
     ///
-    /// Why it will never be taken.
+    /// The record was rejected permanently.
     fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<Delivery>) -> Result<bool>;
 
-    /// Settled when there may be memory again.
+    /// Returns a signal that completes when buffer space may be available again.
     fn room(&self) -> Arc<Outcome<()>>;
 
-    /// Waits until all that was taken is settled. False if that is not so at `deadline`.
+    /// Blocks until every queued record has a delivery report. Returns `false` if `deadline` passes first.
     fn flush(&self, deadline: Option<Instant>) -> bool;
 
-    /// Has the cluster take a step of a transaction, within `timeout`.
+    /// Performs a transaction operation on the cluster, waiting for at most `timeout`.
     fn transact(&self, step: Step<'_>, timeout: Duration) -> Result<()>;
 
-    /// Gives up what is not settled.
+    /// Fails all records that have no delivery report yet.
     fn purge(&self);
 
-    /// Wakes tasks.
+    /// Returns the timer that wakes async tasks at their deadlines.
     fn deadlines(&self) -> &Deadlines;
 
     fn schemas(&self) -> Arc<dyn Schemas>;
 
-    /// Fails once the cluster's object is closed.
+    /// Fails if the `Cluster` handle has been closed.
     fn check_open(&self) -> Result<()>;
 }
 
-/// Sends to a cluster.
+/// A producer that sends to a Kafka cluster.
 #[derive(Debug)]
 pub(super) struct RemoteProducer {
     config: ProducerConfig,
     interceptors: Interceptors,
     topics: Arc<KnownTopics>,
     closed: AtomicBool,
-    /// The first record of the transaction that was refused here, of which the cluster's client knows nothing.
+    /// The error of the transaction's first record that was rejected before it reached the client library. The library
+    /// does not know of it, so the commit must be failed here.
     refused: Mutex<Option<Error>>,
     made: Instant,
-    /// Only the times of transactions are counted in it.
+    /// Only the transaction timings are recorded in these counters.
     counters: Counters,
     sent: Arc<Counts>,
     writer: Box<dyn Writer>,
@@ -86,7 +88,7 @@ struct Counts {
     errors: AtomicU64,
 }
 
-/// What the cluster has said of a topic.
+/// Cached metadata of a topic.
 #[derive(Debug)]
 struct KnownTopic {
     partitions: i32,
@@ -110,17 +112,17 @@ impl KnownTopics {
     }
 }
 
-/// Time after which a topic is asked for again: it may have more partitions.
+/// Age at which a topic's cached metadata is refreshed, because the topic may have gained partitions.
 const AGE_MAX: Duration = Duration::from_secs(300);
 
-/// Time between two questions for a topic that is not there, or for memory.
+/// Interval between retries while a topic is missing or the buffer is full.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Producer {
-    /// A producer that sends by way of `writer`. `config` was checked.
+    /// Creates a producer that sends through `writer`. `config` must already be validated.
     pub(crate) fn remote(config: ProducerConfig, writer: Box<dyn Writer>) -> Self {
         Producer {
-            side: Side::Cluster(Box::new(RemoteProducer {
+            backend: ProducerBackend::Cluster(Box::new(RemoteProducer {
                 interceptors: Interceptors::new(&config),
                 topics: Arc::new(KnownTopics { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
                 config,
@@ -154,9 +156,9 @@ impl RemoteProducer {
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
         self.check_open()?;
         let mut sent = SentAll::new();
-        records
-            .into_iter()
-            .for_each(|record| sent.push(self.send(record).unwrap_or_else(|error| self.refuse(error)), &[]));
+        for record in records {
+            sent.push(self.send(record).unwrap_or_else(|error| self.refuse(error)), &[]);
+        }
         Ok(sent)
     }
 
@@ -169,7 +171,9 @@ impl RemoteProducer {
         self.check_open()?;
         self.config.get_transactional_id().ok_or_else(not_transactional)?;
         if is_in_callback() {
-            return Err(Error::illegal_state("a callback cannot lead a transaction: it would wait for itself"));
+            return Err(Error::illegal_state(
+                "cannot call transaction methods inside a producer callback, because that would deadlock",
+            ));
         }
         if let (Step::Commit, Some(error)) = (step, self.refused.lock().clone()) {
             return Err(has_failed(error));
@@ -186,7 +190,7 @@ impl RemoteProducer {
 
     pub(super) fn schedule(&self, _: ProducerRecord<'_>, _: Timestamp) -> Result<ScheduleAck> {
         Err(Error::illegal_state(
-            "a Kafka cluster has no scheduled records: schedule them in a local store, and mirror it",
+            "a Kafka cluster does not support scheduled records: schedule them on a local broker, and mirror it",
         ))
     }
 
@@ -194,7 +198,7 @@ impl RemoteProducer {
         self.writer.schemas()
     }
 
-    /// What only a log of this process knows is 0.
+    /// Returns the statistics. Values that only a local producer can measure are 0.
     pub(super) fn stats(&self) -> ProducerStats {
         let elapsed = SystemClock.instant().saturating_duration_since(self.made).as_secs_f64().max(1e-9);
         let records = self.sent.records.load(Ordering::Relaxed);
@@ -203,13 +207,13 @@ impl RemoteProducer {
             record_send_rate: records as f64 / elapsed,
             record_error_total: self.sent.errors.load(Ordering::Relaxed),
             buffer_total_bytes: self.config.get_buffer_memory(),
-            ..self.counters.read(self.made, (0, 0))
+            ..self.counters.read(self.made, 0, 0)
         }
     }
 
     pub(super) fn flush(&self) -> Result<()> {
         if is_in_callback() {
-            return Err(Error::illegal_state("a callback cannot flush: it would wait for itself"));
+            return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
         self.writer.flush(None);
         Ok(())
@@ -232,7 +236,8 @@ impl RemoteProducer {
             return Ok(());
         }
         self.writer.purge();
-        let what = "the producer was closed with records that the cluster had not confirmed, which failed".to_owned();
+        let what = "the producer was closed before the cluster acknowledged all records; the remaining records failed"
+            .to_owned();
         Err(Error::new(ErrorKind::Timeout { what }))
     }
 
@@ -241,7 +246,7 @@ impl RemoteProducer {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
-    /// When `max.block.ms` is over; `None` for never.
+    /// Returns the time at which `max.block.ms` expires for a call that starts now, or `None` if it never does.
     fn deadline(&self) -> Option<Instant> {
         SystemClock.instant().checked_add(self.config.get_max_block())
     }
@@ -263,11 +268,11 @@ impl RemoteProducer {
         sent
     }
 
-    /// What `send` returns, and what comes with the acknowledgement.
+    /// Decides whether an error is returned directly from `send`, or becomes a failed acknowledgement.
     fn acknowledge(&self, sent: Result<Ack>, waits: bool) -> Result<Ack> {
         let fits_later = |error: &Error| matches!(error.kind(), ErrorKind::BufferExhausted { requested, limit } if requested <= limit);
         match sent {
-            Err(error) if !waits && fits_later(&error) => Err(error), // `try_send` gives the record back: nothing has failed
+            Err(error) if !waits && fits_later(&error) => Err(error), // `try_send` returns the record to the caller
             Err(error)
                 if !matches!(
                     error.kind(),
@@ -288,10 +293,10 @@ impl RemoteProducer {
 
     async fn place(&self, record: &ProducerRecord<'_>, waits: bool) -> Result<Ack> {
         if let Some(number) = record.partition.filter(|number| *number < 0) {
-            return Err(Error::illegal_argument(format!("a partition cannot be negative, as {number} is")));
+            return Err(Error::illegal_argument(format!("invalid partition {number}: it must not be negative")));
         }
         if let Some(timestamp) = record.timestamp.filter(|timestamp| *timestamp < 0) {
-            return Err(Error::illegal_argument(format!("a timestamp cannot be negative, as {timestamp} is")));
+            return Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")));
         }
         let deadline = if waits { self.deadline() } else { Some(SystemClock.instant()) };
         let topic = self.topic(record.topic, record.partition, deadline).await?;
@@ -305,11 +310,11 @@ impl RemoteProducer {
         while !self.writer.enqueue(record, choice.partition, &delivery)? {
             let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
-            // A callback runs on the thread that brings the room.
+            // A callback must not wait, because it runs on the thread that frees buffer space.
             if !waits || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {
                 return Err(Error::new(ErrorKind::BufferExhausted { requested: size, limit }));
             }
-            // The memory is free a moment after that is told.
+            // The signal comes just before the space is actually freed, so also retry on a timer.
             let again = Some(now + ASK_AGAIN);
             let _ = self.writer.room().wait_async(self.writer.deadlines(), again).await;
             self.check_open()?;
@@ -321,7 +326,7 @@ impl RemoteProducer {
         Ok(Ack::cluster(delivery))
     }
 
-    /// The topic, which has the partition, if one is named. Waits until that is so.
+    /// Returns a topic's metadata. Waits until `deadline` for the topic, and for `partition` if one is given, to exist.
     async fn topic(&self, name: &str, partition: Option<i32>, deadline: Option<Instant>) -> Result<Arc<KnownTopic>> {
         let now = SystemClock.instant();
         let is_enough = |topic: &Arc<KnownTopic>| partition.is_none_or(|number| number < topic.partitions);
@@ -336,7 +341,7 @@ impl RemoteProducer {
         loop {
             self.check_open()?;
             let answer = self.writer.ask_for(name);
-            // The first answer is waited for, whatever the time: nothing is known without it.
+            // Wait for the response even past the deadline, because nothing is known about the topic without it.
             let answer = answer.wait_async(self.writer.deadlines(), None).await;
             let missing = match answer.unwrap_or(Ok(None)) {
                 Ok(Some(partitions)) => {
@@ -352,7 +357,10 @@ impl RemoteProducer {
             };
             let now = SystemClock.instant();
             if deadline.is_some_and(|deadline| deadline <= now) {
-                let what = format!("the cluster did not have it within {:?}", self.config.get_max_block());
+                let what = format!(
+                    "the topic or partition was not found on the cluster within {:?}",
+                    self.config.get_max_block()
+                );
                 return Err(Error::new(ErrorKind::Timeout { what }).caused_by(missing));
             }
             let again = Some(deadline.map_or(now + ASK_AGAIN, |deadline| deadline.min(now + ASK_AGAIN)));
@@ -362,9 +370,9 @@ impl RemoteProducer {
 }
 
 impl RemoteProducer {
-    /// Has the cluster asked whether a topic has more partitions by now. Until it answers, the old number counts.
+    /// Refreshes a topic's partition count in the background. The cached count stays in use until the response arrives.
     fn ask_again(&self, name: &str, partitions: i32) {
-        self.topics.note(name, partitions); // so that nobody else asks
+        self.topics.note(name, partitions); // resets the age, so that other senders do not refresh too
         let (topics, name) = (Arc::clone(&self.topics), name.to_owned());
         self.writer.ask_for(&name).then(Box::new(move |answer| {
             if let Ok(Some(now)) = answer
@@ -379,10 +387,10 @@ impl RemoteProducer {
 impl Drop for RemoteProducer {
     fn drop(&mut self) {
         if let Err(error) = self.close_until(SystemClock.instant().checked_add(DROP_MAX)) {
-            tracing::warn!("a producer was dropped: {error}");
+            tracing::warn!("error while dropping a producer: {error}");
         }
     }
 }
 
-/// Time for which a producer that is dropped waits for the cluster.
+/// How long dropping a producer waits for the cluster to acknowledge its records.
 const DROP_MAX: Duration = Duration::from_millis(500);

@@ -1,28 +1,29 @@
-//! The chain of interceptors.
+//! The chain of producer interceptors.
 
 use crate::client::{OwnedRecord, ProducerInterceptor, ProducerRecord, RecordMetadata, call_interceptor};
 use crate::config::ProducerConfig;
 use crate::error::Result;
 use crate::sync::Arc;
 
-/// The interceptors of a producer, in their order. A panic in one ends neither the thread nor the chain.
+/// A producer's interceptors, in the order of registration. A panic in one is caught, and the chain continues.
 ///
-/// Rule: Kafka's ProducerInterceptors.
+/// Follows Kafka's `ProducerInterceptors`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Interceptors(Vec<Arc<dyn ProducerInterceptor>>);
 
 impl Interceptors {
-    /// Those that `config` has.
+    /// Creates the chain from the interceptors in `config`.
     pub(crate) fn new(config: &ProducerConfig) -> Self {
         Interceptors(config.get_interceptors().to_vec())
     }
 
-    /// Whether there are none: then records need not be copied for them.
+    /// Returns whether the chain is empty, in which case records need not be copied.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The record that they make of `record`. What one that panics was given goes on to the next.
+    /// Passes `record` through every interceptor and returns the result. If one panics, the next receives its input
+    /// unchanged.
     pub(crate) fn on_send(&self, record: &ProducerRecord<'_>) -> OwnedRecord {
         let first = OwnedRecord::from(record);
         self.0.iter().enumerate().fold(first, |record, (number, interceptor)| {
@@ -31,7 +32,7 @@ impl Interceptors {
         })
     }
 
-    /// Tells all of them what became of a record with these headers, before its application is told.
+    /// Reports a record's result and headers to every interceptor. Call it before the application sees the result.
     pub(crate) fn on_acknowledgement(&self, outcome: &Result<RecordMetadata>, headers: &[(String, Option<Vec<u8>>)]) {
         for (number, interceptor) in self.0.iter().enumerate() {
             call_interceptor(number, "on_acknowledgement", || interceptor.on_acknowledgement(outcome, headers));
@@ -47,7 +48,7 @@ mod tests {
 
     type Seen = Arc<Mutex<Vec<String>>>;
 
-    /// Appends its name to the topic, and notes what it sees.
+    /// An interceptor that appends its name to the topic, and logs the acknowledgements that it sees.
     #[derive(Debug)]
     struct Named(&'static str, Seen);
 
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_runs_in_its_order_past_those_that_panic() {
+    fn interceptors_run_in_order_and_panicking_one_is_skipped() {
         let seen = Seen::default();
         let config = ProducerConfig::new()
             .interceptor(Named("a", Arc::clone(&seen)))
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn without_interceptors_the_record_stays_as_it_is() {
+    fn empty_chain_leaves_record_unchanged() {
         let interceptors = Interceptors::new(&ProducerConfig::new());
         assert!(interceptors.is_empty());
         let record = ProducerRecord::tombstone("t", "k").timestamp(5);
@@ -106,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_panic_left_half_done_is_lost() {
+    fn changes_of_panicking_interceptor_are_discarded() {
         let interceptors = Interceptors::new(&ProducerConfig::new().interceptor(Panicking).interceptor(Panicking));
         let record = ProducerRecord::new("t", "v").key("k").partition(3).header("h", None::<&str>);
         assert_eq!(interceptors.on_send(&record), OwnedRecord::from(&record));
     }
 
     #[test]
-    fn one_that_does_nothing_changes_nothing() {
+    fn default_interceptor_methods_leave_record_unchanged() {
         #[derive(Debug)]
         struct Nothing;
         impl ProducerInterceptor for Nothing {}

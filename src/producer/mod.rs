@@ -1,15 +1,14 @@
 //! Producing records: the [`Producer`], its acknowledgements, and partitioners.
 
-// The producer: records go into one open batch per partition and from there, on the sender's own thread, into the log.
+// `producer`, `transactions` and `schedule` hold the public methods of `Producer`, which dispatch to one of two
+// backends:
 //
-// - `ProducerRecord` is what an application sends; its bytes are copied once, into the batch.
-// - `sending` is the way of a record into a batch: `topic_queues` finds the queues of its topic, `partitioner` chooses
-//   the partition as Kafka does.
-// - `accumulator` holds the batches of a partition and writes them when they are full, have lingered, or are waited for;
-//   `memory` bounds what they take.
-// - `Ack` tells what became of a record, `callbacks` tell it in order.
+// - `local` sends to a broker in this process. Its `mod.rs` describes the path of a record.
+// - `cluster` sends to a Kafka cluster.
+//
+// Both use `partitioner`, `interceptors` and `stats`, and report results through `ack` and `send_all`.
 
-// First, because rustdoc shows methods in the order of these lines.
+// Declared first, because rustdoc lists methods in module order.
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod producer;
 

@@ -1,4 +1,4 @@
-//! One partition, written to by one thread.
+//! A single-threaded, synchronous writer for one partition.
 
 use super::local::accumulator::ALONE_MAX;
 use super::local::cached_clock;
@@ -36,20 +36,20 @@ use crate::types::{Compression, Durability, Offset, TopicPartition};
 /// ```
 #[derive(Debug)]
 pub struct PartitionWriter {
-    /// For all that takes more than a store.
+    /// The fallback for records that cannot take the fast path of a mapped append.
     producer: LocalProducer,
     name: TopicPartition,
     target: Option<Target>,
-    /// Where records are encoded.
+    /// The buffer in which the fast path encodes records.
     builder: BatchBuilder,
 }
 
-/// The partition, as the topics of one version have it.
+/// The partition that the fast path appends to. It is valid for one version of the topic list.
 #[derive(Debug)]
 struct Target {
     version: u64,
     partition: Arc<Partition>,
-    /// What the topic refuses.
+    /// The topic's limits, for validating records.
     queues: Arc<TopicQueue>,
 }
 
@@ -71,13 +71,13 @@ impl Broker {
 }
 
 impl PartitionWriter {
-    /// Appends a record, and returns its offset when it is as durable as its topic promises, and as it
-    /// [asks for](ProducerRecord::durability).
+    /// Appends a record and returns its offset. The record is then as durable as its topic and its [own
+    /// durability](ProducerRecord::durability) require.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a record of another topic or partition; those of
-    /// [`send`](Producer::send) and [`wait`](crate::Ack::wait).
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a record of another topic or partition, and the
+    /// errors of [`send`](Producer::send) and [`wait`](crate::Ack::wait).
     #[inline]
     pub fn append(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
         if *record.topic != *self.name.topic() || record.partition.is_some_and(|number| number != self.name.partition())
@@ -90,12 +90,13 @@ impl PartitionWriter {
         }
     }
 
-    /// The partition that it writes to.
+    /// Returns the partition that this writer appends to.
     pub fn partition(&self) -> &TopicPartition {
         &self.name
     }
 
-    /// Appends a record if it can be stored at once.
+    /// Tries to append a record on the fast path, by copying it into the mapped log. Returns `None` if the slow path is
+    /// needed.
     #[inline]
     fn store(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
         let PartitionWriter { producer, target, builder, .. } = self;
@@ -117,19 +118,19 @@ impl PartitionWriter {
 
     #[inline(never)]
     fn append_slowly(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
-        let target = self.target.take(); // after an error nothing is stored before this way has worked again
+        let target = self.target.take(); // an error disables the fast path until a send succeeds
         let sent = self.producer.send(record.partition(self.name.partition()))?.wait()?;
         self.target = target;
-        let _ = self.find_target(); // the record is in the log, whatever comes of this
+        let _ = self.find_target(); // the record is in the log, so an error here is ignored
         Ok(sent.offset)
     }
 
-    /// Finds the partition in the present topics. There is no target while what is stored has to be compressed or synced, or
-    /// needs room in a store with a limit.
+    /// Looks up the partition in the current topic list, and enables the fast path if possible. It stays disabled if
+    /// the topic needs compression or syncs, or if the store has a size limit.
     fn find_target(&mut self) -> Result<()> {
         let shared = self.producer.shared();
         let topics = &shared.engine.topics;
-        let version = topics.version(); // before the look
+        let version = topics.version(); // read first, so that a concurrent change invalidates the target
         if self.target.as_ref().is_some_and(|target| target.version == version) {
             return Ok(());
         }
@@ -148,6 +149,6 @@ impl PartitionWriter {
     fn is_for_another(&self, record: &ProducerRecord<'_>) -> Error {
         let number = record.partition.unwrap_or(self.name.partition());
         let wanted = TopicPartition::new(record.topic, number);
-        Error::illegal_argument(format!("a writer of {} cannot append to {wanted}", self.name))
+        Error::illegal_argument(format!("a writer for partition {} cannot append to {wanted}", self.name))
     }
 }

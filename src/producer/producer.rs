@@ -1,4 +1,4 @@
-//! The producer, as its users see it: whatever it sends to.
+//! The public `Producer`, which dispatches to a local broker or a Kafka cluster.
 
 use std::time::Duration;
 
@@ -32,12 +32,12 @@ use crate::types::TopicPartition;
 /// that are writing. Records that the disk rejects at that point fail. Use [`close`](Producer::close) to wait for all records.
 #[derive(Debug)]
 pub struct Producer {
-    pub(super) side: Side,
+    pub(super) backend: ProducerBackend,
 }
 
-/// What a producer sends to.
+/// The implementation behind a [`Producer`].
 #[derive(Debug)]
-pub(super) enum Side {
+pub(super) enum ProducerBackend {
     /// A broker in this process.
     Local(LocalProducer),
     /// A Kafka cluster.
@@ -45,17 +45,17 @@ pub(super) enum Side {
     Cluster(Box<RemoteProducer>),
 }
 
-/// Calls the method of the side that there is.
-macro_rules! on_side {
-    ($side:expr, $method:ident($($argument:expr),*)) => {
-        match $side {
-            $crate::producer::producer::Side::Local(producer) => producer.$method($($argument),*),
+/// Calls a method on whichever backend the producer has.
+macro_rules! dispatch {
+    ($backend:expr, $method:ident($($argument:expr),*)) => {
+        match $backend {
+            $crate::producer::producer::ProducerBackend::Local(producer) => producer.$method($($argument),*),
             #[cfg(feature = "kafka")]
-            $crate::producer::producer::Side::Cluster(producer) => producer.$method($($argument),*),
+            $crate::producer::producer::ProducerBackend::Cluster(producer) => producer.$method($($argument),*),
         }
     };
 }
-pub(super) use on_side;
+pub(super) use dispatch;
 
 impl Broker {
     /// Creates a producer.
@@ -66,7 +66,7 @@ impl Broker {
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         config.check()?;
         self.engine().check_open()?;
-        Ok(Producer { side: Side::Local(LocalProducer::new(self.engine(), config)) })
+        Ok(Producer { backend: ProducerBackend::Local(LocalProducer::new(self.engine(), config)) })
     }
 }
 
@@ -82,7 +82,7 @@ pub struct TrySendError<'a> {
 
 impl std::fmt::Display for TrySendError<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the record was not taken: {}", self.error)
+        write!(f, "the record was not sent: {}", self.error)
     }
 }
 
@@ -100,7 +100,7 @@ impl Producer {
     /// The call blocks for up to `max.block.ms` in total in these cases:
     ///
     /// - The topic or partition does not exist yet. Its name is logged immediately.
-    /// - `buffer.memory` has no room for the record's batch. Meanwhile this thread or another one writes the pending batches.
+    /// - `buffer.memory` has no space for the record's batch. Meanwhile this thread or another one writes the pending batches.
     /// - The store is full, and `store.full.policy` is [`block`](crate::StoreFullPolicy::Block). With
     ///   [`drop-oldest`](crate::StoreFullPolicy::DropOldest), the call deletes records instead.
     ///
@@ -113,10 +113,10 @@ impl Producer {
     /// - With a `transactional.id`: [`IllegalState`](ErrorKind::IllegalState) outside a transaction, or the error of a failed
     ///   transaction.
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
-        on_side!(&self.side, send(record))
+        dispatch!(&self.backend, send(record))
     }
 
-    /// Sends a record like [`send`](Producer::send), but does not wait for memory, a missing topic, or room in a full store.
+    /// Sends a record like [`send`](Producer::send), but does not wait for memory, a missing topic, or space in a full store.
     ///
     /// If the buffer is full, the error contains the record. In the other two cases the acknowledgement fails.
     ///
@@ -140,15 +140,15 @@ impl Producer {
     ///
     /// [`BufferExhausted`](ErrorKind::BufferExhausted) or an error of [`send`](Producer::send), together with the record.
     pub fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        on_side!(&self.side, try_send(record))
+        dispatch!(&self.backend, try_send(record))
     }
 
     /// Sends a record like [`send`](Producer::send), but waits asynchronously instead of blocking.
     ///
-    /// It does not wait for room in a full store, which rejects the record. Nothing is sent before the future is polled, or if it
+    /// It does not wait for space in a full store, which rejects the record. Nothing is sent before the future is polled, or if it
     /// is dropped before it is ready. The future works with any runtime. `max.block.ms` counts from the first poll.
     pub fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
-        on_side!(&self.side, send_async(record))
+        dispatch!(&self.backend, send_async(record))
     }
 
     /// Sends records in order, with one acknowledgement for all. A record that is rejected or fails does not affect the others.
@@ -173,7 +173,7 @@ impl Producer {
     /// [`Closed`](ErrorKind::Closed) if no record was accepted. The acknowledgement reports the other errors of
     /// [`send`](Producer::send) for each record. The call waits only once for a missing topic, not once for each of its records.
     pub fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
-        on_side!(&self.side, send_all(records))
+        dispatch!(&self.backend, send_all(records))
     }
 
     /// Returns the partitions of a topic, sorted by number. The call waits for a missing topic like [`send`](Producer::send).
@@ -184,17 +184,17 @@ impl Producer {
     /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for an invalid topic name.
     /// - [`Closed`](ErrorKind::Closed) if the producer is closed.
     pub fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
-        on_side!(&self.side, partitions_for(topic))
+        dispatch!(&self.backend, partitions_for(topic))
     }
 
-    /// Where the schemas of records are kept.
+    /// Returns the schema registry of the producer's broker or cluster.
     pub(crate) fn schemas(&self) -> Arc<dyn Schemas> {
-        on_side!(&self.side, schemas())
+        dispatch!(&self.backend, schemas())
     }
 
     /// Returns the producer's statistics.
     pub fn stats(&self) -> ProducerStats {
-        on_side!(&self.side, stats())
+        dispatch!(&self.backend, stats())
     }
 
     /// Writes all records sent so far without lingering, and waits until they are as durable as their topics require.
@@ -206,7 +206,7 @@ impl Producer {
     /// - [`Storage`](ErrorKind::Storage) for the first partition that could not be synced.
     /// - [`IllegalState`](ErrorKind::IllegalState) inside a callback, because the call would wait for that callback.
     pub fn flush(&self) -> Result<()> {
-        on_side!(&self.side, flush())
+        dispatch!(&self.backend, flush())
     }
 
     /// Stops accepting records, and [flushes](Producer::flush) the producer.
@@ -217,7 +217,7 @@ impl Producer {
     ///
     /// The same as [`flush`](Producer::flush).
     pub fn close(&self) -> Result<()> {
-        on_side!(&self.side, close())
+        dispatch!(&self.backend, close())
     }
 
     /// Closes the producer like [`close`](Producer::close), but waits for at most about `timeout`.
@@ -228,6 +228,6 @@ impl Producer {
     ///
     /// The errors of [`close`](Producer::close), and [`Timeout`](ErrorKind::Timeout) if records were still pending.
     pub fn close_timeout(&self, timeout: Duration) -> Result<()> {
-        on_side!(&self.side, close_timeout(timeout))
+        dispatch!(&self.backend, close_timeout(timeout))
     }
 }

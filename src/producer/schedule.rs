@@ -1,9 +1,9 @@
-//! Sending for later.
+//! Scheduling of records for later delivery.
 
 use super::local::producer::LocalProducer;
 use super::local::producer_core::Shared;
 use super::partitioner::choose;
-use super::producer::{Producer, on_side};
+use super::producer::{Producer, dispatch};
 use crate::client::ProducerRecord;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
@@ -53,7 +53,7 @@ impl Producer {
     ///
     /// The record may be scheduled after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
     pub fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
-        on_side!(&self.side, schedule(record, at))
+        dispatch!(&self.backend, schedule(record, at))
     }
 }
 
@@ -63,7 +63,7 @@ impl LocalProducer {
         shared.check_open()?;
         if shared.transactional.is_some() {
             return Err(Error::illegal_state(
-                "a record for later is in no transaction: use a producer without a transactional.id",
+                "scheduled records cannot be part of a transaction: use a producer without a transactional.id",
             ));
         }
         if shared.interceptors.is_empty() {
@@ -77,7 +77,7 @@ impl Shared {
     fn schedule(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let queues = self.queues.find(self, record.topic)?;
         let now = self.engine.clock.now();
-        let size = queues.check(record, now, now)? as u64; // its time will be right when it comes
+        let size = queues.check(record, now, now)? as u64; // the timestamp will be current when the record is due
         let ignores_key = self.config.get_partitioner_ignore_keys() && record.key.is_some();
         let is_chosen_now = record.partition.is_some() || self.config.get_partitioner().is_some() || ignores_key;
         let choose = || choose(record, &self.config, &queues.sticky, queues.count());

@@ -17,31 +17,31 @@ use crate::wait::Completion;
 ///
 /// As a future, it is ready when every record has succeeded or failed.
 #[derive(Debug)]
-#[must_use = "records can be lost without anybody noticing: wait, await or detach"]
+#[must_use = "write errors go unnoticed unless you wait, await or detach"]
 pub struct SentAll {
     len: usize,
-    /// Of which nothing is known yet.
+    /// The runs whose results are not known yet.
     runs: VecDeque<Run>,
-    /// What is known of those before, when it is polled.
+    /// The results collected so far, for the records before the first pending run.
     settled: Vec<Result<RecordMetadata>>,
 }
 
-/// Records that went into one batch, one behind the other.
+/// Consecutive records that were added to the same batch.
 #[derive(Debug)]
 struct Run {
-    /// That of the first.
+    /// The acknowledgement of the first record.
     ack: Ack,
-    /// Sizes of the others.
+    /// The key and value sizes of the following records.
     behind: Vec<Sizes>,
 }
 
 impl SentAll {
-    /// No records yet.
+    /// Creates an acknowledgement without records.
     pub(super) fn new() -> Self {
         SentAll { len: 0, runs: VecDeque::new(), settled: Vec::new() }
     }
 
-    /// A record more, and those that followed it into its batch.
+    /// Adds a record's acknowledgement, and the records that followed it into its batch.
     pub(super) fn push(&mut self, ack: Ack, behind: &[ProducerRecord<'_>]) {
         self.len += 1 + behind.len();
         self.runs.push_back(Run { ack, behind: behind.iter().map(Sizes::of).collect() });
@@ -123,12 +123,13 @@ impl SentAll {
     /// Discards the acknowledgement. The records are still written, but you do not receive their errors.
     pub fn detach(self) {}
 
-    /// Takes note of what became of the first record of a run.
+    /// Records the result of a run's first record, and derives the results of the others. If the batch was split, the
+    /// others are queued again as separate runs.
     fn settle(&mut self, Run { ack, behind }: Run, first: Result<RecordMetadata>) {
         if !behind.is_empty() && ack.is_in_pieces() {
             self.settled.push(first);
             for (at, sizes) in behind.iter().enumerate().rev() {
-                let ack = ack.behind(at as i32 + 1, *sizes); // fewer than a batch has
+                let ack = ack.behind(at as i32 + 1, *sizes); // a batch's record count fits
                 self.runs.push_front(Run { ack, behind: Vec::new() });
             }
             return;

@@ -1,4 +1,4 @@
-//! Sending as a future.
+//! The future of `Producer::send_async`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,14 +20,17 @@ use crate::wait::{Ticket, Waiter};
 /// available.
 ///
 /// Memory that was granted to the future stays reserved until it is polled or dropped.
-#[must_use = "nothing is sent before it is polled"]
+#[must_use = "the record is not sent until the future is polled"]
 pub struct SendFuture<'a>(Sending<'a>);
 
-#[cfg_attr(feature = "kafka", expect(clippy::large_enum_variant, reason = "what most use is a step nearer"))]
+#[cfg_attr(
+    feature = "kafka",
+    expect(clippy::large_enum_variant, reason = "boxing the common, local variant would add an indirection")
+)]
 enum Sending<'a> {
     Local(LocalSending<'a>),
     #[cfg(feature = "kafka")]
-    /// Never locked: the mutex keeps the future `Sync`, as it is without the feature.
+    /// The mutex is never locked. It only makes the future `Sync`, as it is without the feature `kafka`.
     Cluster(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
 }
 
@@ -65,27 +68,27 @@ impl Future for SendFuture<'_> {
     }
 }
 
-/// A record on its way into the log.
+/// The state of an asynchronous send to a local broker.
 #[derive(Debug)]
 struct LocalSending<'a> {
     shared: &'a Shared,
     record: ProducerRecord<'a>,
-    /// What the interceptors made of it.
+    /// The record as changed by the interceptors, if there are any.
     owned: Option<OwnedRecord>,
     begun: Option<Begun>,
     wait: Option<Wait<'a>>,
-    /// Whether it was ready.
+    /// Whether the future has already returned `Ready`.
     is_over: bool,
 }
 
-/// What the first poll finds out.
+/// The values that are determined by the first poll and reused by later ones.
 #[derive(Clone, Copy, Debug)]
 struct Begun {
     timestamp: Timestamp,
     sent_in: SentIn,
-    /// What the application's partitioner said.
+    /// The partition that a custom partitioner chose.
     chosen: Option<i32>,
-    /// When `max.block.ms` is over; `None` for never.
+    /// The time at which `max.block.ms` expires, or `None` if it never does.
     deadline: Option<Instant>,
 }
 
@@ -100,12 +103,12 @@ struct Wait<'a> {
 #[derive(Debug)]
 enum Awaited<'a> {
     Memory(MemoryWait<'a>, usize),
-    /// Other topics than those of this version, for want of the one that the error names.
+    /// A change of the topic list from this version, because the topic or partition named in the error is missing.
     Topics(u64, Error),
 }
 
 impl LocalSending<'_> {
-    /// What came of the record, if that is known by now.
+    /// Tries to add the record to a batch. Returns `None` if it must wait, with the task registered for a wake-up.
     fn attempt(&mut self, context: &mut Context<'_>) -> Option<Result<Ack>> {
         let mut begun = match self.begun {
             Some(begun) => begun,
@@ -196,7 +199,7 @@ impl<'a> Wait<'a> {
         Wait { what, waiter, _ticket: ticket }
     }
 
-    /// Whether it is over; with the memory that was waited for.
+    /// Polls for the awaited resource. When ready, returns the reservation if the resource is memory.
     fn poll(
         &self,
         shared: &Shared,
@@ -232,16 +235,16 @@ impl<'a> Wait<'a> {
 impl LocalSending<'_> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Ack>> {
         if self.is_over {
-            // Not to send the record once more.
-            return Poll::Ready(Err(Error::illegal_state("the future was polled after it was ready")));
+            // Polling again must not send the record twice.
+            return Poll::Ready(Err(Error::illegal_state("the send future was polled after it completed")));
         }
         match self.attempt(context) {
             Some(outcome) => {
-                self.forget(); // also if nobody drops this soon: others wait behind it
+                self.forget(); // now, not on drop, because other senders are queued after this one
                 self.is_over = true;
                 let sent = match self.begun {
                     Some(begun) => self.shared.acknowledge(begun.sent_in, outcome),
-                    None => outcome, // what `send` refuses by itself
+                    None => outcome, // an error that `send` returns directly
                 };
                 Poll::Ready(match self.owned.take() {
                     Some(owned) => self.shared.intercept(owned, sent),

@@ -1,4 +1,4 @@
-//! What a producer counts.
+//! Producer statistics.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use super::local::batch::SentBatch;
 use super::transactions::Step;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 
-/// What a producer counts. Changed once for a batch, not for a record, by whoever writes it; nothing is published through
-/// it, and a stale value is as if the reader had come earlier.
+/// A producer's counters. They are updated per batch, not per record, by the thread that writes it. They guard no other
+/// data, so reading a stale value is equivalent to having read earlier.
 #[derive(Debug)]
 pub(super) struct Counters {
     made: Instant,
@@ -28,11 +28,13 @@ pub(super) struct Counters {
     txn_send_offsets_ns: AtomicU64,
     txn_commit_ns: AtomicU64,
     txn_abort_ns: AtomicU64,
-    /// Those of partitions that are written to. Locked to read them all, and to take one over, so that no sum goes back.
+    /// The direct-append counters of the active partitions. Locked while summing them and while merging one into the
+    /// totals, so that the totals never appear to decrease.
     alone: Mutex<Vec<Arc<AloneCounts>>>,
 }
 
-/// Records of one partition that were appended alone. Changed by one thread at a time, so that it costs no locked instruction.
+/// Counts the directly appended records of one partition. Only one thread updates it at a time, so it needs no atomic
+/// read-modify-write.
 #[derive(Debug, Default)]
 pub(super) struct AloneCounts {
     records: AtomicU64,
@@ -40,7 +42,7 @@ pub(super) struct AloneCounts {
 }
 
 impl AloneCounts {
-    /// A record was appended as a batch of `len` bytes. The caller keeps others out.
+    /// Counts a record that was appended as a batch of `len` bytes. The caller must hold the partition's writer lock.
     #[inline]
     pub(super) fn note(&self, len: usize) {
         self.records.store(self.records.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
@@ -73,25 +75,25 @@ impl Counters {
         }
     }
 
-    /// Counts for one more partition.
+    /// Creates and registers the direct-append counters for a partition.
     pub(super) fn of_partition(&self) -> Arc<AloneCounts> {
         let counts = Arc::<AloneCounts>::default();
         let mut alone = self.alone.lock();
         if alone.len() == alone.capacity() {
-            alone.retain(|counts| Arc::strong_count(counts) > 1); // before it grows
+            alone.retain(|counts| Arc::strong_count(counts) > 1); // prune dropped queues before growing
         }
         alone.push(Arc::clone(&counts));
         counts
     }
 
-    /// So many records of a batch were appended: when it was opened, when its append began, when that ended.
-    pub(super) fn note_written(&self, (opened, began, ended): (Instant, Instant, Instant)) {
+    /// Counts an appended batch, given the times at which it was opened and at which its append started and ended.
+    pub(super) fn note_written(&self, opened: Instant, began: Instant, ended: Instant) {
         add(&self.batches, 1);
         add(&self.queued_ns, nanos(began.saturating_duration_since(opened)));
         add(&self.append_ns, nanos(ended.saturating_duration_since(began)));
     }
 
-    /// Takes over what was counted for a partition that is not written to any more.
+    /// Moves the direct-append counts of a retired partition into the totals.
     pub(super) fn take_over(&self, alone: &AloneCounts) {
         let _reading = self.alone.lock();
         let (records, bytes) = (alone.records.swap(0, Ordering::Relaxed), alone.bytes.swap(0, Ordering::Relaxed));
@@ -100,13 +102,13 @@ impl Counters {
         self.note_size(bytes as usize, bytes as usize);
     }
 
-    /// Bytes of a batch before and after compression.
+    /// Records the size in bytes of a batch before and after compression.
     pub(super) fn note_size(&self, plain: usize, batch: usize) {
         add(&self.plain_bytes, plain as u64);
         add(&self.batch_bytes, batch as u64);
     }
 
-    /// A batch of `count` records is tried again.
+    /// Counts a retry of a batch with `count` records.
     pub(super) fn note_retry(&self, count: i32) {
         add(&self.retries, u64::try_from(count).unwrap_or(0));
     }
@@ -115,21 +117,22 @@ impl Counters {
         add(&self.splits, 1);
     }
 
-    /// A batch of `count` records is settled. Called once for each, by whoever takes it off its queue.
+    /// Counts the successes and failures in a completed batch of `count` records. Called once per batch, by the thread
+    /// that removes it from its queue.
     pub(super) fn note_settled(&self, name: impl FnOnce() -> String, batch: &SentBatch, count: i32) {
         let errors = batch.error_count(count);
         add(&self.records, u64::try_from(count - errors).unwrap_or(0));
         if errors > 0 {
             add(&self.errors, u64::try_from(errors).unwrap_or(0));
             if batch.acks == crate::config::Acks::None {
-                // Nobody else learns of it.
+                // With `acks=0`, this warning is the only report of the failure.
                 let reason = batch.error().map(|error| error.to_string()).unwrap_or_default();
                 tracing::warn!("{}: {errors} records sent with acks=0 were lost: {reason}", name());
             }
         }
     }
 
-    /// A record was refused before it was in a batch.
+    /// Counts a record that was rejected before it reached a batch.
     pub(super) fn note_refused(&self) {
         add(&self.errors, 1);
     }
@@ -153,7 +156,7 @@ impl Counters {
         add(counter, nanos(time));
     }
 
-    pub(super) fn read(&self, now: Instant, (available, limit): (usize, usize)) -> ProducerStats {
+    pub(super) fn read(&self, now: Instant, available: usize, limit: usize) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counted = self.alone.lock();
         let add =
@@ -194,8 +197,8 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What a producer has done so far: [`Producer::stats`](crate::Producer::stats). The fields are Kafka's metrics; averages
-/// are over the producer's whole life, by batch.
+/// The statistics returned by [`Producer::stats`](crate::Producer::stats). The fields correspond to Kafka's producer
+/// metrics. Averages are per batch, over the producer's lifetime.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -217,29 +220,29 @@ fn nanos(time: Duration) -> u64 {
 pub struct ProducerStats {
     /// `record-send-total`: records that were written.
     pub record_send_total: u64,
-    /// `record-send-rate`: these, for each second since the producer was made.
+    /// `record-send-rate`: records written per second since the producer was created.
     pub record_send_rate: f64,
-    /// `record-error-total`: records that failed or were refused.
+    /// `record-error-total`: records that failed or were rejected.
     pub record_error_total: u64,
-    /// `record-retry-total`: records of batches that were put off because of a passing error, each time.
+    /// `record-retry-total`: records that were retried after a transient error, counted once per retry.
     pub record_retry_total: u64,
-    /// `batch-size-avg`: bytes of a batch in the log.
+    /// `batch-size-avg`: average size of a batch in the log, in bytes.
     pub batch_size_avg: f64,
-    /// `records-per-request-avg`: records of a batch.
+    /// `records-per-request-avg`: average number of records per batch.
     pub records_per_request_avg: f64,
-    /// `record-queue-time-avg`: time from a batch's first record until its write begins.
+    /// `record-queue-time-avg`: average time from a batch's first record to the start of its write.
     pub record_queue_time_avg: Duration,
-    /// `request-latency-avg`: time that a write takes, with compression.
+    /// `request-latency-avg`: average duration of a write, including compression.
     pub request_latency_avg: Duration,
-    /// `compression-rate-avg`: bytes of batches in the log, for each byte before compression.
+    /// `compression-rate-avg`: ratio of the batches' size in the log to their uncompressed size.
     pub compression_rate_avg: f64,
     /// `bufferpool-wait-time-ns-total`: time that calls waited for `buffer.memory`.
     pub bufferpool_wait_time: Duration,
-    /// `buffer-available-bytes`: bytes of `buffer.memory` that no batch has now.
+    /// `buffer-available-bytes`: bytes of `buffer.memory` that are currently free.
     pub buffer_available_bytes: u64,
     /// `buffer-total-bytes`: `buffer.memory`.
     pub buffer_total_bytes: u64,
-    /// `batch-split-total`: batches that were too large for their topic and were written in pieces.
+    /// `batch-split-total`: batches that were split because they were too large for their topic.
     pub batch_split_total: u64,
     /// `flush-time-ns-total`: time in [`flush`](crate::Producer::flush).
     pub flush_time: Duration,
@@ -256,7 +259,8 @@ pub struct ProducerStats {
 }
 
 impl ProducerStats {
-    /// All of them by Kafka's names, in Kafka's units: averages of time are milliseconds, totals nanoseconds.
+    /// Returns all metrics with Kafka's names and units: milliseconds for average times, and nanoseconds for total
+    /// times.
     pub fn metrics(&self) -> impl Iterator<Item = (&'static str, f64)> {
         let millis = |time: Duration| time.as_secs_f64() * 1e3;
         [
@@ -285,7 +289,7 @@ impl ProducerStats {
 }
 
 impl fmt::Display for ProducerStats {
-    /// One metric a line, by Kafka's names.
+    /// Prints one metric per line, with Kafka's names.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.metrics().try_for_each(|(name, value)| writeln!(f, "{name} {value}"))
     }

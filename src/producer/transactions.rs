@@ -1,11 +1,11 @@
-//! Transactions, as the users of a producer see them.
+//! The public transaction methods of `Producer`.
 
-use super::producer::{Producer, on_side};
+use super::producer::{Producer, dispatch};
 use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::TopicPartition;
 
-/// What an application does with its transactions.
+/// A transaction operation that the application requested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step<'a> {
     Init,
@@ -28,7 +28,7 @@ impl Producer {
     ///
     /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn init_transactions(&self) -> Result<()> {
-        on_side!(&self.side, transact(Step::Init))
+        dispatch!(&self.backend, transact(Step::Init))
     }
 
     /// Begins a transaction. It includes all records that any thread sends through this producer until it ends.
@@ -41,7 +41,7 @@ impl Producer {
     ///   transaction.
     /// - [`ProducerFenced`](ErrorKind::ProducerFenced) if a newer producer has the same `transactional.id`.
     pub fn begin_transaction(&self) -> Result<()> {
-        on_side!(&self.side, transact(Step::Begin))
+        dispatch!(&self.backend, transact(Step::Begin))
     }
 
     /// Adds a consumer's offsets to the transaction. They are committed only if the transaction commits.
@@ -62,7 +62,7 @@ impl Producer {
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         group: &ConsumerGroupMetadata,
     ) -> Result<()> {
-        on_side!(&self.side, transact(Step::SendOffsets(offsets, group)))
+        dispatch!(&self.backend, transact(Step::SendOffsets(offsets, group)))
     }
 
     /// Writes the transaction's records and commits them. You do not need to check their acknowledgements.
@@ -84,7 +84,7 @@ impl Producer {
     /// - After [`Storage`](ErrorKind::Storage) or [`Closed`](ErrorKind::Closed), the next open of the broker determines the
     ///   outcome.
     pub fn commit_transaction(&self) -> Result<()> {
-        on_side!(&self.side, transact(Step::Commit))
+        dispatch!(&self.backend, transact(Step::Commit))
     }
 
     /// Aborts the transaction. The abort is durable when the call returns.
@@ -100,14 +100,15 @@ impl Producer {
     ///
     /// Repeat the call if the error [is retriable](Error::is_retriable).
     pub fn abort_transaction(&self) -> Result<()> {
-        on_side!(&self.side, transact(Step::Abort))
+        dispatch!(&self.backend, transact(Step::Abort))
     }
 }
 
 pub(super) fn not_transactional() -> Error {
-    Error::illegal_state("the producer has no transactions: give it a transactional.id")
+    Error::illegal_state("the producer is not transactional: set transactional.id")
 }
 
 pub(super) fn has_failed(cause: Error) -> Error {
-    Error::new(ErrorKind::TransactionAbortable { reason: "a part of it has failed" }).caused_by(cause)
+    Error::new(ErrorKind::TransactionAbortable { reason: "one of its records or offset commits failed" })
+        .caused_by(cause)
 }

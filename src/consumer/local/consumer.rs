@@ -21,7 +21,7 @@ use super::waiting::Waiting;
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::config::{CloseOptions, ConsumerConfig, GroupMembershipOperation, GroupProtocol};
-use crate::consumer::consumer::{Consumer, Side, understand};
+use crate::consumer::consumer::{Consumer, ConsumerBackend, understand};
 use crate::consumer::interceptors::Interceptors;
 use crate::consumer::metrics::{ConsumerMetrics, Counters};
 use crate::consumer::mode::{Mode, exclusive_modes};
@@ -273,12 +273,12 @@ impl Tells for LocalConsumer {
     fn lend<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
         let mut vacant = LocalConsumer::with(self.setup.vacant());
         vacant.is_closed = true;
-        let mut consumer = Consumer { side: Side::Local(std::mem::replace(self, vacant)) };
+        let mut consumer = Consumer { backend: ConsumerBackend::Local(std::mem::replace(self, vacant)) };
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
-        match consumer.side {
-            Side::Local(own) => *self = own,
+        match consumer.backend {
+            ConsumerBackend::Local(own) => *self = own,
             #[cfg(feature = "kafka")]
-            Side::Cluster(_) => {} // the application has put another consumer in its place
+            ConsumerBackend::Cluster(_) => {} // the application has put another consumer in its place
         }
         outcome
     }

@@ -1,16 +1,16 @@
-//! The batches of one partition, from the first record until the log has them.
+//! The batches of one partition, from their first record until they are appended to the log.
 //!
-//! Two locks, so that nobody who sends waits for the disk:
+//! There are two locks, so that adding a record never waits for another thread's disk write:
 //!
-//! - `open` is held for as long as it takes to encode a record. It guards the batch that is being filled and the line of
-//!   those that are complete.
-//! - `writer` is held by the thread that writes. It takes the batches off the line, one after the other, so their order in
-//!   the log is the order in which they were closed. Who completes a batch and finds the lock taken leaves it in the line:
-//!   the holder looks there again after it has let go, and finds it.
+//! - `state` is held only as long as it takes to encode a record. It guards the open batch and the queue of closed
+//!   batches.
+//! - `writer` is held by the thread that appends. It takes closed batches from the queue one by one, so they reach the
+//!   log in the order in which they were closed. If a sender closes a batch while another thread holds `writer`, it
+//!   leaves the batch in the queue. That thread checks the queue again after unlocking, so the batch is not stranded.
 //!
-//! A batch that was refused for a passing reason stays with the writer and is tried again; the line waits behind it.
+//! A batch that fails with a transient error stays in `writer` and is retried. Later batches wait until it is done.
 //!
-//! What is settled is told without any lock held: those who wait may be tasks that send.
+//! Waiters and callbacks are notified with no lock held, because a woken task may run inline and send again.
 
 mod direct_append;
 mod timers;
@@ -37,104 +37,108 @@ use crate::sys::prefetch_room;
 use crate::topic::{OpenBatches, Partition};
 use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
 
-/// When a batch is closed, and how it is written.
+/// The settings that determine when a batch is closed and how it is written.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::producer) struct BatchLimits {
-    /// Bytes at which it is full.
+    /// Size in bytes at which a batch is full.
     pub(in crate::producer) size: usize,
-    /// Time after its first record at which it is written all the same.
+    /// Time after its first record at which a batch is written even if it is not full.
     pub(super) linger: Duration,
-    /// How it is compressed, and how hard.
+    /// The compression codec. `level` is its compression level.
     pub(in crate::producer) compression: Compression,
     pub(super) level: Option<i32>,
     pub(in crate::producer) acks: Acks,
 }
 
-/// The batches of one partition that are not in its log yet, and the way there.
+/// The batches of one partition that have not been appended to its log yet.
 #[derive(Debug)]
 pub(in crate::producer) struct PartitionQueue {
-    /// Not kept alive: queues are remembered by threads that have sent.
+    /// Weak, because thread-local caches keep queues alive and must not keep the producer alive too.
     shared: Weak<Shared>,
     this: Weak<PartitionQueue>,
-    /// How far the topic's batches compress.
+    /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
     pub(in crate::producer) name: TopicPartition,
     open: CachePadded<Mutex<Open>>,
     writer: CachePadded<Mutex<Writer>>,
-    /// Bytes of complete batches that are not in the log yet. Added under `open`, taken away by who takes a batch off the
-    /// queue; a stale value makes a partition look more or less busy than it is.
+    /// Bytes in closed batches that are not in the log yet. Increased under `state`, and decreased by the thread that
+    /// removes a batch. A stale value only makes the partition look more or less busy than it is.
     queued_bytes: AtomicU64,
-    /// End of what was appended from here, -1 while that is nothing. Raised under `writer`.
+    /// End offset of the last append from this queue, or -1 if there was none. Increased under `writer`.
     written: AtomicI64,
-    /// Records that were appended alone.
+    /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) alone: Arc<AloneCounts>,
     pub(in crate::producer) callbacks: Callbacks,
-    /// Batches that were settled by somebody who could tell nobody then, and who has got their memory.
+    /// Batches that were completed by a thread that could not run callbacks at the time, each with the waiters that
+    /// were granted its memory. Both still have to be notified.
     untold: Mutex<Vec<(Arc<SentBatch>, Granted)>>,
 }
 
 #[derive(Debug)]
 struct Open {
     limits: BatchLimits,
-    /// `None` once nothing is taken any more.
+    /// `None` once the queue is retired and accepts no more records.
     partition: Option<Arc<Partition>>,
     filling: Option<Filling>,
-    /// Complete batches, the oldest first.
+    /// Closed batches that wait to be written, oldest first.
     line: VecDeque<Filling>,
-    /// The batch that the writer has.
+    /// The batch that is being written or retried.
     in_flight: Option<Arc<SentBatch>>,
     next_number: u64,
-    /// The place of the next record that goes alone, in front of that batch: negative.
+    /// Ordering index for the next directly appended record. It is negative, so that its callback runs before those of
+    /// the next batch.
     next_alone: i32,
-    /// When the timer looks here next, if it does.
+    /// The time for which this queue is scheduled on the linger timer, if any.
     listed: Option<Instant>,
 }
 
-/// A batch with its records.
+/// A batch that has not been written yet, with its encoded records.
 #[derive(Debug)]
 struct Filling {
     share: Share,
     batch: Arc<SentBatch>,
-    /// What its records are to survive, if that is more than the topic promises.
+    /// The highest durability that any of its records requested. It applies if it exceeds the topic's.
     wanted: Durability,
-    /// When it has lingered long enough.
+    /// The time at which `linger.ms` expires for this batch.
     due: Instant,
-    /// Bytes that it may have.
+    /// Maximum size of the batch in bytes, before compression.
     len_max: usize,
-    /// What became of it so far, if it is written in pieces.
+    /// The results so far, if the batch had to be split.
     pieces: Pieces,
 }
 
-/// Where in its batch a record went. Filled in, not returned: what `send` returns is put together once.
+/// The result of adding a record to a batch. It is written into the send attempt instead of being returned, which
+/// avoids copies on the hot path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::producer) struct Placed {
-    /// Its place in the batch.
+    /// The record's offset delta within the batch.
     pub(in crate::producer) delta: i32,
-    /// Bytes that it added.
+    /// The number of bytes added to the batch.
     pub(in crate::producer) size: usize,
-    /// Whether its batch is complete.
+    /// Whether the batch is now full.
     pub(super) complete: bool,
 }
 
-/// Why a record was not placed.
+/// Why a record could not be added to a batch.
 #[derive(Debug)]
 pub(in crate::producer) enum Unplaced {
-    /// A batch for it takes so many bytes, which are not to be had now.
+    /// A new batch needs this many bytes of `buffer.memory`, which are not available now.
     NeedsMemory(usize),
-    /// The queue takes nothing any more.
+    /// The queue accepts no more records, because the producer was closed or the topic was deleted.
     Retired,
-    /// Its transaction takes nothing any more.
+    /// The transaction in which the send started has ended.
     TooLate,
 }
 
-/// Times `batch.size` that the records of a compressed batch may have: readers inflate it as a whole.
+/// Maximum uncompressed size of a compressed batch, as a multiple of `batch.size`. It is bounded because readers
+/// decompress whole batches.
 const PLAIN_MAX: usize = 16;
 
-/// Bytes for the next record that are brought near.
+/// Maximum number of bytes of the batch buffer to prefetch for the next record.
 const PREFETCH_MAX: usize = 2048;
 
-/// Batches that one call writes for others, before it leaves the rest to the timer's thread: who sends is not to be kept for
-/// as long as others send faster.
+/// Maximum number of batches that one call writes before it leaves the rest to the timer thread. Without a limit, a
+/// sender could be kept writing for as long as other threads keep filling batches.
 const BATCHES_MAX: usize = 32;
 
 impl PartitionQueue {
@@ -169,7 +173,7 @@ impl PartitionQueue {
         })
     }
 
-    /// Whether records sent here go to `partition`.
+    /// Returns whether this queue appends to `partition`.
     pub(super) fn leads_to(&self, partition: &Arc<Partition>) -> bool {
         self.open.lock().partition.as_ref().is_some_and(|own| Arc::ptr_eq(own, partition))
     }
@@ -178,13 +182,13 @@ impl PartitionQueue {
         self.open.lock().limits = limits;
     }
 
-    /// Bytes of complete batches that are not in the log yet.
+    /// Returns the number of bytes in closed batches that are not in the log yet.
     pub(super) fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Puts a record into the batch that is being filled, or into a new one, whose memory is `granted` or is there. Writes
-    /// what is complete, unless somebody else is at it.
+    /// Adds a record to the open batch, or opens a new batch with memory that was granted to the attempt or is free.
+    /// Then writes the closed batches, unless another thread is already writing.
     #[inline]
     pub(in crate::producer) fn push(
         self: &Arc<Self>,
@@ -200,16 +204,17 @@ impl PartitionQueue {
             let is_hasty = open.limits.linger.is_zero();
             let Some(filling) = &mut open.filling else { break };
             let builder = &mut filling.share.builder;
-            let batch = Arc::clone(&filling.batch); // before the stores: it would wait for them
+            let batch = Arc::clone(&filling.batch); // first, because an atomic would wait for the stores below
             let pushed = builder.push_within(filling.len_max, timestamp, (record.key, record.value), &record.headers);
             if let Some(size) = pushed {
                 let before = builder.len();
                 attempt.taken = push_behind(builder, filling.len_max, timestamp, attempt.behind);
                 let size = size + builder.len() - before;
                 let complete = builder.len() >= filling.len_max || attempt.taken < attempt.behind.len();
-                // The lock is given back when all stores have arrived: those of the next record are to find their memory near.
+                // Unlocking waits for all pending stores, so prefetch the buffer for the next record to keep its stores
+                // from missing the cache.
                 prefetch_room(builder.room(size.min(PREFETCH_MAX)));
-                let delta = builder.last_offset_delta() - attempt.taken as i32; // fewer than a batch has
+                let delta = builder.last_offset_delta() - attempt.taken as i32; // a batch's record count fits
                 attempt.placed = Placed { delta, size, complete };
                 filling.wanted = filling.wanted.max(record.durability);
                 if complete {
@@ -224,14 +229,15 @@ impl PartitionQueue {
             }
             self.close(&mut open);
             drop(open);
-            // Before a new batch is opened: the next one gets the same memory, which is near.
+            // Write before opening a new batch, so that the new batch can reuse this buffer while it is still in the
+            // CPU cache.
             self.write_line(shared);
             open = self.open.lock();
         }
         self.push_first(open, shared, attempt)
     }
 
-    /// Opens a batch with a record.
+    /// Opens a new batch with the attempt's record as its first.
     #[inline(never)]
     fn push_first(
         self: &Arc<Self>,
@@ -250,13 +256,13 @@ impl PartitionQueue {
         let Some(mut share) = share else { return Err(Unplaced::NeedsMemory(needed)) };
         let len_max = if limits.size == 0 { needed } else { share.bytes };
         let opened = shared.engine.clock.instant();
-        let batch = SentBatch::new(Arc::clone(self), partition, (open.next_number, limits.acks, opened));
+        let batch = SentBatch::new(Arc::clone(self), partition, open.next_number, limits.acks, opened);
         open.next_number += 1;
         open.next_alone = i32::MIN;
         let pushed = share.builder.push_within(usize::MAX, timestamp, (record.key, record.value), &record.headers);
         let before = share.builder.len();
         attempt.taken = push_behind(&mut share.builder, len_max, timestamp, attempt.behind);
-        let size = pushed.unwrap_or_default() + share.builder.len() - before; // without a limit the first one fits
+        let size = pushed.unwrap_or_default() + share.builder.len() - before; // the first push has no size limit
         shared.expiry.note_opened(shared, opened);
         let due = opened + limits.linger;
         let complete = share.builder.len() >= len_max || limits.size == 0 || attempt.taken < attempt.behind.len();
@@ -277,7 +283,7 @@ impl PartitionQueue {
         Ok(batch)
     }
 
-    /// Bytes before compression of which a batch is expected to be full after it.
+    /// Returns the uncompressed size at which a batch is expected to reach `batch.size` after compression.
     fn plain_size(&self, limits: &BatchLimits, memory: usize) -> usize {
         if limits.compression == Compression::None {
             return limits.size;
@@ -287,7 +293,7 @@ impl PartitionQueue {
         plain.min(limits.size.saturating_mul(PLAIN_MAX)).min(memory / 4).max(limits.size)
     }
 
-    /// The batch that is being filled takes no more records.
+    /// Closes the open batch, if there is one, and queues it for writing.
     fn close(&self, open: &mut Open) {
         if let Some(filling) = open.filling.take() {
             self.queued_bytes.fetch_add(filling.share.builder.len() as u64, Ordering::Relaxed);
@@ -295,7 +301,7 @@ impl PartitionQueue {
         }
     }
 
-    /// Has the timer look here at `at`, unless it does so before.
+    /// Schedules the linger timer to visit this queue at `at`, unless it is already due earlier.
     fn list(self: &Arc<Self>, open: &mut Open, shared: &Shared, at: Instant) {
         if open.listed.is_none_or(|listed| at < listed) {
             open.listed = Some(at);
@@ -303,7 +309,7 @@ impl PartitionQueue {
         }
     }
 
-    /// Writes what is complete, on the calling thread, unless another one is at it.
+    /// Writes the closed batches on the calling thread, unless another thread is already writing.
     fn write_line(self: &Arc<Self>, shared: &Shared) {
         let mut written = 0;
         loop {
@@ -325,13 +331,13 @@ impl PartitionQueue {
             if let Some(at) = later {
                 self.list(&mut open, shared, at);
                 if !shared.is_ending() && open.partition.is_some() {
-                    return; // the thread that looks then is there
+                    return; // the timer thread will write the rest
                 }
             }
         }
     }
 
-    /// Has the timer's thread write what is left.
+    /// Schedules the timer thread to write any batches that are ready now.
     fn list_if_left(self: &Arc<Self>, shared: &Shared) {
         let now = shared.engine.clock.instant();
         let mut open = self.open.lock();
@@ -340,14 +346,16 @@ impl PartitionQueue {
         }
     }
 
-    /// Tells those who wait for a batch. Their tasks may run inside this call: no lock may be held.
+    /// Runs the callbacks and wakes the waiters of a completed batch. No lock may be held, because woken tasks may run
+    /// inside this call.
     fn tell_of(self: &Arc<Self>, batch: &SentBatch) {
         self.callbacks.run(self);
         batch.wake();
         batch.partition.wake_waiters();
     }
 
-    /// Has `batch` written now, if it is still being filled, unless another thread writes: that one takes it along.
+    /// Closes `batch` if it is still open, and writes it now. If another thread is writing, that thread writes it
+    /// instead.
     pub(in crate::producer) fn hurry(self: &Arc<Self>, batch: &Arc<SentBatch>) {
         let Some(shared) = self.shared.upgrade() else { return };
         let mut open = self.open.lock();
@@ -358,7 +366,8 @@ impl PartitionQueue {
         self.write_line(&shared);
     }
 
-    /// As [`hurry`](PartitionQueue::hurry), and waits until the batch is settled, or until `deadline`. Returns whether it is.
+    /// Calls [`hurry`](PartitionQueue::hurry), then blocks until the batch completes or `deadline` passes. Returns
+    /// whether it completed.
     pub(in crate::producer) fn wait(self: &Arc<Self>, batch: &Arc<SentBatch>, deadline: Option<Instant>) -> bool {
         if !batch.is_settled() {
             self.hurry(batch);
@@ -366,7 +375,7 @@ impl PartitionQueue {
         batch.wait_settled(deadline)
     }
 
-    /// Has everything written that is here now, and returns the last batch, if it is not settled yet.
+    /// Closes the open batch and starts writing all batches. Returns the last batch if it has not completed yet.
     pub(super) fn write_all(self: &Arc<Self>, shared: &Shared) -> Option<Arc<SentBatch>> {
         let mut open = self.open.lock();
         self.close(&mut open);
@@ -376,7 +385,7 @@ impl PartitionQueue {
         last.filter(|last| !last.is_settled())
     }
 
-    /// As [`write_all`](PartitionQueue::write_all), however many batches there are.
+    /// Like [`write_all`](PartitionQueue::write_all), but without the limit on the number of batches per call.
     pub(super) fn write_out(self: &Arc<Self>, shared: &Shared) -> Option<Arc<SentBatch>> {
         let last = self.write_all(shared)?;
         while !last.is_settled()
@@ -385,12 +394,12 @@ impl PartitionQueue {
             granted.wake();
             self.tell_of(&batch);
         }
-        self.write_line(shared); // what came meanwhile, and found the lock taken
+        self.write_line(shared); // batches that other senders queued while the lock was held here
         Some(last).filter(|last| !last.is_settled())
     }
 
-    /// Waits for who is writing, until `deadline`, and writes what is left, unless it was refused and is to be tried again
-    /// later. Returns whether nothing is left.
+    /// Writes all batches, waiting until `deadline` for another thread that is writing. It does not wait for a batch
+    /// that is in retry backoff. Returns whether all batches completed.
     pub(super) fn wait_for_writer(self: &Arc<Self>, shared: &Shared, deadline: Option<Instant>) -> bool {
         while let Some(last) = self.write_out(shared) {
             if self.writer.try_lock().is_some_and(|writer| writer.retrying.is_some()) {
@@ -403,7 +412,7 @@ impl PartitionQueue {
         true
     }
 
-    /// Has what is here written by the timer's thread.
+    /// Closes the open batch and schedules the timer thread to write all batches now.
     pub(in crate::producer) fn press(self: &Arc<Self>, shared: &Shared) {
         let mut open = self.open.lock();
         self.close(&mut open);
@@ -412,14 +421,15 @@ impl PartitionQueue {
         }
     }
 
-    /// End of everything that was appended from here, and where, if there is anything.
+    /// Returns the partition and the end offset of this queue's last append, or `None` if it has appended nothing or is
+    /// retired.
     pub(in crate::producer) fn written(&self) -> Option<(Arc<Partition>, Offset)> {
         let partition = self.open.lock().partition.clone()?;
         Some((partition, self.written.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)
     }
 }
 
-/// Puts records into a batch behind the one that they follow. Returns how many had room.
+/// Adds `records` to the batch for as long as they fit. Returns how many were added.
 #[inline]
 fn push_behind(
     builder: &mut BatchBuilder,
@@ -434,7 +444,7 @@ fn push_behind(
 }
 
 impl Open {
-    /// Whether there is something that is to be written now.
+    /// Returns whether a batch should be written now.
     fn has_next(&self, shared: &Shared) -> bool {
         !self.line.is_empty()
             || self.filling.is_some()
@@ -463,7 +473,7 @@ impl OpenBatches for PartitionQueue {
                         break;
                     }
                 }
-                Turn::Blocked(_) if self.is_ending(&shared) => {} // it is tried at once, for the last time
+                Turn::Blocked(_) if self.is_ending(&shared) => {} // shutting down: retry immediately, one last time
                 Turn::Blocked(at) => {
                     this.list(&mut self.open.lock(), &shared, at);
                     return is_awaited;
@@ -471,7 +481,7 @@ impl OpenBatches for PartitionQueue {
                 Turn::Nothing | Turn::Taken => break,
             }
         }
-        this.list_if_left(&shared); // who found the lock taken relies on it
+        this.list_if_left(&shared); // other senders may have queued batches while the lock was held here
         is_awaited
     }
 

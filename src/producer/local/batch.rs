@@ -1,4 +1,4 @@
-//! A batch and what became of it, as the acknowledgements of its records see it.
+//! The result of a batch, which the acknowledgements of its records share.
 
 use std::time::Instant;
 
@@ -10,33 +10,34 @@ use crate::sync::{Arc, OnceLock};
 use crate::topic::Partition;
 use crate::wait::{Waiter, Waiters};
 
-/// A batch and what became of it; shared by the acknowledgements of its records.
+/// The handle to a batch and its result. The acknowledgements of all its records share it.
 #[derive(Debug)]
 pub(in crate::producer) struct SentBatch {
     pub(in crate::producer) queue: Arc<PartitionQueue>,
     pub(in crate::producer) partition: Arc<Partition>,
-    /// Its place among the batches of the queue.
+    /// The batch's sequence number within its queue.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) acks: Acks,
-    /// When its first record came.
+    /// The time at which its first record was added.
     pub(in crate::producer) opened: Instant,
-    /// Set once: when the batch was written, could not be, or is not waited for any longer.
+    /// Set once, when the batch is written, fails or expires.
     outcome: OnceLock<Outcome>,
-    /// Those who wait for it: [`SETTLED`] is reached then.
+    /// The waiters for the result. They wait for the value [`SETTLED`].
     settled: Waiters,
 }
 
-/// What became of a batch.
+/// The result of writing a batch.
 #[derive(Debug)]
 pub(in crate::producer) enum Outcome {
-    /// It was written, or failed, as a whole.
+    /// The batch was written, or failed, as a whole.
     Whole(Result<Appended>),
-    /// It was too large and was written in pieces: the offset delta of each one's first record, in order.
+    /// The batch was too large and was split. Each part has the offset delta of its first record and its result, in
+    /// order.
     Split(Vec<(i32, Result<Appended>)>),
 }
 
 impl Outcome {
-    /// Why it failed, if it did.
+    /// Returns the first error, if any part of the batch failed.
     pub(in crate::producer) fn error(&self) -> Option<&Error> {
         match self {
             Outcome::Whole(appended) => appended.as_ref().err(),
@@ -44,7 +45,7 @@ impl Outcome {
         }
     }
 
-    /// How many of the batch's `count` records failed.
+    /// Returns how many of the batch's `count` records failed.
     pub(in crate::producer) fn errors(&self, count: i32) -> i32 {
         match self {
             Outcome::Whole(appended) => {
@@ -67,26 +68,28 @@ impl Outcome {
     }
 }
 
-/// The number that those wait for who wait for an outcome.
+/// The value that waiters register for, and that is signalled when the batch has a result.
 const SETTLED: i64 = 1;
 
 impl SentBatch {
     pub(in crate::producer) fn new(
         queue: Arc<PartitionQueue>,
         partition: Arc<Partition>,
-        (number, acks, opened): (u64, Acks, Instant),
+        number: u64,
+        acks: Acks,
+        opened: Instant,
     ) -> Self {
         let (outcome, settled) = (OnceLock::new(), Waiters::default());
         SentBatch { queue, partition, number, acks, opened, outcome, settled }
     }
 
-    /// Sets the outcome, unless there is one. Those who wait are told by [`wake`](SentBatch::wake). Returns whether
-    /// it was set.
+    /// Sets the result unless the batch already has one, and returns whether it was set. The caller must notify waiters
+    /// separately, with [`wake`](SentBatch::wake).
     pub(in crate::producer) fn settle(&self, outcome: Outcome) -> bool {
         self.outcome.set(outcome).is_ok()
     }
 
-    /// Tells those who wait that there is an outcome. The caller holds no lock: their tasks may run inside this call.
+    /// Wakes the waiters for the result. The caller must hold no lock, because woken tasks may run inside this call.
     pub(super) fn wake(&self) {
         self.settled.wake(SETTLED);
     }
@@ -95,13 +98,13 @@ impl SentBatch {
         self.outcome.get().is_some()
     }
 
-    /// Whether it was written in pieces, each with an outcome of its own.
+    /// Returns whether the batch was split into parts with separate results.
     pub(in crate::producer) fn is_in_pieces(&self) -> bool {
         matches!(self.outcome.get(), Some(Outcome::Split(_)))
     }
 
-    /// Where the record with this offset delta is in the log: its offset, and the append that it was a part of. `None`
-    /// while the batch has no outcome.
+    /// Returns the offset of the record with this offset delta, and the append that contained it. Returns `None` while
+    /// the batch has no result.
     pub(in crate::producer) fn appended(&self, delta: i32) -> Option<Result<(i64, Appended)>> {
         let at = |from: i32, appended: &Result<Appended>| {
             let appended = appended.as_ref().map_err(Error::clone)?;
@@ -111,22 +114,22 @@ impl SentBatch {
             Outcome::Whole(appended) => at(0, appended),
             Outcome::Split(pieces) => match pieces.iter().rev().find(|(from, _)| *from <= delta) {
                 Some((from, appended)) => at(*from, appended),
-                None => Err(Error::illegal_state("the record is in no piece of its batch")), // the first begins at 0
+                None => Err(Error::illegal_state("internal error: the record is in no part of its split batch")),
             },
         })
     }
 
-    /// Why it failed, if it did.
+    /// Returns the first error, if the batch completed and any part of it failed.
     pub(in crate::producer) fn error(&self) -> Option<&Error> {
         self.outcome.get()?.error()
     }
 
-    /// How many of its `count` records failed.
+    /// Returns how many of its `count` records failed.
     pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
         self.outcome.get().map_or(0, |outcome| outcome.errors(count))
     }
 
-    /// The end of what was appended of the batch, if anything was.
+    /// Returns the end offset of the last part of the batch that was appended, if any.
     pub(in crate::producer) fn end(&self) -> Option<i64> {
         match self.outcome.get()? {
             Outcome::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end),
@@ -136,7 +139,7 @@ impl SentBatch {
         }
     }
 
-    /// Has `waiter` woken when there is an outcome. Look once more after this call.
+    /// Registers `waiter` to be woken when the batch has a result. The caller must check the result again afterwards.
     pub(in crate::producer) fn add_waiter(&self, waiter: &Arc<Waiter>) {
         self.settled.add(SETTLED, waiter);
     }
@@ -145,12 +148,12 @@ impl SentBatch {
         self.settled.remove(waiter);
     }
 
-    /// Whether somebody waits for the outcome. Asked after it was set.
+    /// Returns whether any waiter is registered. Call it after setting the result.
     pub(super) fn is_waited_for(&self) -> bool {
         !Waiters::are_idle([&self.settled, &self.settled])
     }
 
-    /// Waits for the outcome, until `deadline`. Returns whether there is one.
+    /// Blocks until the batch has a result or `deadline` passes. Returns whether it has one.
     pub(super) fn wait_settled(&self, deadline: Option<Instant>) -> bool {
         if self.is_settled() {
             return true;

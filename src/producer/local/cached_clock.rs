@@ -1,9 +1,8 @@
-//! The time of a record, to the millisecond.
+//! A cached wall clock with millisecond resolution, for record timestamps.
 //!
-//! Asking the system takes as long as everything else in `send`. A millisecond that was read holds until the next one
-//! begins, and the processor's own clock tells whether that has come: it is read together with the time, and what is left of
-//! the millisecond is converted with a tenth to spare. What is returned is what the system would have said, unless its
-//! clock was set within the last millisecond.
+//! Reading the system clock takes as long as all the rest of `send`. So each thread caches the current millisecond,
+//! together with the CPU tick count at which it ends. That count is estimated with a safety margin of 10 %. The result
+//! equals the system time, unless the system clock was set within the last millisecond.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use crate::sync::OnceLock;
 use crate::sys::ticks;
 use crate::types::Timestamp;
 
-/// A millisecond, and the ticks at which it is known not to be over yet.
+/// A cached timestamp, and the range of CPU ticks in which it is known to be valid.
 #[derive(Clone, Copy)]
 struct Millisecond {
     timestamp: Timestamp,
@@ -25,7 +24,7 @@ thread_local! {
     static LAST: Cell<Millisecond> = const { Cell::new(Millisecond { timestamp: 0, from: 0, until: 0 }) };
 }
 
-/// The present time of `clock`.
+/// Returns the current time of `clock`, from the cache if possible.
 #[inline]
 pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
     let Some(tick) = ticks().filter(|_| clock.is_system()) else { return clock.now() };
@@ -35,7 +34,7 @@ pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
     }
 }
 
-/// Asks the system. `tick` was read before.
+/// Reads the system clock and refreshes the cache. `tick` must have been read just before.
 #[inline(never)]
 fn read(clock: &dyn Clock, tick: u64) -> Timestamp {
     let since_epoch = clock.since_epoch();
@@ -48,7 +47,7 @@ fn read(clock: &dyn Clock, tick: u64) -> Timestamp {
     timestamp
 }
 
-/// Ticks of a nanosecond, somewhat fewer than there are. `None` until it was measured.
+/// Returns a deliberately low estimate of the CPU ticks per nanosecond, or `None` until it has been calibrated.
 fn rate(clock: &dyn Clock, tick: u64) -> Option<f64> {
     static BEGAN: OnceLock<(Instant, u64)> = OnceLock::new();
     static RATE: OnceLock<f64> = OnceLock::new();
@@ -61,15 +60,15 @@ fn rate(clock: &dyn Clock, tick: u64) -> Option<f64> {
     if elapsed < MEASURED_FOR {
         return None;
     }
-    // `tick` was read before `now`, so there are rather more of them.
+    // `tick` was read before `now`, which errs toward too few ticks.
     let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * SPARE;
     Some(*RATE.get_or_init(|| rate))
 }
 
-/// Time over which the rate is measured: long against an interruption between two readings.
+/// Duration of the calibration. It is long enough that being preempted between two readings hardly matters.
 const MEASURED_FOR: Duration = Duration::from_millis(200);
 
-/// What is left of a millisecond counts for so much of itself.
+/// Factor applied to the tick rate, so that a cached millisecond expires early rather than late.
 const SPARE: f64 = 0.9;
 
 #[cfg(test)]
@@ -77,9 +76,9 @@ mod tests {
     use super::*;
     use crate::clock::SystemClock;
 
-    /// The system's clock, asked before and after.
+    /// Compares each result with system clock readings taken before and after it.
     #[test]
-    fn it_is_the_systems_time() {
+    fn cached_time_matches_system_clock() {
         let clock = SystemClock;
         let end = clock.instant() + Duration::from_millis(300);
         let (mut held, mut asked) = (0_u64, 0_u64);
@@ -89,8 +88,8 @@ mod tests {
             let after = clock.now();
             assert!(before <= found && found <= after, "{before} {found} {after}");
             asked += 1;
-            held += u64::from(known > 0 && LAST.get().from == known); // the system was not asked
+            held += u64::from(known > 0 && LAST.get().from == known); // a cache hit
         }
-        assert!(ticks().is_none() || held > asked / 20, "it is not asked each time: {held} of {asked}");
+        assert!(ticks().is_none() || held > asked / 20, "the cache must be used: {held} hits in {asked} calls");
     }
 }

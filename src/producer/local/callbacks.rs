@@ -1,11 +1,11 @@
-//! What the application wants to be told, in the order in which the records of a partition were sent.
+//! The application's completion callbacks, which run in send order within each partition.
 //!
-//! A callback is an acknowledgement that is polled here instead of by a task: the first of the line is asked, run if it is
-//! ready, and then the next. One thread at a time does that; who comes meanwhile has it look once more. Without callbacks
-//! it costs a load.
+//! Each callback is queued with its `Ack`, which this module polls in place of a task. The first callback runs once its
+//! `Ack` is ready, then the next. Only one thread runs callbacks at a time. Another thread that arrives meanwhile sets
+//! a flag, so that the running thread checks again. Without callbacks, the cost is one atomic load.
 //!
-//! What becomes due inside a callback is run behind it, and not inside: callbacks that send, each with a callback of its
-//! own, would otherwise use up the stack.
+//! A callback that becomes due inside another callback is deferred until that one returns. Otherwise, callbacks that
+//! send records with further callbacks would overflow the stack.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,24 +18,24 @@ use crate::error::Result;
 use crate::producer::ack::Ack;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 
-/// A function of the application.
+/// An application callback that receives a record's result.
 pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) + Send>;
 
 /// The callbacks of one partition.
 #[derive(Debug, Default)]
 pub(in crate::producer) struct Callbacks {
-    /// Number of those in `line` or in hand. Changed under the lock of `line`; a stale value is as if the caller had come
-    /// earlier.
+    /// Number of callbacks that are queued or running. Increased under the lock of `pending`, and decreased after a
+    /// callback has run. Reading a stale value is equivalent to having called earlier.
     count: AtomicUsize,
     line: Mutex<VecDeque<Pending>>,
-    /// Held by the thread that runs them.
+    /// Held by the thread that runs the callbacks.
     running: Mutex<()>,
-    /// Whether there is a reason to look once more. Set before the look for the lock, taken by its holder.
+    /// Tells the holder of `running` to check the queue again. Set before trying that lock, and cleared by its holder.
     again: AtomicBool,
 }
 
 struct Pending {
-    /// The batch's number and the record's place in it.
+    /// The sort key: the batch number, and the record's index in the batch.
     place: (u64, i32),
     ack: Ack,
     call: Callback,
@@ -47,26 +47,26 @@ impl std::fmt::Debug for Pending {
     }
 }
 
-/// What became due inside a callback.
+/// Work that became due inside a callback, and is deferred until that callback returns.
 enum Later {
     Run(Arc<PartitionQueue>),
-    /// Of a record that was refused.
+    /// The callback of a record that was rejected before it reached a queue.
     Call(Box<dyn FnOnce()>),
 }
 
 thread_local! {
     static DEPTH: Cell<usize> = const { Cell::new(0) };
     static LATER: RefCell<VecDeque<Later>> = const { RefCell::new(VecDeque::new()) };
-    /// Whether this thread is at what is in `LATER`.
+    /// Whether this thread is currently running the work in `DEFERRED`.
     static IS_AT_LATER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether this thread is inside a callback: what waits there for records waits for itself, it may be.
+/// Returns whether this thread is inside a producer callback, where waiting for a record could deadlock.
 pub(in crate::producer) fn is_in_callback() -> bool {
     DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
-/// Runs a function of the application. A panic ends it and nothing else.
+/// Runs an application callback. A panic is caught and logged under the name `what`.
 pub(super) fn call(what: &str, work: impl FnOnce()) {
     let change = |by: isize| _ = DEPTH.try_with(|depth| depth.set(depth.get().wrapping_add_signed(by)));
     change(1);
@@ -79,19 +79,19 @@ pub(super) fn call(what: &str, work: impl FnOnce()) {
     }
 }
 
-/// As [`call`], behind the callback that this thread is in, if it is in one.
+/// Like [`call`], but if this thread is already inside a callback, defers `work` until that callback returns.
 pub(in crate::producer) fn call_outside(what: &'static str, work: impl FnOnce() + 'static) {
     if !is_in_callback() {
         return call(what, work);
     }
-    later(Later::Call(Box::new(move || call(what, work))));
+    defer(Later::Call(Box::new(move || call(what, work))));
 }
 
-fn later(what: Later) {
+fn defer(what: Later) {
     let _ = LATER.try_with(|later| later.borrow_mut().push_back(what));
 }
 
-/// Runs what became due inside the callbacks of this thread, unless it is at it.
+/// Runs this thread's deferred work, unless an outer call is already doing so.
 fn run_later() {
     if IS_AT_LATER.try_with(|is| is.replace(true)).unwrap_or(true) {
         return;
@@ -110,7 +110,7 @@ impl Callbacks {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Has `call` called with what becomes of `ack`, whose record has this place.
+    /// Queues `call` to receive the result of `ack`, at the position that the record's sort key gives.
     pub(in crate::producer) fn add(&self, place: (u64, i32), ack: Ack, call: Callback) {
         let mut line = self.line.lock();
         self.count.fetch_add(1, Ordering::AcqRel);
@@ -118,17 +118,17 @@ impl Callbacks {
         line.insert(at, Pending { place, ack, call });
     }
 
-    /// Runs those that are ready. Called without any lock held.
+    /// Runs the callbacks whose records have completed, in order. The caller must hold no lock.
     pub(in crate::producer) fn run(&self, queue: &Arc<PartitionQueue>) {
         if self.is_empty() {
             return;
         }
         if is_in_callback() {
-            return later(Later::Run(Arc::clone(queue)));
+            return defer(Later::Run(Arc::clone(queue)));
         }
         self.again.store(true, Ordering::SeqCst);
         while self.again.load(Ordering::SeqCst) {
-            let Some(_running) = self.running.try_lock() else { return }; // its holder looks once more
+            let Some(_running) = self.running.try_lock() else { return }; // the holder will check again
             self.again.store(false, Ordering::SeqCst);
             let waker = Waker::from(Arc::clone(queue));
             while self.run_first(&mut Context::from_waker(&waker)) {}
@@ -141,12 +141,12 @@ impl Callbacks {
             Poll::Ready(outcome) => {
                 let Pending { ack, call: callback, .. } = first;
                 drop(ack);
-                call("a callback of a producer", || callback(outcome));
+                call("a producer callback", || callback(outcome));
                 self.count.fetch_sub(1, Ordering::AcqRel);
                 true
             }
             Poll::Pending => {
-                // Where it was: in front of others of its record, as an interceptor's is.
+                // Put it back before other callbacks of the same record, so that an interceptor's callback stays first.
                 let mut line = self.line.lock();
                 let at = line.partition_point(|other| other.place < first.place);
                 line.insert(at, first);

@@ -1,25 +1,25 @@
-//! How far batches of a topic compress, as learned from those before. Rule: `CompressionRatioEstimator`.
+//! Estimation of a topic's compression ratio from earlier batches. Follows Kafka's `CompressionRatioEstimator`.
 
 use crate::sync::{AtomicU32, Ordering};
 use crate::types::Compression;
 
-/// How much a batch that compressed better than expected takes the estimate down, at most.
+/// The most that the estimate decreases after a batch that compressed better than expected.
 const IMPROVING_STEP: f32 = 0.005;
-/// How much one that compressed worse takes it up, at least.
+/// The least that the estimate increases after a batch that compressed worse than expected.
 const DETERIORATE_STEP: f32 = 0.05;
-/// What is assumed on top of the estimate, so that a batch seldom comes out larger. Rule: `MemoryRecordsBuilder`.
+/// Margin on the estimate, so that batches rarely turn out larger. Follows Kafka's `MemoryRecordsBuilder`.
 const SAFETY_FACTOR: f32 = 1.05;
-/// Before the first batch: nothing is won.
+/// The estimate before the first batch, which assumes no compression gain.
 const INITIAL: f32 = 1.0;
 
-/// For each codec, the expected size of a compressed batch as a part of what it was before. One for each topic.
+/// The expected ratio of compressed to uncompressed batch size, for each codec. There is one per topic.
 ///
-/// It follows what it sees slowly downwards and quickly upwards: a batch that comes out too large has to be split, one
-/// that comes out too small costs nothing but a few bytes of header.
+/// The estimate falls slowly and rises quickly, because a batch that turns out too large must be split, while one that
+/// turns out too small only wastes a few header bytes.
 #[derive(Debug)]
 pub(super) struct CompressionRatio {
-    /// The bits of an `f32` for each codec. Any thread writes them after a batch, and all may read at any time; one of two
-    /// updates at the same time may count only in part, as the next batch makes good.
+    /// The bits of an `f32` for each codec. Any thread may read or update them. One of two concurrent updates may be
+    /// lost, which the next batch corrects.
     ratios: [AtomicU32; Compression::ALL.len()],
 }
 
@@ -28,7 +28,7 @@ impl CompressionRatio {
         CompressionRatio { ratios: Compression::ALL.map(|_| AtomicU32::new(INITIAL.to_bits())) }
     }
 
-    /// The part of its size that a batch is expected to have after compression, 0 to 1 or somewhat more.
+    /// Returns the expected ratio of compressed to uncompressed size. It can be slightly above 1.
     pub(super) fn estimate(&self, codec: Compression) -> f32 {
         match codec {
             Compression::None => 1.0,
@@ -36,7 +36,7 @@ impl CompressionRatio {
         }
     }
 
-    /// Bytes that a batch with `plain_len` bytes of records is expected to take, its header included.
+    /// Returns the expected size in bytes, including the header, of a batch with `uncompressed_len` bytes of records.
     pub(super) fn estimated_size(&self, codec: Compression, header_len: usize, plain_len: usize) -> usize {
         match codec {
             Compression::None => header_len + plain_len,
@@ -44,7 +44,7 @@ impl CompressionRatio {
         }
     }
 
-    /// Learns that a batch has come out with `observed` of its size.
+    /// Updates the estimate with the `observed` ratio of a batch.
     pub(super) fn note(&self, codec: Compression, observed: f32) {
         if codec == Compression::None || !observed.is_finite() {
             return;
@@ -60,8 +60,8 @@ impl CompressionRatio {
         self.set(codec, next);
     }
 
-    /// Learns that a batch was too large for its topic and had to be split: the next ones are expected to win
-    /// nothing. Rule: `RecordAccumulator.splitAndReenqueue`.
+    /// Resets the estimate to at least 1, after a batch was too large for its topic and had to be split. Follows
+    /// Kafka's `RecordAccumulator.splitAndReenqueue`.
     pub(super) fn reset_after_split(&self, codec: Compression, observed: f32) {
         if codec != Compression::None && observed.is_finite() {
             self.set(codec, observed.max(INITIAL));
@@ -88,9 +88,9 @@ impl CompressionRatio {
 mod tests {
     use super::*;
 
-    /// Kafka's own test, `CompressionRatioEstimatorTest.testUpdateEstimation`: current, observed, expected.
+    /// The cases of Kafka's `CompressionRatioEstimatorTest.testUpdateEstimation`: current, observed and expected ratio.
     #[test]
-    fn kafkas_numbers() {
+    fn estimate_updates_match_kafka() {
         let cases = [
             (0.8, 0.84, 0.8 + DETERIORATE_STEP),
             (0.6, 0.7, 0.7),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn it_begins_at_one_and_every_codec_has_its_own() {
+    fn each_codec_has_its_own_estimate_starting_at_one() {
         let ratio = CompressionRatio::new();
         for codec in Compression::ALL {
             assert!((ratio.estimate(codec) - 1.0).abs() < 1e-6);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_a_reserve() {
+    fn estimated_size_includes_safety_margin() {
         let ratio = CompressionRatio::new();
         assert_eq!(ratio.estimated_size(Compression::None, 61, 1000), 1061);
         assert_eq!(ratio.estimated_size(Compression::Zstd, 61, 1000), 1111);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_split_nothing_is_taken_for_granted() {
+    fn split_resets_estimate_to_at_least_one() {
         let ratio = CompressionRatio::new();
         for (observed, expected) in [(0.4, 1.0), (1.2, 1.2)] {
             ratio.set(Compression::Snappy, 0.2);

@@ -1,33 +1,34 @@
-//! The queues of a topic's partitions, made when the first record goes there.
+//! The partition queues of a topic, each created when its partition gets its first record.
 
 use super::accumulator::PartitionQueue;
 use crate::sync::{Arc, OnceLock};
 
-/// Queues that lie together.
+/// Number of queue slots that are allocated together.
 const TOGETHER: usize = 64;
 
 type Together = [OnceLock<Arc<PartitionQueue>>; TOGETHER];
 
-/// The queues of a topic, by the number of their partition. One takes more than a kilobyte, and most producers write to few
-/// partitions of a wide topic: there are those that have had a record, and room for their neighbours.
+/// The queues of a topic, indexed by partition number. They are created lazily, and their slots are allocated in
+/// chunks, because a queue takes more than a kilobyte and most producers write to few partitions of a large topic.
 #[derive(Debug)]
 pub(super) struct MadeQueues {
     parts: Box<[OnceLock<Box<Together>>]>,
 }
 
 impl MadeQueues {
-    /// Room for the queues of `count` partitions.
+    /// Creates an empty table for `count` partitions.
     pub(super) fn new(count: usize) -> Self {
         MadeQueues { parts: (0..count.div_ceil(TOGETHER)).map(|_| OnceLock::new()).collect() }
     }
 
-    /// The queue of a partition, if it has one.
+    /// Returns the queue of a partition, if it has been created.
     #[inline]
     pub(super) fn get(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
         self.parts.get(number / TOGETHER)?.get()?.get(number % TOGETHER)?.get()
     }
 
-    /// The queue of a partition; `make` makes it if there is none. `None` for a number behind the last one.
+    /// Returns the queue of a partition, calling `create` if it does not exist yet. Returns `None` if `number` is
+    /// beyond the table.
     pub(super) fn get_or_make(
         &self,
         number: usize,
@@ -38,7 +39,7 @@ impl MadeQueues {
         Some(together.get(number % TOGETHER)?.get_or_init(make))
     }
 
-    /// Those that there are, with their numbers.
+    /// Returns the existing queues with their partition numbers.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &Arc<PartitionQueue>)> {
         let parts = self.parts.iter().enumerate().filter_map(|(part, queues)| Some((part * TOGETHER, queues.get()?)));
         parts.flat_map(|(first, queues)| {

@@ -1,8 +1,8 @@
-//! `buffer.memory`: what a producer's batches may take together until they are written.
+//! The buffer pool that limits the total size of a producer's unwritten batches to `buffer.memory`.
 //!
-//! A batch takes its share when it is opened and gives it back when it is written or has failed. Who finds too little left
-//! waits in a queue: first come, first served, as with Kafka's `BufferPool`, so that a large batch is not passed over for
-//! ever by small ones. The memory itself is kept and used again.
+//! A batch reserves memory when it is opened, and releases it when it is written or fails. Senders that find too little
+//! memory wait in a FIFO queue, as in Kafka's `BufferPool`, so that small batches cannot starve a large one. Released
+//! buffers are reused.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,29 +12,31 @@ use crate::record::BatchBuilder;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::wait::Waiter;
 
-/// The memory of a producer's batches.
+/// The buffer pool for a producer's batches.
 #[derive(Debug)]
 pub(crate) struct Memory {
     limit: usize,
     state: Mutex<MemoryState>,
-    /// How many wait. Changed under `state`; a stale value costs a batch that is written early, or some time more.
+    /// Number of waiting senders. Changed under `state`. A stale value only causes a batch to be written early, or a
+    /// little later.
     waiting: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct MemoryState {
-    /// Bytes that no batch has.
+    /// Bytes that are not reserved by any batch.
     available: usize,
-    /// Builders that no batch has, whose memory is a part of `available`.
+    /// Unused builders, kept for reuse. Their capacity counts as part of `available`.
     spare: Vec<BatchBuilder>,
-    /// Sum of their capacities.
+    /// Total capacity of the builders in `spare`.
     spare_bytes: usize,
     queue: VecDeque<Arc<Request>>,
-    /// Where batches are compressed: as many as ever were at a time.
+    /// Unused compression buffers. There are as many as were ever in use concurrently.
     packed: Vec<Vec<u8>>,
 }
 
-/// Somebody who waits for memory. Dropping it gives up the place in the queue, and what was granted.
+/// A sender's entry in the queue for memory. Dropping it leaves the queue, and releases memory that was granted but not
+/// taken.
 #[derive(Debug)]
 pub(crate) struct MemoryWait<'a> {
     memory: &'a Memory,
@@ -44,16 +46,17 @@ pub(crate) struct MemoryWait<'a> {
 #[derive(Debug)]
 struct Request {
     bytes: usize,
-    /// Set once, under the lock of the state, when the bytes have been taken for it.
+    /// Set under the pool's lock when the bytes have been reserved for this request. Cleared when the waiter takes
+    /// them.
     granted: AtomicBool,
     waiter: Arc<Waiter>,
 }
 
-/// A batch's share, with a builder to fill.
+/// The memory reserved for one batch, with the builder to fill.
 #[derive(Debug)]
 pub(crate) struct Share {
     pub(crate) builder: BatchBuilder,
-    /// Bytes that it counts for.
+    /// The number of bytes reserved.
     pub(crate) bytes: usize,
 }
 
@@ -64,28 +67,28 @@ impl Memory {
         Memory { limit, state: Mutex::new(state), waiting: AtomicUsize::new(0) }
     }
 
-    /// Most bytes that there are.
+    /// Returns the size of the pool in bytes.
     pub(crate) fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Bytes that no batch has.
+    /// Returns the number of bytes that are not reserved by any batch.
     pub(crate) fn available(&self) -> usize {
         self.state.lock().available
     }
 
-    /// Bytes of memory that are kept for later.
+    /// Returns the total capacity of the buffers kept for reuse.
     #[cfg(test)]
     pub(super) fn spare_bytes(&self) -> usize {
         self.state.lock().spare_bytes
     }
 
-    /// Whether somebody waits: what can be written is to be written.
+    /// Returns whether any sender is waiting for memory, in which case batches should be written without lingering.
     pub(super) fn is_short(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Takes `bytes`, if there are as many and nobody waits for them.
+    /// Reserves `bytes` if they are available and no other sender is waiting.
     pub(super) fn try_take(&self, bytes: usize) -> Option<Share> {
         let mut state = self.state.lock();
         if !state.queue.is_empty() || !state.take(bytes) {
@@ -96,24 +99,25 @@ impl Memory {
         Some(Share::new(builder, bytes))
     }
 
-    /// Joins the queue of those who wait for `bytes`, which are at most the [limit](Memory::limit).
+    /// Queues a request for `bytes`, which must not exceed the [limit](Memory::limit).
     pub(crate) fn wait(&self, bytes: usize) -> MemoryWait<'_> {
         let request = Arc::new(Request { bytes, granted: AtomicBool::new(false), waiter: Arc::default() });
         let mut state = self.state.lock();
         state.queue.push_back(Arc::clone(&request));
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let granted = self.grant(&mut state); // it may be there by now
+        let granted = self.grant(&mut state); // memory may have been released in the meantime
         drop(state);
         wake(granted);
         MemoryWait { memory: self, request }
     }
 
-    /// Gives back what a batch had. Those who get it are woken; the caller holds no lock.
+    /// Releases a batch's memory, and wakes the senders that it is granted to. The caller must hold no lock.
     pub(super) fn give_back(&self, share: Share) {
         self.give_back_quietly(share).wake();
     }
 
-    /// As [`give_back`](Memory::give_back), for a caller that must not wake anybody yet: their tasks may run inside.
+    /// Like [`give_back`](Memory::give_back), but returns the senders to wake. For callers that hold a lock, because
+    /// woken tasks may run inline.
     pub(super) fn give_back_quietly(&self, share: Share) -> Granted {
         let Share { mut builder, bytes } = share;
         builder.clear();
@@ -128,13 +132,13 @@ impl Memory {
         Granted(granted)
     }
 
-    /// Has everybody who waits look whether they still want to.
+    /// Wakes all waiting senders, so that they check whether the producer was closed.
     pub(super) fn wake_all(&self) {
         let waiting = self.state.lock().queue.iter().cloned().collect();
-        wake(waiting); // in a statement of its own: the lock would be held to the end of this one
+        wake(waiting); // a separate statement, so that the lock guard is dropped first
     }
 
-    /// Gives back `bytes` of an open share that turned out not to be needed.
+    /// Releases `bytes` that were granted to a request but never taken.
     fn give_back_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.available += bytes;
@@ -143,7 +147,7 @@ impl Memory {
         wake(granted);
     }
 
-    /// Serves those who wait, in their order. The caller wakes those that are returned when it holds no lock.
+    /// Grants memory to waiting requests in FIFO order. The caller must wake the returned requests after unlocking.
     fn grant(&self, state: &mut MemoryState) -> Vec<Arc<Request>> {
         let mut granted = Vec::new();
         while let Some(next) = state.queue.front() {
@@ -160,17 +164,17 @@ impl Memory {
         granted
     }
 
-    /// Memory to compress into.
+    /// Takes a buffer for compressed output from the pool.
     pub(crate) fn packed(&self) -> Vec<u8> {
         self.state.lock().packed.pop().unwrap_or_default()
     }
 
-    /// Takes that memory back.
+    /// Returns a compression buffer to the pool.
     pub(super) fn give_back_packed(&self, packed: Vec<u8>) {
         self.state.lock().packed.push(packed);
     }
 
-    /// The error of who did not get `bytes`.
+    /// Returns the error for a sender that could not reserve `bytes`.
     #[cold]
     pub(crate) fn exhausted(&self, bytes: usize) -> Error {
         Error::new(ErrorKind::BufferExhausted { requested: bytes as u64, limit: self.limit as u64 })
@@ -184,8 +188,9 @@ impl MemoryState {
         true
     }
 
-    /// A builder for `bytes`, with memory if there is one that has not more: what a large record took is not kept by small
-    /// batches, which count for less. What is kept beside stays within what no batch has.
+    /// Returns a builder for a batch of `bytes`. A spare builder is reused only if it is no larger than needed, so that
+    /// a small reservation does not hold on to a large buffer. Then drops spare builders until their capacity fits into
+    /// `available`.
     fn builder(&mut self, bytes: usize) -> BatchBuilder {
         let is_fit = |builder: &BatchBuilder| builder.capacity() <= BatchBuilder::reserved(bytes);
         let builder = self.spare.iter().rposition(is_fit).map(|at| self.spare.remove(at));
@@ -204,9 +209,9 @@ impl Share {
     }
 }
 
-/// Those who have got memory and do not know it yet.
+/// Requests that were granted memory and still have to be woken.
 #[derive(Debug)]
-#[must_use = "they wait"]
+#[must_use = "the waiting senders must be woken"]
 pub(crate) struct Granted(Vec<Arc<Request>>);
 
 impl Granted {
@@ -214,26 +219,29 @@ impl Granted {
         self.0.is_empty()
     }
 
-    /// Tells them. No lock may be held.
+    /// Wakes the waiting senders. The caller must hold no lock.
     pub(super) fn wake(self) {
         wake(self.0);
     }
 }
 
 fn wake(granted: Vec<Arc<Request>>) {
-    granted.iter().for_each(|request| request.waiter.wake_among_others());
+    for request in granted {
+        request.waiter.wake_among_others();
+    }
 }
 
 impl MemoryWait<'_> {
-    /// Who is woken when it is served.
+    /// Returns the waiter that is woken when the request is granted.
     pub(crate) fn waiter(&self) -> &Arc<Waiter> {
         &self.request.waiter
     }
 
-    /// What was waited for, if it has come.
+    /// Takes the reservation, if the request has been granted.
     pub(crate) fn take(&self) -> Option<Share> {
         let granted = &self.request.granted;
-        // Written only once it is set: a model checker takes the store that sets it for one that a failed swap may hide.
+        // Load before swapping, so that the flag is written only once it is set. Otherwise loom assumes that the swap
+        // may hide the store that sets it.
         if !granted.load(Ordering::Acquire) || !granted.swap(false, Ordering::AcqRel) {
             return None;
         }
@@ -241,7 +249,8 @@ impl MemoryWait<'_> {
         Some(Share::new(builder, self.request.bytes))
     }
 
-    /// Blocks until it has come, until `deadline`, or until [woken](Memory::wake_all) when `is_over`.
+    /// Blocks until the request is granted, `deadline` passes, or the thread is [woken](Memory::wake_all) while
+    /// `is_cancelled` returns true.
     pub(super) fn block(&self, deadline: Option<Instant>, is_over: impl Fn() -> bool) -> Option<Share> {
         loop {
             if is_over() {
@@ -266,7 +275,7 @@ impl Drop for MemoryWait<'_> {
         if has_left {
             self.memory.waiting.fetch_sub(1, Ordering::Relaxed);
         }
-        // A large request at the front may have kept smaller ones waiting.
+        // A large request at the front of the queue may have been blocking smaller ones.
         let granted = if has_left { self.memory.grant(&mut state) } else { Vec::new() };
         drop(state);
         wake(granted);

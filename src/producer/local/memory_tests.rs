@@ -1,10 +1,10 @@
-//! Tests of the memory that look at what it keeps.
+//! Tests of the buffer pool's buffer reuse and wake-ups.
 
 use super::memory::{Memory, Share};
 use crate::sync::Arc;
 
 #[test]
-fn a_small_batch_never_holds_the_memory_of_a_large_one() {
+fn small_reservation_does_not_reuse_large_buffer() {
     let memory = Memory::new(1_000_000);
     let take = |bytes: usize| std::iter::from_fn(|| memory.try_take(bytes)).collect::<Vec<_>>();
     let held = |shares: &[Share]| shares.iter().map(|share| share.builder.capacity()).sum::<usize>();
@@ -20,7 +20,7 @@ fn a_small_batch_never_holds_the_memory_of_a_large_one() {
 }
 
 #[test]
-fn memory_that_comes_back_is_used_again() {
+fn released_buffer_is_reused() {
     let memory = Memory::new(10_000);
     let share = memory.try_take(1000).unwrap();
     let begin = |share: &mut Share| share.builder.room(1).as_ptr();
@@ -30,7 +30,7 @@ fn memory_that_comes_back_is_used_again() {
     assert_eq!(begin(&mut memory.try_take(1000).unwrap()), first);
 }
 
-/// A task that runs where it is woken, and looks at the memory.
+/// A waker that runs inline and locks the pool.
 struct Looks(Arc<Memory>);
 
 impl std::task::Wake for Looks {
@@ -40,7 +40,7 @@ impl std::task::Wake for Looks {
 }
 
 #[test]
-fn who_is_woken_may_look_at_the_memory() {
+fn waker_can_lock_pool_without_deadlock() {
     let (ended, has_ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let memory = Arc::new(Memory::new(1000));
@@ -55,5 +55,5 @@ fn who_is_woken_may_look_at_the_memory() {
         assert!(wait.take().is_some());
         ended.send(()).unwrap();
     });
-    has_ended.recv_timeout(std::time::Duration::from_secs(20)).expect("no lock is held while somebody is woken");
+    has_ended.recv_timeout(std::time::Duration::from_secs(20)).expect("the pool must not hold its lock while waking");
 }

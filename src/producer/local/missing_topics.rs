@@ -1,7 +1,7 @@
-//! Topics and partitions that records were sent to and that are not there.
+//! Warnings about records sent to topics or partitions that do not exist.
 //!
-//! A record waits for its topic, and for its partition of a topic that may grow, as long as `max.block.ms` allows. Whoever has
-//! misspelled the name, or miscounted, should not have to: the log says so when the first record begins to wait, once for each.
+//! A record waits up to `max.block.ms` for its topic or partition to be created. So that a typo is noticed sooner, a
+//! warning is logged once per topic or partition, when the first record starts to wait.
 
 use std::collections::HashMap;
 
@@ -9,20 +9,20 @@ use super::producer_core::Shared;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Mutex;
 
-/// By name, what a message says about the topics near it, and which topics there were then. By name and number, nothing about
-/// a partition but that its message was there.
+/// The missing topics and partitions that have been reported. Each entry caches the hint about similar topic names
+/// (empty for a partition), and the version of the topic list from which it was computed.
 #[derive(Debug, Default)]
 pub(super) struct MissingTopics(Mutex<HashMap<Missing, (u64, String)>>);
 
 type Missing = (String, Option<i32>);
 
-/// Most names that are remembered.
+/// Maximum number of entries. The map is cleared when it is full.
 const NAMES_MAX: usize = 1000;
 
 impl Shared {
-    /// Says in the log that a record waits for what `missing` names.
+    /// Logs a warning, once, that records are waiting for the topic or partition named in the error `missing`.
     #[cold]
-    pub(super) fn tell_missing(&self, missing: &Error) {
+    pub(in crate::producer) fn tell_missing(&self, missing: &Error) {
         let ErrorKind::UnknownTopicOrPartition { topic, partition } = missing.kind() else { return };
         if self.missing.0.lock().contains_key(&(topic.clone(), *partition)) {
             return;
@@ -31,14 +31,15 @@ impl Shared {
         match partition {
             None => tracing::warn!(
                 topic,
-                "there is no topic {topic}{near}: records for it wait {within:?} for somebody to create it"
+                "topic {topic} does not exist{near}: its records wait up to {within:?} (max.block.ms) for it to \
+                 be created"
             ),
-            Some(_) => tracing::warn!("{missing}; records for it wait {within:?} for somebody to add it"),
+            Some(_) => tracing::warn!("{missing}; its records wait up to {within:?} (max.block.ms) for it to be added"),
         }
     }
 
-    /// Which topics are spelled nearly like the one that `missing` names, for the end of a message; nothing where only a
-    /// partition is missing. They are looked for once as long as the topics stay the same.
+    /// Returns a message suffix that lists topics with names similar to the one in the error `missing`. It is empty if
+    /// only a partition is missing. The result is cached until the topic list changes.
     pub(super) fn near(&self, missing: &Error) -> String {
         let ErrorKind::UnknownTopicOrPartition { topic, partition } = missing.kind() else { return String::new() };
         let (version, key) = (self.engine.topics.version(), (topic.clone(), *partition));
@@ -70,23 +71,24 @@ mod tests {
         (0..count).for_each(|_| _ = producer.send(ProducerRecord::new(topic, "v")).unwrap().wait().unwrap_err());
         let error = producer.send(ProducerRecord::new(topic, "v"))?.wait().unwrap_err();
         let near = if topic == "Ordres" { ", but there is orders" } else { "" };
-        let expected = format!("timed out: nobody created it within 1ms{near}: unknown topic {topic}");
+        let expected =
+            format!("timed out: the topic or partition was not created within 1ms{near}: unknown topic {topic}");
         assert_eq!(error.to_string(), expected);
         Ok(())
     }
 
     #[test]
-    fn a_misspelled_topic_is_told_of_once_with_those_near_it() {
+    fn missing_topic_is_logged_once_with_similar_names() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         for topic in ["orders", "ordered", "bills"] {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
         }
-        let expected = "WARN there is no topic Ordres, but there is orders: records for it wait 1ms";
+        let expected = "WARN topic Ordres does not exist, but there is orders: its records wait up to 1ms";
         let lines = logged(|| send(&broker, "Ordres", 3));
         assert!(lines.len() == 1 && lines[0].starts_with(expected), "{lines:?}");
         let lines = logged(|| send(&broker, "something-else", 0));
-        assert!(lines.len() == 1 && lines[0].starts_with("WARN there is no topic something-else: "), "{lines:?}");
+        assert!(lines.len() == 1 && lines[0].starts_with("WARN topic something-else does not exist: "), "{lines:?}");
         assert_eq!(logged(|| broker.producer(ProducerConfig::new()).map(drop)), Vec::<String>::new());
 
         let expected = "topic orders has no partition 7: it has 1, numbered from 0";
@@ -95,23 +97,26 @@ mod tests {
             let record = || ProducerRecord::new("orders", "v").partition(7);
             (0..2).for_each(|_| _ = producer.send(record()).unwrap().wait().unwrap_err());
             let error = producer.send(record())?.wait().unwrap_err();
-            assert_eq!(error.to_string(), format!("timed out: nobody created it within 1ms: {expected}"));
+            assert_eq!(
+                error.to_string(),
+                format!("timed out: the topic or partition was not created within 1ms: {expected}")
+            );
             Ok(())
         };
         let lines = logged(send_beyond);
-        assert_eq!(lines, [format!("WARN {expected}; records for it wait 1ms for somebody to add it")]);
+        assert_eq!(lines, [format!("WARN {expected}; its records wait up to 1ms (max.block.ms) for it to be added")]);
         let ask = || {
             let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(1)))?;
             producer.partitions_for("bill").map(drop).or(Ok(()))
         };
-        assert!(logged(ask)[0].starts_with("WARN there is no topic bill, but there is bills"));
+        assert!(logged(ask)[0].starts_with("WARN topic bill does not exist, but there is bills"));
 
         let subscribe = |topics: &[&str]| {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
             consumer.subscribe(topics)?;
             consumer.subscribe(topics)
         };
-        let expected = "WARN subscribed to bill, which is not there, but there is bills";
+        let expected = "WARN subscribed to topic bill, which does not exist, but there is bills";
         assert_eq!(logged(|| subscribe(&["orders", "bill"])), [expected]);
     }
 }

@@ -1,4 +1,4 @@
-//! The producer of a broker in this process.
+//! The local implementation of the public producer's methods.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::sync::Arc;
 use crate::types::TopicPartition;
 use crate::wait::Task;
 
-/// Sends to a broker in this process.
+/// A producer that sends to a broker in this process.
 #[derive(Debug)]
 pub(in crate::producer) struct LocalProducer {
     shared: Arc<Shared>,
 }
 
 impl LocalProducer {
-    /// `config` was checked.
+    /// Creates a producer and registers it with the broker's timers. `config` must already be validated.
     pub(in crate::producer) fn new(engine: &Arc<Engine>, config: ProducerConfig) -> Self {
         let shared = Shared::new(Arc::clone(engine), config);
         let task: Arc<dyn Task> = Arc::clone(&shared) as Arc<dyn Task>;
@@ -82,24 +82,26 @@ impl LocalProducer {
         let sent_in = self.shared.check_send()?;
         let mut sent = SentAll::new();
         let refused = |error| {
-            let _ = self.shared.note_refusal(sent_in, &error); // the records before it were sent
+            let _ = self.shared.note_refusal(sent_in, &error); // not returned, because earlier records were sent
             Ack::refused(error)
         };
         if !self.shared.interceptors.is_empty() {
             let send = |record: ProducerRecord<'_>| {
                 self.shared.check_open()?;
                 let owned = self.shared.interceptors.on_send(&record);
-                let (ack, _) = self.shared.send_run((&owned.as_record(), &[]), sent_in, &mut HashSet::new());
+                let (ack, _) = self.shared.send_run(&owned.as_record(), &[], sent_in, &mut HashSet::new());
                 self.shared.intercept(owned, ack)
             };
-            records.into_iter().for_each(|record| sent.push(send(record).unwrap_or_else(refused), &[]));
+            for record in records {
+                sent.push(send(record).unwrap_or_else(refused), &[]);
+            }
             return Ok(sent);
         }
-        // All at once: what makes them is the application's code, which may send, too.
+        // Collect the records first, because the iterator is application code and may itself send.
         let records: Vec<_> = records.into_iter().collect();
         let (mut rest, mut missing) = (&*records, HashSet::new());
-        while let Some(next) = rest.split_first() {
-            let (ack, followers) = self.shared.send_run(next, sent_in, &mut missing);
+        while let Some((first, following)) = rest.split_first() {
+            let (ack, followers) = self.shared.send_run(first, following, sent_in, &mut missing);
             let (run, behind) = rest.split_at(1 + followers);
             sent.push(ack.unwrap_or_else(refused), run.get(1..).unwrap_or_default());
             rest = behind;
@@ -124,7 +126,7 @@ impl LocalProducer {
         }
     }
 
-    /// What its parts share.
+    /// Returns the state that the producer shares with its queues and futures.
     pub(in crate::producer) fn shared(&self) -> &Shared {
         &self.shared
     }
@@ -135,14 +137,13 @@ impl LocalProducer {
 
     pub(in crate::producer) fn stats(&self) -> ProducerStats {
         let shared = &*self.shared;
-        let memory = (shared.memory.available(), shared.memory.limit());
-        shared.stats.read(shared.engine.clock.instant(), memory)
+        shared.stats.read(shared.engine.clock.instant(), shared.memory.available(), shared.memory.limit())
     }
 
     pub(in crate::producer) fn flush(&self) -> Result<()> {
         self.shared.engine.check_process()?;
         if is_in_callback() {
-            return Err(Error::illegal_state("a callback cannot flush: it would wait for itself"));
+            return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
         self.shared.flush(&self.shared.queues.all(), None).map(drop)
     }
@@ -161,17 +162,19 @@ impl LocalProducer {
         if !shared.close() {
             return Ok(());
         }
-        shared.engine.topics.waiters().wake_all(); // those who wait for a topic
+        shared.engine.topics.waiters().wake_all(); // senders that wait for a missing topic
         shared.memory.wake_all();
         let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
         let deadline = timeout.and_then(|timeout| shared.engine.clock.instant().checked_add(timeout));
-        // While it waits they are known to the timer, and to a broker that is closed meanwhile.
+        // The queues stay registered during the flush, so that the timer and a concurrent broker shutdown still find
+        // them.
         let flushed = if is_in_callback() { Ok(true) } else { shared.flush(&shared.queues.all(), deadline) };
         shared.retire_all();
         match flushed {
             Ok(true) => Ok(()),
             Ok(false) => {
-                let what = "the producer was closed with records that were not written, which failed".to_owned();
+                let what =
+                    "the producer was closed before all records were written; the remaining records failed".to_owned();
                 Err(Error::new(ErrorKind::Timeout { what }))
             }
             Err(error) => Err(error),
@@ -188,8 +191,10 @@ impl Drop for LocalProducer {
         shared.engine.topics.waiters().wake_all();
         let max = if is_in_callback() { Duration::ZERO } else { DROP_MAX };
         let queues = shared.queues.all();
-        queues.iter().for_each(|queue| _ = queue.write_out(shared));
-        let deadline = SystemClock.instant().checked_add(max); // threads write in the system's time, whatever the clock is
+        for queue in &queues {
+            queue.write_out(shared);
+        }
+        let deadline = SystemClock.instant().checked_add(max); // real time, even if the broker's clock is simulated
         let left = queues.iter().filter(|queue| !queue.wait_for_writer(shared, deadline)).count();
         if left > 0 {
             let name = shared.name();
@@ -199,5 +204,5 @@ impl Drop for LocalProducer {
     }
 }
 
-/// Time for which a producer that is dropped waits for others who write its batches.
+/// How long dropping a producer waits for other threads that are writing its batches.
 const DROP_MAX: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! What the parts of a producer share.
+//! The state of a local producer, and its timer tasks.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use crate::producer::stats::Counters;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
 use crate::wait::{Agenda, Task};
 
-/// What the parts of a producer share.
+/// The state of a local producer, shared with its partition queues, futures and timer tasks.
 #[derive(Debug)]
 pub(in crate::producer) struct Shared {
     this: Weak<Shared>,
-    /// Tells producers of this process apart.
+    /// An id that is unique among the producers of this process.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) engine: Arc<Engine>,
     pub(in crate::producer) config: ProducerConfig,
@@ -33,9 +33,10 @@ pub(in crate::producer) struct Shared {
     pub(in crate::producer) missing: MissingTopics,
     producer_id: OnceLock<i64>,
     pub(in crate::producer) transactional: Option<Transactional>,
-    /// Whether it is closed or transactional, so that others pay for one look with each record. Set after `closed`.
+    /// Whether the producer is closed or transactional, so that the common case needs only one load per record. Set
+    /// after `closed`.
     may_refuse: AtomicBool,
-    /// Set by `close`; a `send` that does not see it yet is as if it had come before.
+    /// Set by `close`. A concurrent `send` that does not see it yet counts as having come first.
     closed: AtomicBool,
 }
 
@@ -67,7 +68,7 @@ impl Shared {
         Weak::clone(&self.this)
     }
 
-    /// What it is called in the log of the process.
+    /// Returns the producer's name for log messages.
     pub(in crate::producer) fn name(&self) -> String {
         match self.config.get_client_id() {
             "" => format!("producer-{}", self.number),
@@ -80,7 +81,8 @@ impl Shared {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
-    /// As [`check_open`](Shared::check_open), and refuses a record for which there is no transaction.
+    /// Like [`check_open`](Shared::check_open), but a transactional producer also needs an open transaction, which is
+    /// returned.
     #[inline]
     pub(super) fn check_send(&self) -> Result<SentIn> {
         self.engine.check_open()?;
@@ -93,74 +95,82 @@ impl Shared {
         self.transactional.as_ref().map_or(Ok(None), Transactional::check_send)
     }
 
-    /// Whether a send began in a transaction that takes no more records.
+    /// Returns whether the transaction in which a send started has stopped accepting records.
     #[inline]
     pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
         sent_in.is_some() && self.transactional.as_ref().is_some_and(|transactional| transactional.is_over(sent_in))
     }
 
-    /// See [`Transactional::note_refusal`].
+    /// Fails the transaction of a record that was rejected before it reached a batch. See
+    /// [`Transactional::note_refusal`].
     #[cold]
     pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
         self.transactional.as_ref().map_or(Ok(()), |transactional| transactional.note_refusal(sent_in, error))
     }
 
-    /// A record fails, and with it its transaction, if it is in one.
+    /// Fails the current transaction, if there is one, because one of its records failed.
     #[cold]
     pub(super) fn note_failure(&self, error: &Error) {
-        self.transactional.iter().for_each(|transactional| transactional.note_failure(error));
+        if let Some(transactional) = &self.transactional {
+            transactional.note_failure(error);
+        }
     }
 
-    /// Has what is open of a transaction aborted.
+    /// Tells the coordinator to abort the open transaction, if there is one.
     pub(super) fn abandon_transaction(&self) {
-        self.transactional.iter().for_each(|transactional| transactional.abandon(self));
+        if let Some(transactional) = &self.transactional {
+            transactional.abandon(self);
+        }
     }
 
-    /// Takes no more records. Returns whether it was open.
+    /// Stops accepting records. Returns whether the producer was open.
     pub(in crate::producer) fn close(&self) -> bool {
         let was_open = !self.closed.swap(true, Ordering::AcqRel);
         self.may_refuse.store(true, Ordering::Release);
         was_open
     }
 
-    /// Time between two looks at batches that wait too long.
+    /// Returns the interval between checks for batches that have exceeded `delivery.timeout.ms`.
     pub(super) fn look_interval(&self) -> Duration {
         (self.config.get_delivery_timeout() / 8).clamp(Duration::from_millis(10), LOOK_INTERVAL)
     }
 
-    /// Whether what is left is to be written or given up at once: nobody will be there later.
+    /// Returns whether the broker is closing. Remaining batches must then be written or failed immediately, because the
+    /// timers will stop.
     pub(super) fn is_ending(&self) -> bool {
         self.engine.check_open().is_err()
     }
 
-    /// The id that the log knows this producer by.
+    /// Returns the idempotent producer id, and allocates it on first use.
     pub(super) fn producer_id(&self) -> Result<i64> {
         if let Some(id) = self.producer_id.get() {
             return Ok(*id);
         }
         let id = self.new_producer_id()?;
-        Ok(*self.producer_id.get_or_init(|| id)) // another thread may have been faster: its id counts
+        Ok(*self.producer_id.get_or_init(|| id)) // if another thread won the race, its id is used
     }
 
-    /// An id that no producer has had.
+    /// Allocates a producer id that has never been used.
     pub(super) fn new_producer_id(&self) -> Result<i64> {
         self.engine.producer_ids.next()
     }
 
-    /// The error of a batch that was refused with `cause` until its time was up.
+    /// Returns the timeout error for a batch whose writes failed with `cause` until `delivery.timeout.ms` expired.
     #[cold]
     pub(super) fn never_written(&self, cause: &Error) -> Error {
         let what = format!("the batch could not be written within {:?}", self.config.get_delivery_timeout());
         Error::new(ErrorKind::Timeout { what }).caused_by(cause.clone())
     }
 
-    /// When a batch that was opened at `opened` and refused `attempts` times before is tried again after `error`: `None`
-    /// if it fails with that error, an error if it has no time left.
+    /// Returns when to retry a batch that was opened at `opened`, has been retried `attempts` times and has now failed
+    /// with `error`. Returns `None` if it must not be retried, and a timeout error if `delivery.timeout.ms` has
+    /// expired.
     pub(super) fn try_again_at(
         &self,
         error: &Error,
         attempts: u32,
-        (opened, now): (Instant, Instant),
+        opened: Instant,
+        now: Instant,
     ) -> Option<Result<Instant>> {
         let is_passing = error.is_retriable() && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io { .. });
         if !is_passing || self.config.get_retries() <= attempts || self.is_ending() {
@@ -176,21 +186,23 @@ impl Shared {
     }
 }
 
-/// Rule: Kafka's `ExponentialBackoff`: 0.8 to 1.2.
+/// Returns a random factor from 0.8 to 1.2, as in Kafka's `ExponentialBackoff`.
 fn jitter() -> f64 {
     let drawn = RandomState::new().hash_one(0) % 1000;
     0.8 + drawn as f64 * 0.0004
 }
 
 impl Task for Shared {
-    /// Writes batches that have lingered long enough; all of them when the broker is being closed. Those of topics that
-    /// were deleted fail.
+    /// Writes the batches whose linger time has expired, or all batches if the broker is closing. Fails the batches of
+    /// deleted topics.
     fn run(&self, now: Instant) -> Option<Instant> {
         self.queues.drop_deleted(self);
         if self.is_ending() {
-            self.memory.wake_all(); // nobody gets into a batch any more
-            self.queues.all().iter().for_each(|queue| queue.run_due(self, now));
-            self.memory.wake_all(); // nobody may give it back
+            self.memory.wake_all(); // blocked senders must see that the broker is closing
+            for queue in self.queues.all() {
+                queue.run_due(self, now);
+            }
+            self.memory.wake_all(); // waiting senders cannot count on memory being released
             self.abandon_transaction();
             return None;
         }
@@ -201,19 +213,20 @@ impl Task for Shared {
     }
 }
 
-/// Gives up batches that have waited for `delivery.timeout.ms`, also while every thread that writes is kept by the disk.
+/// The timer task that fails batches after `delivery.timeout.ms`. It is separate from the linger task, so that it runs
+/// even while every writing thread is blocked on the disk.
 #[derive(Debug)]
 pub(in crate::producer) struct Expiry {
     shared: Weak<Shared>,
-    /// Whether it will look again. Set by who opens a batch, taken back when there is none.
+    /// Whether the task is scheduled. Set when a batch is opened, and cleared when no incomplete batch remains.
     is_awaited: AtomicBool,
 }
 
-/// Longest time between two looks.
+/// Maximum interval between checks for expired batches.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Expiry {
-    /// A batch was opened at `now`.
+    /// Schedules the task, if necessary, because a batch was opened at `now`.
     pub(super) fn note_opened(&self, shared: &Shared, now: Instant) {
         if !self.is_awaited.swap(true, Ordering::AcqRel) {
             shared.engine.timer.wake_at(self, now + shared.look_interval());
@@ -230,19 +243,19 @@ impl Task for Expiry {
         let is_left =
             shared.queues.all().iter().map(|queue| queue.expire(&shared, now)).fold(false, |all, one| all | one);
         if !is_left {
-            return None; // who opens a batch from here on says so
+            return None; // opening the next batch schedules the task again
         }
         self.is_awaited.store(true, Ordering::Release);
         Some(now + shared.look_interval())
     }
 }
 
-/// Queues in which there will be something to do.
+/// The partition queues that the linger timer must visit, ordered by due time.
 #[derive(Debug, Default)]
 pub(in crate::producer) struct Dues(Mutex<Agenda<Arc<PartitionQueue>>>);
 
 impl Dues {
-    /// Has the timer look at `queue` of the producer `shared` at `at`.
+    /// Schedules the linger timer to visit `queue` at `at`.
     pub(in crate::producer) fn add(&self, at: Instant, queue: &Arc<PartitionQueue>, shared: &Shared) {
         let is_next = self.0.lock().add(at, Arc::clone(queue));
         if is_next {

@@ -1,4 +1,5 @@
-//! How a record gets into a batch: what it is checked for, what it may wait for, and what `flush` waits for.
+//! The send path: validating a record, choosing its partition, waiting for resources and adding it to a batch. Also
+//! `flush`.
 
 use std::collections::HashSet;
 use std::time::Instant;
@@ -21,43 +22,45 @@ use crate::topic::no_partition;
 use crate::types::{Durability, Timestamp};
 use crate::wait::Waiter;
 
-/// Why a record is in no batch.
+/// Why a record has not been added to a batch.
 pub(in crate::producer) enum Unsent {
     Refused(Error),
-    /// Something has to come first.
+    /// The record must wait for a resource.
     Waits(Need),
 }
 
-/// What a record waits for.
+/// A resource that a record is waiting for.
 pub(in crate::producer) enum Need {
-    /// So many bytes of the producer's memory.
+    /// This many bytes of `buffer.memory`.
     Memory(usize),
-    /// The topic or the partition that this error names.
+    /// The topic or partition that this error names as missing.
     Topic(Error),
-    /// Room for so many bytes in the store.
+    /// This many free bytes below `store.max.bytes`.
     Room(u64),
 }
 
-/// A record on its way into a batch.
+/// The state of one record while it is being sent, which is kept across waits for resources.
 pub(in crate::producer) struct Attempt<'r, 'a> {
     pub(in crate::producer) record: &'r ProducerRecord<'a>,
     pub(in crate::producer) timestamp: Timestamp,
     pub(in crate::producer) sent_in: SentIn,
-    /// What the application's partitioner said, which is asked once.
+    /// The partition that a custom partitioner chose. It is cached so that the partitioner is called only once.
     pub(in crate::producer) chosen: Option<i32>,
-    /// Memory that it has waited for.
+    /// Memory that was granted to the record after it waited.
     pub(in crate::producer) granted: Option<Share>,
-    /// Where it went.
+    /// The record's position and size in its batch, once it has been added.
     pub(in crate::producer) placed: Placed,
-    /// Where it is, if it was appended alone.
+    /// The record's location, if it was appended directly.
     pub(in crate::producer) alone: Option<Alone>,
-    /// Records that may follow it into its batch, as they are: of the same topic and time, and for the same partition.
+    /// Following records that may join the same batch without further checks: they have the same topic, timestamp and
+    /// partition.
     pub(in crate::producer) behind: &'r [ProducerRecord<'a>],
-    /// How many of these did.
+    /// How many of the following records were added to the batch.
     pub(in crate::producer) taken: usize,
 }
 
-/// The batch of a record that was placed; `None` if it was appended alone. Two words, like all that `send` passes on.
+/// The batch that a record was added to, or `None` if it was appended directly. The error is boxed to keep the result
+/// at two words.
 pub(in crate::producer) type Placement = std::result::Result<Option<Arc<SentBatch>>, Box<Unsent>>;
 
 impl<'r, 'a> Attempt<'r, 'a> {
@@ -76,7 +79,7 @@ impl<'r, 'a> Attempt<'r, 'a> {
         }
     }
 
-    /// The acknowledgement of the record, which was placed.
+    /// Builds the acknowledgement for a record that was added to `batch` or appended directly.
     #[inline]
     pub(in crate::producer) fn ack(&mut self, batch: Option<Arc<SentBatch>>) -> Ack {
         let Attempt { record, timestamp, placed: Placed { delta, .. }, .. } = *self;
@@ -84,13 +87,15 @@ impl<'r, 'a> Attempt<'r, 'a> {
         match (batch, self.alone.take()) {
             (Some(batch), _) => Ack::sent(Sent { batch, delta, facts, wanted: record.durability }),
             (None, Some(alone)) => Ack::written(alone, facts),
-            (None, None) => Ack::refused(Error::illegal_state("the record went nowhere")),
+            (None, None) => Ack::refused(Error::illegal_state(
+                "internal error: the record was neither added to a batch nor appended",
+            )),
         }
     }
 }
 
 impl Shared {
-    /// Sends a record, and waits for what it needs.
+    /// Sends a record, blocking for up to `max.block.ms` if it needs a resource.
     #[inline]
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, sent_in) = self.begin(record)?;
@@ -127,18 +132,19 @@ impl Shared {
         outcome
     }
 
-    /// Takes back memory that an attempt had no use for.
+    /// Releases memory that was granted to the attempt but not used.
     pub(in crate::producer) fn take_back(&self, attempt: &mut Attempt<'_, '_>) {
         if let Some(unused) = attempt.granted.take() {
             self.memory.give_back(unused);
         }
     }
 
-    /// Sends a record, with as many of those behind it as can share its batch. Returns its acknowledgement, and how
-    /// many followed. Topics that did not come in time are `missing`, and not waited for again.
+    /// Sends `record`, and as many records of `following` as can join its batch. Returns its acknowledgement and the
+    /// number that joined. A topic that times out is added to `missing`, and later records do not wait for it again.
     pub(super) fn send_run<'a>(
         &self,
-        (record, behind): (&ProducerRecord<'a>, &[ProducerRecord<'a>]),
+        record: &ProducerRecord<'a>,
+        behind: &[ProducerRecord<'a>],
         sent_in: SentIn,
         missing: &mut HashSet<&'a str>,
     ) -> (Result<Ack>, usize) {
@@ -163,7 +169,7 @@ impl Shared {
         }
     }
 
-    /// Sends a record if that needs no waiting.
+    /// Sends a record, failing instead of blocking.
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, sent_in) = self.begin(record)?;
         let mut attempt = Attempt::new(record, timestamp, sent_in);
@@ -193,7 +199,7 @@ impl Shared {
         )
     }
 
-    /// Has the interceptors told what becomes of a record, before its application is.
+    /// Arranges for the interceptors to see the record's result before the application does.
     pub(in crate::producer) fn intercept(&self, record: OwnedRecord, sent: Result<Ack>) -> Result<Ack> {
         let headers = record.headers;
         match &sent {
@@ -206,24 +212,25 @@ impl Shared {
         sent
     }
 
-    /// What `send` refuses by itself. Returns the record's time and transaction.
+    /// Performs the checks whose errors `send` returns directly. Returns the record's timestamp and transaction.
     #[inline]
     pub(in crate::producer) fn begin(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, SentIn)> {
         let sent_in = self.check_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
-            return Err(Error::illegal_argument(format!("a partition cannot be negative, as {partition} is")));
+            return Err(Error::illegal_argument(format!("invalid partition {partition}: it must not be negative")));
         }
         let now = cached_clock::now(&*self.engine.clock);
         match record.timestamp {
             None => Ok((now, sent_in)),
             Some(timestamp) if timestamp < 0 => {
-                Err(Error::illegal_argument(format!("a timestamp cannot be negative, as {timestamp} is")))
+                Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")))
             }
             Some(timestamp) => Ok((timestamp, sent_in)),
         }
     }
 
-    /// The acknowledgement of what came of a record.
+    /// Converts the result of a send. `Closed` and `IllegalArgument` are returned directly. Any other error becomes a
+    /// failed `Ack`, and fails the record's transaction.
     #[inline]
     pub(in crate::producer) fn acknowledge(&self, sent_in: SentIn, outcome: Result<Ack>) -> Result<Ack> {
         match outcome {
@@ -237,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// Chooses the partition, checks the record against its topic, and puts it into a batch.
+    /// Validates the record against its topic, chooses its partition, and adds it to a batch.
     #[inline]
     pub(in crate::producer) fn place(&self, attempt: &mut Attempt<'_, '_>) -> Placement {
         let missing = |error| {
@@ -297,7 +304,7 @@ impl Shared {
         Ok(batch)
     }
 
-    /// How many of the records behind the one of `attempt` may follow it without another look at them.
+    /// Returns how many of the attempt's following records can join its batch without being partitioned individually.
     #[inline]
     fn joint(&self, queues: &TopicQueue, attempt: &Attempt<'_, '_>, now: Timestamp) -> usize {
         let Attempt { record: first, behind, .. } = attempt;
@@ -306,7 +313,7 @@ impl Shared {
             return 0;
         }
         let has_choice = queues.count() > 1;
-        let mut left = self.config.get_batch_size(); // who goes on behind them looks at the others
+        let mut left = self.config.get_batch_size(); // records beyond one batch are checked by the next call
         let follows = |record: &&ProducerRecord<'_>| {
             let size = || queues.check(record, now, now).ok();
             record.topic == first.topic
@@ -319,7 +326,7 @@ impl Shared {
         if first.timestamp.is_some() { 0 } else { behind.iter().take_while(follows).count() }
     }
 
-    /// The queue of a partition, for its first record.
+    /// Creates the queue of a partition for its first record.
     #[cold]
     fn make_queue(&self, queues: &TopicQueue, partition: i32) -> std::result::Result<Arc<PartitionQueue>, Box<Unsent>> {
         let number = usize::try_from(partition).ok().filter(|_| partition < queues.count());
@@ -349,7 +356,8 @@ impl Shared {
         })
     }
 
-    /// The error of a topic that is not there, if there may be one of that name later.
+    /// Returns `Ok(error)` if the error names a missing topic or partition that could still be created, and `Err`
+    /// otherwise.
     pub(super) fn is_awaited(&self, error: Error) -> Result<Error> {
         match error.kind() {
             ErrorKind::UnknownTopicOrPartition { topic, .. } => crate::topic::check_topic_name(topic).map(|()| error),
@@ -357,12 +365,12 @@ impl Shared {
         }
     }
 
-    /// When `max.block.ms` is over; `None` for never.
+    /// Returns the time at which `max.block.ms` expires for a call that starts now, or `None` if it never does.
     pub(in crate::producer) fn deadline(&self) -> Option<Instant> {
         self.engine.clock.instant().checked_add(self.config.get_max_block())
     }
 
-    /// Waits for what a record needs. Returns the memory, if that is it.
+    /// Blocks until a resource is available or `deadline` passes. Returns the reservation if the resource is memory.
     pub(super) fn wait_for(&self, need: Need, deadline: Option<Instant>) -> Result<Option<Share>> {
         match need {
             Need::Memory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
@@ -391,35 +399,44 @@ impl Shared {
             (Ok(()), Some(share)) => Ok(share),
             (Ok(()), None) => Err(self.memory.exhausted(bytes)),
             (Err(closed), share) => {
-                share.into_iter().for_each(|share| self.memory.give_back(share)); // others wait for it
+                if let Some(share) = share {
+                    self.memory.give_back(share);
+                }
                 Err(closed)
             }
         }
     }
 
-    /// Takes nothing any more, in no partition. What is not written fails.
+    /// Retires all partition queues, and fails their unwritten batches with `Closed`.
     pub(super) fn retire_all(&self) {
         let error = Error::new(ErrorKind::Closed);
-        self.queues.take_all().iter().for_each(|queue| queue.retire(self, &error));
-        self.memory.wake_all(); // nobody may give it back
+        for queue in self.queues.take_all() {
+            queue.retire(self, &error);
+        }
+        self.memory.wake_all(); // waiting senders cannot count on memory being released
         self.abandon_transaction();
     }
 
-    /// Writes what is in memory, as far as nobody else is at it.
+    /// Writes the batches of all partitions, except where another thread is already writing.
     pub(super) fn write_all(&self) {
-        self.queues.all().iter().for_each(|queue| _ = queue.write_all(self));
+        for queue in self.queues.all() {
+            queue.write_all(self);
+        }
     }
 
-    /// Has what is in memory written by the timer's thread.
+    /// Schedules the timer thread to write the batches of all partitions now.
     pub(in crate::producer) fn press(&self) {
-        self.queues.all().iter().for_each(|queue| queue.press(self));
+        for queue in self.queues.all() {
+            queue.press(self);
+        }
     }
 
     pub(in crate::producer) fn make_room(&self, size: u64, deadline: Option<Instant>) -> Result<()> {
         make_room(&self.engine, deadline, size)
     }
 
-    /// Waits until the topics are not those of `version` any more.
+    /// Blocks until the topic list's version differs from `version`. Fails if `deadline` passes or the producer is
+    /// closed.
     pub(super) fn wait_for_topics(&self, version: u64, missing: Error, deadline: Option<Instant>) -> Result<()> {
         let topics = &self.engine.topics;
         let waiter = Arc::<Waiter>::default();
@@ -431,20 +448,25 @@ impl Shared {
         if has_moved { Ok(()) } else { Err(self.never_came(missing)) }
     }
 
-    /// The error of a topic that did not come within `max.block.ms`.
+    /// Returns the timeout error for a topic or partition that was not created within `max.block.ms`.
     #[cold]
     pub(in crate::producer) fn never_came(&self, missing: Error) -> Error {
-        let what = format!("nobody created it within {:?}{}", self.config.get_max_block(), self.near(&missing));
+        let what = format!(
+            "the topic or partition was not created within {:?}{}",
+            self.config.get_max_block(),
+            self.near(&missing)
+        );
         Error::new(ErrorKind::Timeout { what }).caused_by(missing)
     }
 
-    /// Has everything in `queues` written. Returns whether all was settled by `deadline`.
+    /// Writes all batches in `queues`. Returns whether they all completed by `deadline`.
     pub(in crate::producer) fn settle(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> bool {
         let left: Vec<_> = queues.iter().filter_map(|queue| queue.write_out(self)).collect();
         left.iter().map(|batch| batch.wait_settled(deadline)).fold(true, |all, one| all & one)
     }
 
-    /// Has everything in `queues` written and made as durable as it is to be. Returns whether all was settled by `deadline`.
+    /// Writes all batches in `queues`, and syncs them as their durability requires. Returns whether they all completed
+    /// by `deadline`.
     pub(in crate::producer) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let began = self.engine.clock.instant();
         let settled = self.settle(queues, deadline);
@@ -459,19 +481,22 @@ impl Shared {
             }
         }
         let mut synced = self.engine.topics.flusher().committer.sync_to(&targets);
-        // What was deleted meanwhile need not be durable.
-        synced.iter_mut().zip(&targets).for_each(|(synced, (partition, _))| {
+        // Ignore sync errors of partitions that were deleted in the meantime.
+        for (synced, (partition, _)) in synced.iter_mut().zip(&targets) {
             if partition.check_exists().is_err() {
                 *synced = Ok(());
             }
-        });
-        queues.iter().for_each(|queue| queue.callbacks.run(queue));
+        }
+        for queue in queues {
+            queue.callbacks.run(queue);
+        }
         self.stats.note_flush(self.engine.clock.instant().saturating_duration_since(began));
         synced.into_iter().fold(outcome, Result::and).map(|()| settled)
     }
 }
 
-/// A partition that is not there may come; what else a partitioner said is an error.
+/// Classifies a partitioner error. The record waits for a partition that does not exist yet, and any other error
+/// rejects it.
 #[cold]
 fn unchosen(attempt: &mut Attempt<'_, '_>, error: Error) -> Box<Unsent> {
     Box::new(match error.kind() {

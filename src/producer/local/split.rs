@@ -1,31 +1,31 @@
-//! Splitting a batch that is too large for its topic, as Kafka's `RecordAccumulator.splitAndReenqueue`.
+//! Splitting of a batch that is too large for its topic, like Kafka's `RecordAccumulator.splitAndReenqueue`.
 
 use super::batch::Outcome;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Appended;
 use crate::record::{Batch, BatchBuilder, Compression, Record, RecordIter};
 
-/// What became of a batch that is written in pieces, as far as that is known.
+/// The progress of a batch that is being written in several parts.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    /// The offset delta of each one's first record, in order.
+    /// The finished parts in order, each with the offset delta of its first record and its result.
     done: Vec<(i32, Result<Appended>)>,
-    /// The record that comes next.
+    /// Index of the first record that is in no finished part.
     next: usize,
 }
 
 impl Pieces {
-    /// Whether some of it is settled: then it is not tried as a whole any more.
+    /// Returns whether any part is finished. The batch must then not be retried as a whole.
     pub(super) fn has_some(&self) -> bool {
         !self.done.is_empty()
     }
 
-    /// The outcome of the batch.
+    /// Takes the results of the parts as the result of the batch.
     pub(super) fn outcome(&mut self) -> Outcome {
         Outcome::Split(std::mem::take(&mut self.done))
     }
 
-    /// The outcome of the batch, what is left of which fails.
+    /// Fails the remaining records with `error`, and returns the result of the batch.
     pub(super) fn failed(&mut self, error: Error) -> Outcome {
         if !self.has_some() {
             return Outcome::Whole(Err(error));
@@ -40,19 +40,19 @@ impl Pieces {
     }
 }
 
-/// Has the records of `builder` that are not in `pieces` yet appended as several batches, in order, each half of one that was
-/// too large. A record that is too large alone fails alone.
+/// Appends the remaining records of `builder` in order, as several batches. Any part that is too large is halved again.
+/// A single record that is too large fails without affecting the others.
 ///
 /// # Errors
 ///
-/// Any other one of `append`. Nothing is appended behind it, so that no record overtakes another; the next call goes on
-/// there.
+/// Any error from `append` other than `RecordTooLarge`. Nothing more is appended then, so that records stay in order.
+/// The next call resumes at the failed part.
 pub(super) fn split(
     builder: &mut BatchBuilder,
     pieces: &mut Pieces,
     append: &mut dyn FnMut(&mut BatchBuilder) -> Result<Appended>,
 ) -> Result<()> {
-    let unreadable = || Error::illegal_state("a batch that was just made cannot be read");
+    let unreadable = || Error::illegal_state("internal error: cannot decode a newly built batch to split it");
     let bytes = builder.finish(Compression::None, None).map_err(|_| unreadable())?;
     let batch = Batch::first(bytes).ok().flatten().ok_or_else(unreadable)?;
     let records: Vec<Record<'_>> = RecordIter::new(batch, batch.records_bytes()).collect();

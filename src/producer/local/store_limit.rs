@@ -1,4 +1,4 @@
-//! Room for a record in a store that is full.
+//! Enforcement of `store.max.bytes` when sending.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,12 @@ use crate::error::Result;
 /// How often a blocked sender checks whether workers have finished jobs.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Frees finished jobs. If that is not enough, does what `store.full.policy` says
-/// about a record of `size` bytes for which there is no room, and returns if there is
-/// room by then; with `block`, by `deadline`, where `None` is never. Called without any lock.
+/// Makes `size` bytes available in a full store. It first deletes finished jobs, and then applies `store.full.policy`.
+/// The policy `block` waits until `deadline`, or forever if that is `None`. The caller must hold no lock.
 ///
 /// # Errors
 ///
-/// `StoreFull` if there is none, `Closed` if the broker was closed meanwhile.
+/// `StoreFull` if there is still not enough space, and `Closed` if the broker was closed in the meantime.
 #[cold]
 pub(super) fn make_room(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
     let usage = engine.topics.usage();

@@ -1,7 +1,8 @@
-//! Whether who sends waits for each record before the next.
+//! Detection of threads that wait for each record before they send the next.
 //!
-//! Lingering gives him nothing then: his record is on its way when he asks for it, alone. So it is written at once, without a
-//! batch that others could join. Each thread has its own habit, which the first record that nobody waits for ends.
+//! Such a thread gains nothing from lingering, because waiting forces its record to be written as a batch of one
+//! anyway. So its next record is appended directly. The hint is per thread, and is cleared by the first record that the
+//! thread does not wait for.
 
 use std::cell::Cell;
 
@@ -9,13 +10,13 @@ thread_local! {
     static WAITS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// This thread has waited for a record that went into the log alone.
+/// Marks this thread as having waited for a record that was the only one in its batch.
 #[inline]
 pub(in crate::producer) fn note_wait() {
     let _ = WAITS.try_with(|waits| waits.set(true));
 }
 
-/// Whether this thread is going to wait for the record that it sends now, as far as anybody can tell.
+/// Returns whether this thread is expected to wait for the record that it is sending now, and clears the hint.
 #[inline]
 pub(super) fn take_wait() -> bool {
     WAITS.try_with(|waits| waits.replace(false)).unwrap_or(false)

@@ -17,7 +17,7 @@ use crate::sync::{Arc, RwLock};
 use crate::topic::{Topic, is_internal};
 use crate::types::{Compression, Timestamp, TimestampType};
 
-/// The queues of a producer, by topic.
+/// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
 pub(in crate::producer) struct TopicQueues(RwLock<HashMap<Arc<str>, Entry>>);
 
@@ -27,41 +27,41 @@ struct Entry {
     queues: Arc<TopicQueue>,
 }
 
-/// The queues of one topic, and what `send` has to know of it. It holds no partition: threads remember the one they used
-/// last, also when the producer is gone.
+/// The partition queues of one topic, and the topic settings that `send` needs. It does not refer to the topic itself,
+/// because each thread caches the last one it used, even after the producer is dropped.
 #[derive(Debug)]
 pub(in crate::producer) struct TopicQueue {
     pub(in crate::producer) name: Arc<str>,
     pub(in crate::producer) sticky: StickyPartitioner,
     /// Number of partitions.
     count: usize,
-    /// The queues of those that have had a record. Made under the lock of [`TopicQueues`], and only in what it holds: a later
-    /// state of the topic takes them over.
+    /// The queues of the partitions that have received a record. Queues are created under the write lock of
+    /// [`TopicQueues`], and only in its current entry, so that the next version of the topic inherits all of them.
     made: MadeQueues,
-    /// How far its batches compress.
+    /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
     limits: RecordLimits,
 }
 
-/// What a topic takes.
+/// The limits that a record must meet for a topic.
 #[derive(Debug)]
 struct RecordLimits {
-    /// Bytes that a record may have as a batch of its own, and the setting that says so.
+    /// Maximum size in bytes of a batch with a single record, and the name of the setting that imposes it.
     size_max: (usize, &'static str),
     /// Whether every record needs a key.
     needs_key: bool,
-    /// Milliseconds that a timestamp may lie before and behind now, if timestamps are the producer's.
+    /// How many milliseconds a timestamp may be in the past and in the future. `None` with `LogAppendTime`.
     timestamps: Option<(Timestamp, Timestamp)>,
 }
 
 thread_local! {
-    /// What this thread used last: the producer's number, the version of the topics, and the queues.
+    /// This thread's last lookup: the producer's number, the version of the topic list, and the topic's queues.
     static LAST: RefCell<Option<(u64, u64, Arc<TopicQueue>)>> = const { RefCell::new(None) };
 }
 
 impl TopicQueues {
-    /// What `work` makes of the queues of a topic, or `missing` of `UnknownTopicOrPartition`, or `InvalidTopic` for an
-    /// internal one.
+    /// Calls `work` with the queues of topic `name`. If the lookup fails, calls `missing` with the error, such as
+    /// `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
     #[inline]
     pub(in crate::producer) fn with<R>(
         &self,
@@ -71,7 +71,8 @@ impl TopicQueues {
         missing: impl FnOnce(Error) -> R,
     ) -> R {
         let version = shared.engine.topics.version();
-        // The thread's own note costs no lock. It is left alone while it is in use, in a callback that sends, or gone.
+        // The thread-local cache needs no lock. It is not replaced while it is borrowed (a callback is sending), and is
+        // bypassed once it has been destroyed.
         let done = LAST.try_with(|last| {
             let last = last.try_borrow().ok()?;
             let (number, known, queues) = last.as_ref()?;
@@ -100,24 +101,24 @@ impl TopicQueues {
         Ok(queues)
     }
 
-    /// The queues of a topic.
+    /// Returns the queues of a topic, creating or refreshing its entry if necessary.
     pub(in crate::producer) fn find(&self, shared: &Shared, name: &str) -> Result<Arc<TopicQueue>> {
         if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current()) {
             return Ok(Arc::clone(&entry.queues));
         }
         self.drop_deleted(shared);
         if is_internal(name) {
-            let reason = "only the engine writes to it";
+            let reason = "it is an internal topic, which only the broker writes to";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
-        // The topic is looked up under the lock, so that an earlier state of it never replaces a later one.
+        // Look up the topic under the lock, so that an older version of it never replaces a newer one.
         let mut entries = self.0.write();
-        shared.check_open()?; // a producer that was closed meanwhile has no queues any more
+        shared.check_open()?; // a closed producer must not get new queues
         let topic = shared.engine.topics.get(name)?;
         let name = Arc::clone(topic.name());
         let former = entries.get(&name);
         if let Some(entry) = former.filter(|entry| entry.topic.is_current()) {
-            return Ok(Arc::clone(&entry.queues)); // another thread was faster
+            return Ok(Arc::clone(&entry.queues)); // another thread created it first
         }
         let queues = Arc::new(TopicQueue::new(shared, &topic, former.map(|former| &*former.queues)));
         let former = entries.insert(name, Entry { topic, queues: Arc::clone(&queues) });
@@ -128,11 +129,11 @@ impl TopicQueues {
         Ok(queues)
     }
 
-    /// The queue of a partition that has had no record yet. `None` if there is no such partition any more.
+    /// Creates the queue for a partition's first record. Returns `None` if the partition no longer exists.
     #[cold]
     pub(super) fn make(&self, shared: &Shared, topic: &str, number: usize) -> Option<Arc<PartitionQueue>> {
         let entries = self.0.write();
-        let Entry { topic, queues } = entries.get(topic)?; // a producer that was closed has none
+        let Entry { topic, queues } = entries.get(topic)?; // a closed producer has no entries
         let partition = topic.partitions().get(number)?;
         let make = || {
             let limits = batch_limits(shared, topic.config());
@@ -141,22 +142,24 @@ impl TopicQueues {
         queues.made.get_or_make(number, make).cloned()
     }
 
-    /// Forgets topics that were deleted. What waited for being written to them fails now.
+    /// Removes deleted topics, and fails their unwritten batches.
     pub(super) fn drop_deleted(&self, shared: &Shared) {
         let is_deleted = |entry: &Entry| !entry.topic.is_current() && entry.topic.is_deleted();
         if !self.0.read().values().any(is_deleted) {
             return;
         }
         let deleted: Vec<_> = self.0.write().extract_if(|_, entry| is_deleted(entry)).collect();
-        deleted.iter().for_each(|(_, entry)| entry.retire(shared));
+        for (_, entry) in &deleted {
+            entry.retire(shared);
+        }
     }
 
-    /// All queues.
+    /// Returns the queues of all topics.
     pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
         self.0.read().values().flat_map(|entry| entry.queues.made.iter().map(|(_, queue)| Arc::clone(queue))).collect()
     }
 
-    /// Forgets all topics, and returns their queues.
+    /// Removes all topics, and returns their queues.
     pub(super) fn take_all(&self) -> Vec<Arc<PartitionQueue>> {
         let entries = std::mem::take(&mut *self.0.write());
         entries.values().flat_map(|entry| entry.queues.made.iter().map(|(_, queue)| Arc::clone(queue))).collect()
@@ -164,17 +167,19 @@ impl TopicQueues {
 }
 
 impl Entry {
-    /// The topic was deleted.
+    /// Retires the queues of a deleted topic, failing their unwritten batches.
     fn retire(&self, shared: &Shared) {
         let topic = self.topic.name().to_string();
         let error = Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: None });
-        self.queues.made.iter().for_each(|(_, queue)| queue.retire(shared, &error));
+        for (_, queue) in self.queues.made.iter() {
+            queue.retire(shared, &error);
+        }
     }
 }
 
 impl TopicQueue {
-    /// The queues of `topic`. Partitions that it shares with `former`, the queues of an earlier state of the topic, keep
-    /// their batches.
+    /// Creates the entry for `topic`. It inherits the queues, with their batches, of the partitions that it shares with
+    /// `former`, the entry for an earlier version of the topic.
     fn new(shared: &Shared, topic: &Topic, former: Option<&TopicQueue>) -> Self {
         let limits = batch_limits(shared, topic.config());
         let ratio = former.map_or_else(|| Arc::new(CompressionRatio::new()), |former| Arc::clone(&former.ratio));
@@ -195,24 +200,24 @@ impl TopicQueue {
         }
     }
 
-    /// The queue of a partition, if that has had a record.
+    /// Returns the queue of a partition, if the partition has received a record.
     #[inline]
     pub(in crate::producer) fn queue(&self, number: usize) -> Option<&Arc<PartitionQueue>> {
         self.made.get(number)
     }
 
-    /// Bytes that wait to be written to a partition.
+    /// Returns the number of bytes in a partition's closed, unwritten batches.
     pub(super) fn queued_bytes(&self, number: usize) -> u64 {
         self.queue(number).map_or(0, |queue| queue.queued_bytes())
     }
 
-    /// Number of partitions.
+    /// Returns the number of partitions.
     pub(in crate::producer) fn count(&self) -> i32 {
         i32::try_from(self.count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
 
-    /// What the topic refuses. Checked record by record, so that one bad record harms no other. Returns
-    /// the most bytes that the record takes as a batch of its own.
+    /// Validates a record against the topic's limits, and returns an upper bound on its size as a batch of one. Records
+    /// are validated individually, so that an invalid record does not fail a whole batch.
     pub(in crate::producer) fn check(
         &self,
         record: &ProducerRecord<'_>,
@@ -226,7 +231,7 @@ impl TopicQueue {
         if let Some((before, after)) = limits.timestamps
             && timestamp != now
         {
-            check_timestamp(timestamp, now, (before, after)).map_err(|kind| self.refused(kind, ""))?;
+            check_timestamp(timestamp, now, before, after).map_err(|kind| self.refused(kind, ""))?;
         }
         let headers = record.headers.iter().copied();
         let size_max = BatchBuilder::size_alone_max(record.key, record.value, headers.clone());
@@ -240,11 +245,12 @@ impl TopicQueue {
         Ok(size_max)
     }
 
-    /// The partition is not chosen yet, so that the error names the topic, and the setting behind it.
+    /// Builds the error for a rejected record. It names the topic and the violated setting, because no partition has
+    /// been chosen yet.
     #[cold]
     fn refused(&self, kind: ErrorKind, setting: &str) -> Error {
-        let by = if setting.is_empty() { "" } else { ", by " };
-        Error::new(kind).caused_by(Error::illegal_argument(format!("refused for topic {}{by}{setting}", self.name)))
+        let by = if setting.is_empty() { "" } else { ", limited by " };
+        Error::new(kind).caused_by(Error::illegal_argument(format!("rejected for topic {}{by}{setting}", self.name)))
     }
 }
 
@@ -255,7 +261,7 @@ impl RecordLimits {
         let timestamps = (topic.get_message_timestamp_type() == TimestampType::CreateTime).then(|| {
             (millis(topic.get_message_timestamp_before_max()), millis(topic.get_message_timestamp_after_max()))
         });
-        // Compressed, a record may be small enough for the log, which looks at that.
+        // With compression, an oversized record may still fit, so the log checks the size instead.
         let is_packed = batch_limits(shared, topic).compression != Compression::None;
         let batch_max = (!is_packed).then(|| (batch_size_max(topic), "max.message.bytes or segment.bytes"));
         let limits =
@@ -270,7 +276,7 @@ impl RecordLimits {
     }
 }
 
-/// When batches for a topic are full, and how they are written.
+/// Returns the batch settings for a topic, combining the producer's and the topic's configuration.
 pub(in crate::producer) fn batch_limits(shared: &Shared, topic: &TopicConfig) -> BatchLimits {
     let config = &shared.config;
     let compression = topic.get_compression_type().target(config.get_compression_type());
@@ -287,7 +293,7 @@ pub(in crate::producer) fn batch_limits(shared: &Shared, topic: &TopicConfig) ->
     }
 }
 
-/// Bytes of the largest batch that the topic's logs take.
+/// Returns the size in bytes of the largest batch that the topic's logs accept.
 fn batch_size_max(topic: &TopicConfig) -> usize {
     topic.get_max_message_bytes().min(usize::try_from(topic.get_segment_bytes()).unwrap_or(usize::MAX))
 }
@@ -295,7 +301,8 @@ fn batch_size_max(topic: &TopicConfig) -> usize {
 fn check_timestamp(
     timestamp: Timestamp,
     now: Timestamp,
-    (before, after): (Timestamp, Timestamp),
+    before: Timestamp,
+    after: Timestamp,
 ) -> std::result::Result<(), ErrorKind> {
     let reason = if now.saturating_sub(timestamp) > before {
         "it is older than message.timestamp.before.max.ms allows"

@@ -1,4 +1,4 @@
-//! The transactions of a producer whose broker is in this process.
+//! The client side of transactions for a local producer.
 
 use std::num::NonZeroU64;
 
@@ -13,23 +13,25 @@ use crate::record::ProducerEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
 
-/// The transaction in which a send began; `None` for a producer that has no transactions.
+/// The number of the transaction in which a send started, or `None` for a non-transactional producer.
 pub(in crate::producer) type SentIn = Option<NonZeroU64>;
 
-/// What a producer with a `transactional.id` knows of its transactions.
+/// The transaction state of a producer with a `transactional.id`.
 #[derive(Debug)]
 pub(in crate::producer) struct Transactional {
     id: String,
-    /// Held for a step of the application. Nobody waits for it.
+    /// Held during each transactional call of the application. It is only ever acquired with `try_lock`.
     stepping: Mutex<()>,
-    /// Read while a batch is appended, so that none comes between two transactions.
+    /// Read-locked while a batch is appended, so that no append can happen between two transactions.
     phase: RwLock<(Phase, ProducerEpoch)>,
-    /// Counts the phases entered, and so names an open transaction. Raised while `phase` is written, before the queues are
-    /// emptied; compared under a queue's lock, so that no record gets in behind that.
+    /// Counts phase changes, and so identifies the open transaction. It is incremented under the write lock of `phase`,
+    /// before the queues are drained. Senders compare it under a queue's lock, so no record can be added after the
+    /// drain.
     number: AtomicU64,
-    /// The first thing that failed in the transaction. One that is fatal stays.
+    /// The first error of the current transaction. A fatal error replaces it and is permanent.
     failure: Mutex<Option<Error>>,
-    /// Whether the coordinator knows of the transaction. Set while `phase` is read, looked at after it was written.
+    /// Whether the transaction has been registered with the coordinator. Set under the read lock of `phase`, and read
+    /// after a phase change.
     has_partitions: AtomicBool,
 }
 
@@ -38,7 +40,7 @@ enum Phase {
     Uninitialized,
     Ready,
     Open,
-    /// No more records are taken, and those that were are written.
+    /// The transaction accepts no more records, and its batches are being written.
     Flushing,
     Committing,
     Aborting,
@@ -50,7 +52,9 @@ impl LocalProducer {
         shared.check_open()?;
         let transactional = shared.transactional.as_ref().ok_or_else(not_transactional)?;
         let Some(_stepping) = transactional.stepping.try_lock().filter(|_| !is_in_callback()) else {
-            return Err(Error::illegal_state("a transaction is led by one call at a time, and by no callback"));
+            return Err(Error::illegal_state(
+                "transaction methods must not be called concurrently, or from a producer callback",
+            ));
         };
         let began = shared.engine.clock.instant();
         let outcome = transactional.step(shared, step);
@@ -75,12 +79,12 @@ impl Transactional {
         }
     }
 
-    /// As whom it writes now.
+    /// Returns the current producer id and epoch.
     pub(in crate::producer) fn producer(&self) -> ProducerEpoch {
         self.phase.read().1
     }
 
-    /// Refuses a record outside a transaction, and in one that has failed.
+    /// Returns the open transaction's number. Fails if no transaction is open, or if it has already failed.
     pub(super) fn check_send(&self) -> Result<SentIn> {
         self.check_fatal()?;
         match self.phase.read().0 {
@@ -89,13 +93,14 @@ impl Transactional {
         }
     }
 
-    /// Whether that transaction takes no more records.
+    /// Returns whether the given transaction has stopped accepting records.
     #[cold]
     pub(in crate::producer) fn is_over(&self, sent_in: SentIn) -> bool {
         sent_in != NonZeroU64::new(self.number.load(Ordering::SeqCst))
     }
 
-    /// A record got into no batch. That fails its own transaction and no later one; an error if it is too late for that.
+    /// Fails the transaction of a record that was rejected before it reached a batch. If that transaction has already
+    /// ended, returns an error instead, so that a later transaction is not affected.
     pub(super) fn note_refusal(&self, sent_in: SentIn, error: &Error) -> Result<()> {
         let _phase = self.phase.read();
         if self.is_over(sent_in) {
@@ -105,7 +110,7 @@ impl Transactional {
         Ok(())
     }
 
-    /// Has `append` write to `partition` as a part of the transaction.
+    /// Adds `partition` to the transaction, and runs `append` as part of it.
     pub(in crate::producer) fn append<T>(
         &self,
         shared: &Shared,
@@ -127,7 +132,8 @@ impl Transactional {
         coordinator.within(&self.id, producer, partition, append)
     }
 
-    /// Keeps the transaction from being committed. To be called before anybody else can learn of the error.
+    /// Records an error that prevents the transaction from committing. Call it before the error becomes visible to any
+    /// other thread.
     pub(super) fn note_failure(&self, error: &Error) {
         let mut failure = self.failure.lock();
         if is_fatal(error) || (failure.is_none() && *error.kind() != ErrorKind::TransactionAborted) {
@@ -135,7 +141,8 @@ impl Transactional {
         }
     }
 
-    /// The producer ends: readers are not to wait for the timeout of what it leaves open.
+    /// Tells the coordinator that the producer is shutting down, so that consumers need not wait for its open
+    /// transaction to time out.
     pub(super) fn abandon(&self, shared: &Shared) {
         shared.engine.transactions.abandon(&self.id, self.producer());
     }
@@ -157,7 +164,7 @@ impl Transactional {
             }
             (Step::Commit, Phase::Open | Phase::Flushing) => self.flush(shared).and_then(|()| self.end(shared, true)),
             (Step::Commit, Phase::Committing) => self.end(shared, true),
-            // The coordinator refuses it if the commit is decided.
+            // The coordinator rejects the abort if it has already decided to commit.
             (Step::Abort, Phase::Committing) => self.end(shared, false).and_then(|()| self.renew(shared)),
             (Step::Abort, Phase::Open | Phase::Flushing | Phase::Aborting) => self.abort(shared),
             _ => Err(out_of_order(phase)),
@@ -171,8 +178,8 @@ impl Transactional {
         Ok(())
     }
 
-    /// Goes on in a new epoch, which aborts what is open. The old one may be over by a timeout, and a batch that was given up may
-    /// still be on its way.
+    /// Gets a new producer epoch, which aborts the open transaction. The old epoch may have been fenced by a timeout,
+    /// and the write of an expired batch may still be in flight.
     fn renew(&self, shared: &Shared) -> Result<()> {
         self.enter(Phase::Aborting);
         self.init(shared, Some(self.producer()))
@@ -201,12 +208,13 @@ impl Transactional {
         })
     }
 
-    /// Writes the records of a transaction that is to be committed. The coordinator syncs them, together with its offsets.
+    /// Writes the records of a transaction before its commit. The coordinator syncs them, together with the
+    /// transaction's offsets.
     fn flush(&self, shared: &Shared) -> Result<()> {
         self.enter(Phase::Flushing);
         self.check_failure()?;
         settle_all(shared)?;
-        // A close takes the queues away before their batches fail, so they can look settled.
+        // A concurrent close removes the queues before it fails their batches, so they can appear to be drained.
         shared.check_open()?;
         self.check_failure()?;
         self.enter(Phase::Committing);
@@ -227,7 +235,9 @@ impl Transactional {
         if self.has_partitions.load(Ordering::Relaxed) {
             shared.engine.transactions.end(&self.id, self.producer(), commits, shared.deadline())?;
         }
-        shared.queues.all().iter().for_each(|queue| queue.callbacks.run(queue));
+        for queue in shared.queues.all() {
+            queue.callbacks.run(&queue);
+        }
         self.enter(Phase::Ready);
         Ok(())
     }
@@ -251,26 +261,26 @@ impl Transactional {
     }
 }
 
-/// Waits until every batch is written or has failed.
+/// Blocks until every batch is written or has failed, for at most `max.block.ms`.
 fn settle_all(shared: &Shared) -> Result<()> {
     if shared.settle(&shared.queues.all(), shared.deadline()) {
         return Ok(());
     }
-    let what = "the records of the transaction were not written within max.block.ms; call again".to_owned();
+    let what = "the records of the transaction were not written within max.block.ms; try again".to_owned();
     Err(Error::new(ErrorKind::Timeout { what }))
 }
 
 fn member_of(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>> {
     match (consumer.member_id.clone(), consumer.generation_id) {
         _ if consumer.group_id.is_empty() => Err(Error::new(ErrorKind::InvalidGroupId)),
-        _ if consumer.of_cluster.0.is_some() => {
-            Err(Error::illegal_argument("the offsets of a cluster's consumer cannot be in a transaction of a broker"))
-        }
+        _ if consumer.of_cluster.0.is_some() => Err(Error::illegal_argument(
+            "a local broker's transaction cannot commit the offsets of a Kafka cluster's consumer",
+        )),
         (Some(member_id), Some(generation)) => {
             Ok(Some(MemberIdentity { member_id, generation, instance_id: consumer.group_instance_id.clone() }))
         }
         (None, None) => Ok(None),
-        _ => Err(Error::illegal_argument("group metadata has a generation and a member id, or neither")),
+        _ => Err(Error::illegal_argument("group metadata must have both a generation and a member id, or neither")),
     }
 }
 
@@ -278,15 +288,17 @@ fn is_fatal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::ProducerFenced { .. } | ErrorKind::InvalidProducerIdMapping { .. })
 }
 
-/// The error of a send that the end of its transaction has overtaken.
+/// Returns the error for a send whose transaction ended while the send was in progress.
 pub(super) fn too_late() -> Error {
-    Error::illegal_state("the transaction was ended without the record: let every send return before a commit or abort")
+    Error::illegal_state(
+        "the transaction ended before the record was added: let every send return before you commit or abort",
+    )
 }
 
 fn out_of_order(phase: Phase) -> Error {
     Error::illegal_state(match phase {
         Phase::Uninitialized => "the producer has a transactional.id: call init_transactions first",
-        Phase::Ready => "the producer is between two transactions: call begin_transaction first",
+        Phase::Ready => "no transaction is open: call begin_transaction first",
         Phase::Open => "a transaction is open: commit or abort it first",
         Phase::Flushing | Phase::Committing => "the transaction is being committed: if that failed, commit or abort it",
         Phase::Aborting => "the transaction is being aborted: if that failed, abort it again",
@@ -301,10 +313,10 @@ mod tests {
     use crate::broker::Broker;
     use crate::client::ProducerRecord;
     use crate::config::{ProducerConfig, TopicConfig};
-    use crate::producer::producer::Side;
+    use crate::producer::producer::ProducerBackend;
 
     #[test]
-    fn a_commit_that_a_close_overtakes_commits_nothing() {
+    fn commit_racing_with_close_commits_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -315,12 +327,12 @@ mod tests {
         producer.send(ProducerRecord::new("t", "written")).unwrap().detach();
         producer.flush().unwrap();
         producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
-        let shared = match &producer.side {
-            Side::Local(local) => local.shared(),
+        let shared = match &producer.backend {
+            ProducerBackend::Local(local) => local.shared(),
             #[cfg(feature = "kafka")]
-            Side::Cluster(_) => unreachable!(),
+            ProducerBackend::Cluster(_) => unreachable!(),
         };
-        // The commit has found the producer open, and the close has come as far as this.
+        // Simulate a close that has got this far after the commit checked that the producer is open.
         shared.close();
         let _queues = shared.queues.take_all();
         let committed = shared.transactional.as_ref().unwrap().step(shared, Step::Commit);

@@ -1,4 +1,4 @@
-//! The rules in their order.
+//! The order of precedence of the partitioning rules.
 
 use super::StickyPartitioner;
 use crate::client::{ProducerRecord, partition_for_key};
@@ -6,25 +6,25 @@ use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::topic::no_partition;
 
-/// The partition of a record.
+/// The partition chosen for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Choice {
-    /// Below the number of partitions.
+    /// The partition number, which is less than the topic's partition count.
     pub(crate) partition: i32,
-    /// Whether the sticky partitioner chose it, and is to be told of the bytes.
+    /// Whether the sticky partitioner chose it. If so, the caller must report the appended bytes to it.
     pub(crate) is_sticky: bool,
 }
 
-/// Chooses, of `partitions` (1 or more), the one for `record`: what the record says, what the application's partitioner
-/// says, the hash of the key unless keys are ignored, and else where `sticky` is. The application's partitioner is called
-/// once, by this thread, without any lock.
+/// Chooses one of `partitions` (1 or more) for `record`. In order of precedence, it uses the record's explicit
+/// partition, the custom partitioner, the hash of the key (unless keys are ignored), and `sticky`. The custom
+/// partitioner is called once, on this thread, with no lock held.
 ///
-/// Rule: Kafka's KafkaProducer.partition.
+/// Follows Kafka's `KafkaProducer.partition`.
 ///
 /// # Errors
 ///
-/// `IllegalArgument` for a negative number, which `send` returns; `UnknownTopicOrPartition` for one that the topic does not
-/// have, which the acknowledgement returns, because the topic may grow.
+/// `IllegalArgument` for a negative partition, which `send` returns directly. `UnknownTopicOrPartition` for a partition
+/// that does not exist, which is reported through the acknowledgement, because the topic may still grow.
 pub(crate) fn choose(
     record: &ProducerRecord<'_>,
     config: &ProducerConfig,
@@ -33,14 +33,14 @@ pub(crate) fn choose(
 ) -> Result<Choice> {
     if let Some(partition) = record.partition {
         if partition < 0 {
-            return Err(Error::illegal_argument(format!("a partition cannot be negative, as {partition} is")));
+            return Err(Error::illegal_argument(format!("invalid partition {partition}: it must not be negative")));
         }
         return existing(record, partition, partitions);
     }
     if let Some(custom) = config.get_partitioner() {
         let partition = custom.partition(record, partitions);
         if partition < 0 {
-            let reason = format!("the partitioner answered {partition}, and a partition cannot be negative");
+            let reason = format!("the partitioner returned {partition}, but a partition must not be negative");
             return Err(Error::illegal_argument(reason));
         }
         return existing(record, partition, partitions);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_in_their_order() {
+    fn partitioning_rules_apply_in_order_of_precedence() {
         let (keyless, keyed) = (ProducerRecord::new("t", "v"), ProducerRecord::new("t", "v").key("user-1"));
         let explicit = keyed.clone().partition(11);
         let config = ProducerConfig::new;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_no_partitions_are_refused() {
+    fn negative_and_out_of_range_partitions_are_rejected() {
         let record = ProducerRecord::new("t", "v");
         let negative = [
             choice(ProducerConfig::new(), &record.clone().partition(-1)),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partitioner_is_asked_once_and_sees_the_record() {
+    fn custom_partitioner_is_called_once_with_the_record() {
         use crate::sync::{Arc, AtomicU32, Ordering};
 
         #[derive(Debug)]

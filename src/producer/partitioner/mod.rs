@@ -1,10 +1,10 @@
-//! Which partition a record goes to.
+//! The choice of a record's partition.
 //!
-//! - Where the record says, or else where the application's [`Partitioner`](crate::Partitioner) says.
-//! - A record with a key goes where its key's hash says, as with Kafka's Java client: the same key to the same partition, for
-//!   as long as the number of partitions stays. Adding partitions moves keys.
-//! - Records without a key stick to one partition until it has got a batch's worth of bytes, then move on to a random
-//!   one, more likely to one that is not behind ([`StickyPartitioner`]).
+//! - An explicit partition in the record comes first, then a custom [`Partitioner`](crate::Partitioner).
+//! - A record with a key is partitioned by the key's hash, as in Kafka's Java client. A key always maps to the same
+//!   partition, as long as no partitions are added.
+//! - Records without a key stick to one partition until it has received a batch's worth of bytes. Then they switch to a
+//!   random partition, preferring those with a small backlog ([`StickyPartitioner`]).
 
 mod choice;
 mod sticky;

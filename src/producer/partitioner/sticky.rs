@@ -1,40 +1,40 @@
-//! The partition of records without a key.
+//! The sticky partitioner for records without a key.
 
 use std::hash::{BuildHasher, RandomState};
 
 use crate::sync::{AtomicU64, Ordering};
 
-/// The partition that records without a key go to for now; one per producer and topic.
+/// Tracks the partition that records without a key are currently sent to. There is one per producer and topic.
 ///
-/// The rule: move on, to a partition chosen at random (the present one can be chosen again), when the present one has got
-/// `batch.size` bytes and the last of its batches is complete; at twice `batch.size`, move on anyway. Waiting for the batch
-/// to be complete avoids leaving a fraction of one behind. All partitions have the same chance if the same number of bytes
-/// waits to be written to each; otherwise the chance is `largest number + 1 - own number`, so that a partition that is
-/// behind gets less.
+/// It switches to a random partition (possibly the same one) when the current one has received `batch.size` bytes and
+/// its last batch is full, which avoids leaving a partial batch. At twice `batch.size`, it switches regardless. A
+/// partition's weight in the draw is `largest backlog + 1 - own backlog`, in unwritten bytes, so slow partitions get
+/// fewer records.
 ///
-/// Rule: Kafka's BuiltInPartitioner.updatePartitionInfo and nextPartition.
+/// Follows Kafka's `BuiltInPartitioner.updatePartitionInfo` and `nextPartition`.
 #[derive(Debug)]
 pub(crate) struct StickyPartitioner {
     /// `batch.size` in bytes, 1 ..= `i32::MAX`.
     batch_size: u32,
-    /// High half: the partition, or [`NOT_CHOSEN`]. Low half: bytes that it has got.
+    /// High half: the current partition, or [`NOT_CHOSEN`]. Low half: the bytes sent to it so far.
     ///
-    /// Written by [`on_append`](Self::on_append), and by [`current`](Self::current) if the partition is none; all relaxed:
-    /// nothing else is published through it. A thread that reads a stale value sends one more record to the previous
-    /// partition, and its bytes count for the new one, which is then left that much earlier. Both are harmless: any
-    /// partition is a right one.
+    /// Written by [`on_append`](Self::on_append), and by [`current`](Self::current) if the partition is invalid. All
+    /// accesses are relaxed, because it guards no other data. A thread that reads a stale value sends one more record
+    /// to the previous partition, and those bytes count toward the new one. That is harmless, because any partition is
+    /// correct.
     state: AtomicU64,
-    /// Where the random numbers are: a counter in steps of [`STEP`], relaxed, because each of its values is used once.
+    /// The state of the random number generator: a counter that advances by [`STEP`]. Relaxed, because values only need
+    /// to be unique.
     draws: AtomicU64,
 }
 
-/// In place of a partition: there are fewer.
+/// Stands for "no partition yet". It is larger than any partition number.
 const NOT_CHOSEN: u32 = u32::MAX;
 
 impl StickyPartitioner {
     /// Starts at a random partition. A `batch_size` of 0 bytes, which means one record per batch, counts as 1.
     pub(crate) fn new(batch_size: usize) -> Self {
-        // RandomState is the standard library's only source of randomness; nobody has to guess these numbers.
+        // `RandomState` is the standard library's only source of randomness. These numbers need not be unpredictable.
         StickyPartitioner::with_seed(batch_size, RandomState::new().hash_one(0))
     }
 
@@ -44,28 +44,29 @@ impl StickyPartitioner {
         StickyPartitioner { batch_size, state: AtomicU64::new(pack(NOT_CHOSEN, 0)), draws: AtomicU64::new(seed) }
     }
 
-    /// The partition, of `partitions` (1 or more), for the next record without a key. Stays until
-    /// [`on_append`](Self::on_append) moves on, unless there is no such partition any more.
+    /// Returns the partition for the next record without a key, out of `partitions` (1 or more). It changes only when
+    /// [`on_append`](Self::on_append) switches, or when the partition no longer exists.
     pub(crate) fn current(&self, partitions: i32) -> i32 {
         let state = self.state.load(Ordering::Relaxed);
         let (partition, _) = unpack(state);
         if partition < count(partitions) { partition.cast_signed() } else { self.choose_anew(state, partitions) }
     }
 
-    /// Replaces a choice that is none of `partitions`. Nothing is known of queues here: all have the same chance.
+    /// Replaces an invalid current partition with a uniformly random one. Backlogs are not known here.
     #[cold]
     fn choose_anew(&self, seen: u64, partitions: i32) -> i32 {
         let chosen = pack(self.random(u64::from(count(partitions))) as u32, 0);
         let settled = match self.state.compare_exchange(seen, chosen, Ordering::Relaxed, Ordering::Relaxed) {
             Ok(_) => chosen,
-            Err(other) => other, // another thread was faster
+            Err(other) => other, // another thread chose first
         };
         unpack(settled).0.min(count(partitions) - 1).cast_signed()
     }
 
-    /// Counts `bytes` that went to the current partition and moves on, to one of `partitions`, if it has got enough.
-    /// `batch_complete`: whether the last batch of that partition takes no more records. `queues`: bytes that wait to be
-    /// written to a partition; asked only for a move, some times for each partition. `|_| 0` gives all the same chance.
+    /// Counts `bytes` sent to the current partition, and switches partitions if it has received enough.
+    ///
+    /// `batch_complete` says whether that partition's last batch is full. `queues` returns a partition's backlog in
+    /// bytes. It is called only when switching, several times per partition. Pass `|_| 0` for a uniform choice.
     pub(crate) fn on_append(&self, bytes: usize, batch_complete: bool, partitions: i32, queues: impl Fn(usize) -> u64) {
         let mut state = self.state.load(Ordering::Relaxed);
         loop {
@@ -84,7 +85,7 @@ impl StickyPartitioner {
         pick(count(partitions), queues, |total| self.random(total))
     }
 
-    /// A random number below `total`, each with the same chance.
+    /// Returns a uniformly random number below `total`.
     fn random(&self, total: u64) -> u64 {
         let random = mix(self.draws.fetch_add(STEP, Ordering::Relaxed));
         // The high half of the product is uniform in 0..total, and needs no division.
@@ -92,19 +93,20 @@ impl StickyPartitioner {
     }
 }
 
-/// The partition, of `partitions` (1 or more), for the number that `random` gives below the sum of all weights: the first
-/// one at which the sum of the weights so far is larger.
+/// Picks one of `partitions` (1 or more), weighted by backlog. `random` must return a number below the total weight.
+/// The result is the first partition whose cumulative weight exceeds that number.
 ///
-/// Rule: BuiltInPartitioner.updatePartitionLoadStats, without its table: partitions are few and moves are rare.
+/// Follows Kafka's `BuiltInPartitioner.updatePartitionLoadStats`, without its table, because partitions are few and
+/// switches are rare.
 fn pick(partitions: u32, queues: impl Fn(usize) -> u64, random: impl FnOnce(u64) -> u64) -> u32 {
-    // Below 2^31 partitions of at most 2^32 each: the sum fits.
+    // The sum fits into a `u64`, because there are fewer than 2^31 weights of at most 2^32 each.
     let queue = |partition: u32| queues(partition as usize).min(u64::from(u32::MAX) - 1);
     let (least, most) =
         (0..partitions).map(queue).fold((u64::MAX, 0), |(least, most), own| (least.min(own), most.max(own)));
     if least == most {
         return random(u64::from(partitions)) as u32;
     }
-    // A queue that grew since we looked counts as the longest.
+    // A backlog that has grown past `most` in the meantime gets the lowest weight.
     let weight = |partition: u32| (most + 1).saturating_sub(queue(partition)).max(1);
     let mut left = random((0..partitions).map(weight).sum());
     for partition in 0..partitions {
@@ -113,10 +115,10 @@ fn pick(partitions: u32, queues: impl Fn(usize) -> u64, random: impl FnOnce(u64)
             None => return partition,
         }
     }
-    partitions - 1 // queues grew since their weights were added up
+    partitions - 1 // the backlogs grew after the weights were summed
 }
 
-/// A number of partitions, 1 or more.
+/// Converts a partition count to `u32`, with a minimum of 1.
 fn count(partitions: i32) -> u32 {
     partitions.max(1).cast_unsigned()
 }
@@ -132,7 +134,7 @@ fn unpack(state: u64) -> (u32, u32) {
 /// An odd number near 2^64 divided by the golden ratio: adding it visits all 2^64 values before one comes back.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Makes neighbours in the sequence of steps look unrelated: the finalizer of SplitMix64, which is a bijection.
+/// Scrambles a counter value into a pseudo-random number. This is the finalizer of SplitMix64, which is a bijection.
 fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -147,14 +149,14 @@ mod tests {
         0
     }
 
-    /// Number of draws so far.
+    /// Returns how many random numbers `sticky` has drawn.
     fn draws(sticky: &StickyPartitioner, seed: u64) -> u64 {
         let distance = sticky.draws.load(Ordering::Relaxed).wrapping_sub(seed);
         (0..1_000_000).find(|count| STEP.wrapping_mul(*count) == distance).unwrap()
     }
 
     #[test]
-    fn queues_are_weighed_as_in_the_example_of_the_specification() {
+    fn partition_weight_is_largest_backlog_plus_one_minus_own_backlog() {
         let queues = [0, 3, 1];
         let picked = |number| {
             pick(
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_queues_have_equal_chances() {
+    fn equal_backlogs_give_equal_weights() {
         for length in [0, 1, 1_000_000, u64::MAX] {
             let picked = |number| {
                 pick(
@@ -187,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn queues_of_any_length_that_change_meanwhile_give_a_partition() {
+    fn changing_backlogs_still_yield_valid_partition() {
         use std::cell::Cell;
         let sticky = StickyPartitioner::with_seed(1, 0);
         for partitions in [1, 2, 5] {
             let calls = Cell::new(0_u64);
             for _ in 0..1000 {
-                // Another length at each look.
+                // The backlog differs on every call.
                 let unsteady = |_| {
                     calls.set(calls.get() + 1);
                     mix(calls.get()) >> (calls.get() % 64)
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_that_are_behind_get_less() {
+    fn partitions_with_larger_backlog_are_chosen_less_often() {
         let sticky = StickyPartitioner::with_seed(1, 42);
         let queues = [0, 3, 1];
         let mut got = [0; 3];
@@ -221,22 +223,22 @@ mod tests {
     }
 
     #[test]
-    fn it_moves_on_after_batch_size_bytes_and_a_complete_batch() {
+    fn partition_switches_after_batch_size_bytes_and_full_batch() {
         let sticky = StickyPartitioner::with_seed(100, 7);
         sticky.current(12);
         let moves = || draws(&sticky, 7) - 1;
         sticky.on_append(99, true, 12, even);
         assert_eq!(moves(), 0, "too few bytes");
         sticky.on_append(1, false, 12, even);
-        assert_eq!(moves(), 0, "the batch takes more");
+        assert_eq!(moves(), 0, "the batch is not full");
         sticky.on_append(1, true, 12, even);
         assert_eq!(moves(), 1);
         sticky.on_append(99, true, 12, even);
-        assert_eq!(moves(), 1, "counting began anew");
+        assert_eq!(moves(), 1, "the byte count restarts after a switch");
     }
 
     #[test]
-    fn it_moves_on_at_twice_batch_size_in_any_case() {
+    fn partition_switches_at_twice_batch_size_even_if_batch_is_not_full() {
         let sticky = StickyPartitioner::with_seed(100, 0);
         sticky.on_append(199, false, 12, even);
         assert_eq!(draws(&sticky, 0), 0);
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_at_the_ends_of_their_range_work() {
+    fn extreme_batch_sizes_do_not_overflow() {
         let one_record_per_batch = StickyPartitioner::with_seed(0, 0);
         one_record_per_batch.on_append(1, true, 2, even);
         assert_eq!(draws(&one_record_per_batch, 0), 1);
@@ -257,18 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_until_it_moves_on_and_asks_for_queues_only_then() {
+    fn partition_is_stable_and_backlogs_are_not_read_between_switches() {
         let sticky = StickyPartitioner::new(1000);
         let partition = sticky.current(12);
-        let unasked = |_| panic!("no move, no question");
+        let unasked = |_| panic!("backlogs must be read only when switching");
         (0..9).for_each(|_| sticky.on_append(100, true, 12, unasked));
         assert_eq!(sticky.current(12), partition);
-        assert_eq!(sticky.current(partition + 1), partition, "it is still there");
-        assert_eq!(sticky.current(1000), partition, "more partitions change nothing before the next move");
+        assert_eq!(sticky.current(partition + 1), partition, "the partition still exists");
+        assert_eq!(sticky.current(1000), partition, "added partitions have no effect before the next switch");
     }
 
     #[test]
-    fn a_partition_that_is_not_there_is_replaced() {
+    fn out_of_range_partition_is_replaced() {
         let sticky = StickyPartitioner::with_seed(100, 3);
         sticky.on_append(1000, true, 100, |partition| u64::from(partition != 77) * 1_000_000_000);
         assert_eq!(sticky.current(100), 77);
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn all_partitions_get_the_same_whatever_the_seed() {
+    fn partitions_are_chosen_uniformly_for_any_seed() {
         const ROUNDS: i32 = 12_000;
         for seed in [0, 1 << 32, 0xdead_beef << 32, u64::MAX] {
             for partitions in [1, 2, 3, 10, 12, 50] {
@@ -301,20 +303,20 @@ mod tests {
                 let even = ROUNDS / partitions;
                 let spread = even / 3;
                 assert!(got.iter().all(|count| (even - spread..=even + spread).contains(count)), "{got:?}");
-                // A move may end where it began, as often as chance has it.
+                // A switch picks the same partition again with the same probability as any other.
                 assert!((even - spread - 1..=even + spread).contains(&stayed), "{stayed} of {even}");
             }
         }
     }
 
     #[test]
-    fn producers_begin_at_different_partitions() {
+    fn producers_start_at_different_partitions() {
         let first: Vec<_> = (0..64).map(|_| StickyPartitioner::new(1).current(1000)).collect();
         assert!(first.iter().any(|partition| *partition != first[0]), "{first:?}");
     }
 
     #[test]
-    fn threads_lose_no_bytes() {
+    fn concurrent_appends_are_all_counted() {
         let sticky = StickyPartitioner::with_seed(i32::MAX as usize, 0);
         sticky.current(3);
         std::thread::scope(|scope| {

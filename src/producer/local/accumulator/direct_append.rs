@@ -1,4 +1,5 @@
-//! A record that somebody waits for goes into the log alone, at once, where nothing is before it and that takes no time.
+//! The fast path for synchronous senders: a record is appended as a batch of its own, if no batch precedes it and the
+//! append does not block.
 
 use std::cell::RefCell;
 
@@ -12,27 +13,29 @@ use crate::segment::STORED_MAX;
 use crate::sync::{Arc, Ordering};
 use crate::types::{Compression, Offset, Timestamp};
 
-/// Where a record is that was appended alone.
+/// The location of a record that was appended directly.
 #[derive(Clone, Debug)]
 pub(in crate::producer) struct Alone {
     pub(in crate::producer) queue: Arc<PartitionQueue>,
     pub(in crate::producer) offset: Offset,
-    /// End of what was durable then.
+    /// The partition's durable end offset at the time of the append.
     pub(in crate::producer) durable: Offset,
-    /// Its place among the records of the queue: the number of the next batch, in front of whose records it is.
+    /// The sort key for callbacks: the number of the queue's next batch, and a negative index that sorts before that
+    /// batch's records.
     pub(in crate::producer) place: (u64, i32),
 }
 
-/// Bytes that a record may take to go alone. No larger batch is stored, and what it is encoded in counts for no `buffer.memory`.
+/// Maximum size in bytes of a directly appended record. The log's mapped append accepts no larger batch, and the
+/// encoding buffer is not counted against `buffer.memory`.
 pub(in crate::producer) const ALONE_MAX: usize = STORED_MAX as usize;
 
-/// When to try again after a record that could not go alone. Where syncs are promised none can, and encoding each for nothing
-/// takes time; elsewhere the next one mostly can.
+/// Exponential backoff after a failed direct append. On a partition that requires syncs every attempt fails, and
+/// encoding each record twice would waste time. On other partitions, the next attempt usually succeeds.
 #[derive(Debug, Default)]
 pub(super) struct Pause {
-    /// Records that go the usual way before the next try.
+    /// Number of records that take the batching path before the next attempt.
     left: u8,
-    /// How many will after one more refusal.
+    /// The value of `remaining` after the next failure.
     next: u8,
 }
 
@@ -49,13 +52,14 @@ impl Pause {
 }
 
 thread_local! {
-    /// Where this thread encodes records that go alone: a buffer for each partition would take memory that nothing bounds.
+    /// The buffer for encoding directly appended records. It is per thread, because one per partition would use
+    /// unbounded memory.
     static BUILDER: RefCell<BatchBuilder> = RefCell::new(BatchBuilder::new());
 }
 
 impl PartitionQueue {
-    /// Appends the record of `attempt` as a batch of its own, and notes there where it is. `None` if it has to go the usual way:
-    /// nothing has happened then.
+    /// Appends the attempt's record as a batch of its own, and stores its location in `attempt`. Returns `None`, with
+    /// nothing written, if the record must take the batching path.
     #[inline]
     pub(in crate::producer) fn append_alone(
         self: &Arc<Self>,
@@ -69,7 +73,8 @@ impl PartitionQueue {
         if !is_idle || open.limits.compression != Compression::None || open.limits.acks == Acks::None {
             return None;
         }
-        // Who wants this lock while `open` is held finds nothing to write. Nobody else is told of what is done here.
+        // A thread that fails to get this lock while `state` is held has nothing to write, because the queue is idle.
+        // So there is no need to check the queue again after unlocking.
         let mut writer = self.writer.try_lock()?;
         let partition = open.partition.as_ref()?;
         let Writer { identity, alone_pause, .. } = &mut *writer;
@@ -77,7 +82,7 @@ impl PartitionQueue {
             return None;
         }
         if identity.is_none() && shared.config.get_enable_idempotence() {
-            return None; // it has to get one
+            return None; // the batching path allocates the producer id
         }
         let store = |builder: &mut BatchBuilder| {
             builder.clear();
@@ -98,7 +103,7 @@ impl PartitionQueue {
         if let Some(identity) = identity {
             identity.go_on(1);
         }
-        self.written.store(offset + 1, Ordering::Release); // under the writer's lock, as all who raise it
+        self.written.store(offset + 1, Ordering::Release); // only ever increased under the writer lock
         self.alone.note(len);
         drop(writer);
         attempt.placed.size = len;
@@ -120,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tries_in_vain_get_rare() {
+    fn direct_append_backs_off_after_failures() {
         let mut pause = Pause::default();
         let tries = |pause: &mut Pause| (0..10_000).filter(|_| pause.is_over()).count();
         assert_eq!(tries(&mut pause), 10_000);

@@ -1,4 +1,4 @@
-//! What ends a batch's wait besides being complete: its time, or the end of its producer.
+//! Handling of batches when `linger.ms` or `delivery.timeout.ms` expires, and when their queue is retired.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::sync::{Arc, Ordering};
 use crate::topic::OpenBatches;
 
 impl PartitionQueue {
-    /// Does what is due at `now`: writes what has lingered long enough or is to be tried again.
+    /// Writes the batches whose linger time or retry backoff has expired at `now`.
     pub(in crate::producer) fn run_due(self: &Arc<Self>, shared: &Shared, now: Instant) {
         {
             let mut open = self.open.lock();
@@ -22,7 +22,8 @@ impl PartitionQueue {
             }
         }
         if shared.is_ending() {
-            // Nobody will be there later, so it waits for who writes now.
+            // The broker is closing and the timer will not run again, so wait for the current writer instead of
+            // rescheduling.
             while let Turn::Settled(batch, granted) = self.write_next(shared, Some(self.writer.lock()), false) {
                 granted.wake();
                 self.tell_of(&batch);
@@ -35,20 +36,21 @@ impl PartitionQueue {
         }
     }
 
-    /// Gives up what has waited for `delivery.timeout.ms` at `now`. Returns whether there is anything left.
+    /// Fails the batches that have exceeded `delivery.timeout.ms` at `now`. Returns whether the queue had any
+    /// incomplete batches.
     pub(in crate::producer) fn expire(self: &Arc<Self>, shared: &Shared, now: Instant) -> bool {
         let timeout = shared.config.get_delivery_timeout();
         let (mut over, mut is_left) = (Vec::new(), false);
-        // What is being tried again knows why it has taken so long.
+        // If a batch is being retried, its last error becomes the source of its timeout error.
         let refused = self.writer.try_lock().and_then(|writer| {
             let Retrying { filling, error, .. } = writer.retrying.as_ref()?;
             Some((Arc::clone(&filling.batch), error.clone()))
         });
-        self.list_if_left(shared); // who found the lock taken relies on it
+        self.list_if_left(shared); // senders may have queued batches while the lock was held here
         {
             let mut open = self.open.lock();
             if open.filling.as_ref().is_some_and(|filling| filling.batch.opened + timeout <= now) {
-                self.close(&mut open); // without lingering only a writer that is stuck keeps it open for so long
+                self.close(&mut open); // only a stuck writer leaves a batch open this long
             }
             let complete = open.in_flight.iter().chain(open.line.iter().map(|filling| &filling.batch));
             for batch in complete.filter(|batch| !batch.is_settled()) {
@@ -73,8 +75,8 @@ impl PartitionQueue {
         is_left
     }
 
-    /// Takes nothing any more. What is not written fails with `error`, but for what a writer has in hand: that is written, or
-    /// fails, for good.
+    /// Stops accepting records, and fails all unwritten batches with `error`. A batch that another thread is writing is
+    /// left to that thread, which either writes it or fails it without retrying.
     pub(in crate::producer) fn retire(self: &Arc<Self>, shared: &Shared, error: &Error) {
         let mut failed = Vec::new();
         let mut settled = Vec::new();
@@ -98,13 +100,15 @@ impl PartitionQueue {
             settled.push(batch);
         }
         shared.stats.take_over(&self.alone);
-        // Nobody comes for those later: the timer knows the producer no more.
+        // Deliver deferred notifications now, because the timer will not visit this queue again.
         self.tell();
-        settled.iter().for_each(|batch| self.tell_of(batch));
+        for batch in &settled {
+            self.tell_of(batch);
+        }
         self.callbacks.run(self);
     }
 }
 
-/// What a batch waited for whose time is up.
+/// The timeout message for an expired batch that has no known write error.
 const DELIVERY: &str =
     "the batch was not written within delivery.timeout.ms; if its write has begun it may be in the log";

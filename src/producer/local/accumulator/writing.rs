@@ -1,4 +1,4 @@
-//! The batch at the front of the line goes into the log, is tried again, or fails.
+//! Writing the oldest closed batch: it is appended to the log, retried, or failed.
 
 use std::time::Instant;
 
@@ -16,15 +16,15 @@ use crate::types::Compression;
 
 #[derive(Debug, Default)]
 pub(super) struct Writer {
-    /// Once a batch was written.
+    /// The idempotent producer's state for this partition, set by the first write.
     pub(super) identity: Option<Identity>,
-    /// In its place for a transactional producer, whose records never go alone.
+    /// Used instead of `sequence_state` by a transactional producer, which never appends directly.
     in_transactions: Option<Identity>,
     pub(super) retrying: Option<Retrying>,
     pub(super) alone_pause: Pause,
 }
 
-/// What the log knows an idempotent producer by, and the sequence number of its next record.
+/// The id and epoch of an idempotent producer, and the sequence number of its next record in one partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Identity {
     producer_id: i64,
@@ -33,43 +33,43 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Says in a batch whose it is.
+    /// Writes the producer id, epoch and base sequence into the batch header.
     #[inline]
     pub(super) fn sign(&self, builder: &mut BatchBuilder) {
         builder.set_producer(self.producer_id, self.epoch, self.sequence);
     }
 
-    /// So many records were appended.
+    /// Advances the sequence number after `count` records were appended.
     #[inline]
     pub(super) fn go_on(&mut self, count: i32) {
         self.sequence = next_sequence(self.sequence, count);
     }
 }
 
-/// A batch that was refused and is tried again.
+/// A batch that failed with a transient error and waits for its retry.
 #[derive(Debug)]
 pub(super) struct Retrying {
     pub(super) filling: Filling,
     at: Instant,
     attempts: u32,
-    /// Why it was refused.
+    /// The error of the last attempt.
     pub(super) error: Error,
 }
 
-/// What a turn at the writer came to.
+/// The result of one attempt to write the next batch.
 pub(super) enum Turn {
-    /// Somebody else writes, and will look again.
+    /// Another thread holds the writer lock. It checks the queue again after unlocking.
     Taken,
     /// There was nothing to write.
     Nothing,
-    /// A batch is settled, and others have got its memory.
+    /// A batch completed, and its memory was granted to these waiters. The caller must notify both.
     Settled(Arc<SentBatch>, Granted),
-    /// The batch at the front is tried again then.
+    /// The oldest batch is in retry backoff until this time.
     Blocked(Instant),
 }
 
 impl PartitionQueue {
-    /// Writes the batch at the front of the line, if there is one and the lock could be had.
+    /// Writes the oldest closed batch, if there is one. `writer` is `None` if the caller could not get the lock.
     pub(super) fn write_next(
         &self,
         shared: &Shared,
@@ -91,7 +91,7 @@ impl PartitionQueue {
         };
         let mut filling = filling;
         if filling.batch.is_settled() {
-            return self.finish(shared, writer, filling, None); // its time was up
+            return self.finish(shared, writer, filling, None); // it has already expired
         }
         let attempted = self.append(shared, &mut writer, &mut filling, synced_by_caller);
         let outcome = match attempted {
@@ -99,7 +99,7 @@ impl PartitionQueue {
             Err(error) if self.is_ending(shared) => filling.pieces.failed(error),
             Err(error) => {
                 let now = shared.engine.clock.instant();
-                match shared.try_again_at(&error, attempts, (filling.batch.opened, now)) {
+                match shared.try_again_at(&error, attempts, filling.batch.opened, now) {
                     Some(Ok(at)) => {
                         shared.stats.note_retry(filling.share.builder.count());
                         writer.retrying = Some(Retrying { filling, at, attempts: attempts + 1, error });
@@ -113,12 +113,12 @@ impl PartitionQueue {
         self.finish(shared, writer, filling, Some(outcome))
     }
 
-    /// Whether what is tried again now is tried for the last time.
+    /// Returns whether the broker is closing or the queue is retired, in which case a failed write is not retried.
     pub(super) fn is_ending(&self, shared: &Shared) -> bool {
         shared.is_ending() || self.open.lock().partition.is_none()
     }
 
-    /// A batch leaves the queue.
+    /// Completes a batch, removes it from the queue and releases its memory.
     fn finish(
         &self,
         shared: &Shared,
@@ -132,8 +132,8 @@ impl PartitionQueue {
         if let Some(end) = batch.end() {
             self.written.fetch_max(end, Ordering::AcqRel);
         }
-        self.open.lock().in_flight = None; // while this is the writer: the next one puts in its own
-        MutexGuard::unlock_fair(writer); // whoever syncs waits for it, and many others for that
+        self.open.lock().in_flight = None; // before unlocking, because the next writer sets it
+        MutexGuard::unlock_fair(writer); // the sync leader may be waiting, and many threads wait for it
         Turn::Settled(batch, shared.memory.give_back_quietly(share))
     }
 
@@ -147,8 +147,8 @@ impl PartitionQueue {
         Some(filling)
     }
 
-    /// Writes a batch. An error says that nothing of it but its `pieces` is in the log, or that this is unknown and no append
-    /// may follow.
+    /// Appends a batch to the log, splitting it if it is too large. After an error, either only the parts recorded in
+    /// its split progress are in the log, or the result is unknown and the log accepts no further appends.
     fn append(
         &self,
         shared: &Shared,
@@ -183,11 +183,11 @@ impl PartitionQueue {
             }
         };
         let ended = shared.engine.clock.instant();
-        shared.stats.note_written((batch.opened, began, ended));
+        shared.stats.note_written(batch.opened, began, ended);
         Ok(outcome)
     }
 
-    /// Finishes a batch under the producer's identity and has it appended.
+    /// Stamps the batch with the producer id, epoch and sequence number, then compresses it and passes it to `append`.
     fn append_builder(
         &self,
         shared: &Shared,
@@ -221,7 +221,7 @@ impl PartitionQueue {
         if let Some(identity) = &mut writer.identity {
             match &appended {
                 Ok(_) => identity.go_on(count),
-                // The log knows of batches that this producer does not: a new epoch begins at 0.
+                // The log's sequence number differs from this producer's, so start a new epoch at sequence 0.
                 Err(error) if matches!(error.kind(), ErrorKind::OutOfOrderSequence { .. }) => {
                     writer.identity = match identity.epoch.checked_add(1) {
                         Some(epoch) => Some(Identity { epoch, sequence: 0, ..*identity }),
@@ -234,7 +234,7 @@ impl PartitionQueue {
         appended
     }
 
-    /// Compresses a batch, if it is to be, and has it appended.
+    /// Finishes the batch, compressing it if configured, and passes its bytes to `append`.
     fn pack(
         &self,
         shared: &Shared,
@@ -255,7 +255,7 @@ impl PartitionQueue {
             Err(Malformed::UnsupportedCompression(codec)) => {
                 Err(Error::new(ErrorKind::UnsupportedCompression { codec }))
             }
-            Err(malformed) => Err(Error::illegal_argument(format!("the batch cannot be written: {malformed}"))),
+            Err(malformed) => Err(Error::illegal_argument(format!("cannot encode the batch: {malformed}"))),
         };
         builder.swap_packed(&mut packed);
         if is_packed {
@@ -265,15 +265,17 @@ impl PartitionQueue {
     }
 }
 
-/// The sequence number behind `count` records from `sequence` on.
+/// Returns the sequence number that follows `count` records starting at `sequence`. It wraps to 0 after `i32::MAX`.
 fn next_sequence(sequence: i32, count: i32) -> i32 {
     ((i64::from(sequence) + i64::from(count)) & i64::from(i32::MAX)) as i32
 }
 
-/// Sets the outcome of a batch of `count` records, unless it has one, and counts what failed of it.
+/// Sets the result of a batch of `count` records, unless it already has one, and updates the statistics.
 pub(super) fn settle(shared: &Shared, batch: &SentBatch, outcome: Option<Outcome>, count: i32) {
     if let Some(outcome) = outcome {
-        outcome.error().into_iter().for_each(|error| shared.note_failure(error));
+        if let Some(error) = outcome.error() {
+            shared.note_failure(error);
+        }
         batch.settle(outcome);
     }
     shared.stats.note_settled(|| shared.name(), batch, count);
