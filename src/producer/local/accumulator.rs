@@ -142,7 +142,7 @@ const PREFETCH_MAX: usize = 2048;
 const BATCHES_MAX: usize = 32;
 
 impl PartitionQueue {
-    pub(in crate::producer) fn new(
+    pub(super) fn new(
         shared: &Shared,
         ratio: &Arc<CompressionRatio>,
         partition: Arc<Partition>,

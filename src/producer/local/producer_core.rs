@@ -30,7 +30,7 @@ pub(in crate::producer) struct Shared {
     pub(super) expiry: Arc<Expiry>,
     pub(in crate::producer) queues: TopicQueues,
     pub(in crate::producer) interceptors: Interceptors,
-    pub(in crate::producer) missing: MissingTopics,
+    pub(super) missing: MissingTopics,
     producer_id: OnceLock<i64>,
     pub(in crate::producer) transactional: Option<Transactional>,
     /// Whether the producer is closed or transactional, so that the common case needs only one load per record. Set
