@@ -1,11 +1,13 @@
-//! What the tests share.
+//! Helpers shared by the engine tests.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -16,19 +18,20 @@ use thalweg::{
     ProducerConfig,
 };
 use thalweg::{
-    Partition, ProducerRecord, ReadMode, ReadOnlyBroker, RecordMetadata, Result, TopicConfig, TopicPartition,
+    FetchOptions, Partition, ProducerRecord, ReadMode, ReadOnlyBroker, RecordMetadata, Result, TopicConfig,
+    TopicPartition,
 };
 
 use crate::read_mode;
 
-/// Writes over the bytes of a file at `pos`, without a new file: it may be mapped.
+/// Overwrites the bytes at `pos` in place, so that existing memory maps of the file see the change.
 pub(crate) fn overwrite(path: &Path, pos: usize, bytes: &[u8]) {
     let mut file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.seek(SeekFrom::Start(pos as u64)).unwrap();
     file.write_all(bytes).unwrap();
 }
 
-/// A data directory that is removed at the end, and brokers that open it.
+/// A temporary data directory, removed on drop.
 pub(crate) struct Store {
     pub(crate) dir: tempfile::TempDir,
 }
@@ -46,14 +49,14 @@ impl Store {
         Broker::open_with(self.dir.path(), config.read_mode(read_mode())).unwrap()
     }
 
-    /// Opens the store and creates topic `t`.
+    /// Opens a broker and creates topic `t`.
     pub(crate) fn open_with_topic(&self, partitions: i32, config: TopicConfig) -> Broker {
         let broker = self.open();
         broker.create_topic("t", partitions, config).unwrap();
         broker
     }
 
-    /// Makes the file of topic `t` say that the topic is being created or deleted.
+    /// Rewrites the topic file of `t` with `state`, which marks the topic as being created or deleted.
     pub(crate) fn set_state(&self, state: &str) {
         let path = self.dir.path().join("t.topic");
         let text = std::fs::read_to_string(&path).unwrap();
@@ -62,7 +65,7 @@ impl Store {
         std::fs::write(path, format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()))).unwrap();
     }
 
-    /// The names in the directory that belong to topic `t`, sorted.
+    /// Returns the sorted names of the directory entries that belong to topic `t`.
     pub(crate) fn names_of_topic(&self) -> Vec<String> {
         let names = std::fs::read_dir(self.dir.path()).unwrap();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -71,33 +74,33 @@ impl Store {
         names
     }
 
-    /// The path of a file of partition `t-0`.
+    /// Returns the path of a file in partition `t-0`.
     pub(crate) fn file(&self, name: &str) -> std::path::PathBuf {
         self.dir.path().join("t-0").join(name)
     }
 }
 
-/// Opens a directory that reads as these tests do.
+/// Opens a broker with the read mode of this test run.
 pub(crate) fn open(path: impl AsRef<Path>) -> Result<Broker> {
     Broker::open_with(path, BrokerConfig::new().read_mode(read_mode()))
 }
 
-/// As [`open`], for reading only.
+/// Opens a read-only broker with the read mode of this test run.
 pub(crate) fn open_read_only(path: impl AsRef<Path>) -> Result<ReadOnlyBroker> {
     ReadOnlyBroker::open_with(path, BrokerConfig::new().read_mode(read_mode()))
 }
 
-/// Whether the test is about maps, and these brokers have none.
-#[expect(clippy::print_stdout, reason = "it is how a test says that it was skipped")]
+/// Returns true, and prints a notice, if a test that inspects memory maps must be skipped.
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 pub(crate) fn needs_maps() -> bool {
     let has_none = read_mode() != ReadMode::Mmap || cfg!(not(target_os = "linux"));
     if has_none {
-        println!("skipped: nothing is mapped, or nobody tells what is");
+        println!("skipped: segments are not mapped, or this platform cannot list maps");
     }
     has_none
 }
 
-/// A topic whose appends wait for no disk.
+/// Returns a topic configuration whose appends do not wait for fsync.
 pub(crate) fn fast() -> TopicConfig {
     TopicConfig::new().durability(Durability::Os)
 }
@@ -106,37 +109,37 @@ pub(crate) fn tp(partition: i32) -> TopicPartition {
     TopicPartition::new("t", partition)
 }
 
-/// A producer that does not wait for topics that are not there.
+/// Creates a producer that does not wait for missing topics.
 pub(crate) fn producer(broker: &Broker) -> Producer {
     broker.producer(ProducerConfig::new().max_block(Duration::ZERO)).unwrap()
 }
 
-/// Whether a topic or partition was not there, or did not come in time.
+/// Returns whether `error` is `UnknownTopicOrPartition`, or a timeout caused by it.
 pub(crate) fn is_unknown(error: &Error) -> bool {
     let never_came = matches!(error.kind(), ErrorKind::Timeout { .. });
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<Error>());
     matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) || never_came && cause.is_some_and(is_unknown)
 }
 
-/// Sends values to partition `t-0` one batch each, and returns their offsets.
+/// Sends each value to partition `t-0` in its own batch, and returns the offsets.
 pub(crate) fn send_each<V: AsRef<[u8]>>(broker: &Broker, values: impl IntoIterator<Item = V>) -> Vec<Offset> {
     let producer = producer(broker);
     let send = |value: V| producer.send(ProducerRecord::new("t", &value).partition(0)).unwrap().wait().unwrap().offset;
     values.into_iter().map(send).collect()
 }
 
-/// A consumer of a group that begins at the earliest record and commits nothing by itself.
+/// Creates a consumer in `group` that starts at the earliest offset and does not auto-commit.
 pub(crate) fn consumer(broker: &Broker, group: &str) -> Consumer {
     let config = ConsumerConfig::new().group_id(group).auto_offset_reset(AutoOffsetReset::Earliest);
     broker.consumer(config.enable_auto_commit(false)).unwrap()
 }
 
-/// Polls until `count` records have come, and returns partition, offset and value of each.
+/// Polls until `count` records have arrived, and returns the partition, offset and value of each.
 pub(crate) fn poll_values(consumer: &mut Consumer, count: usize) -> Vec<(i32, Offset, Vec<u8>)> {
     let mut values = Vec::new();
     while values.len() < count {
         let records = consumer.poll(Duration::from_secs(10)).unwrap();
-        assert!(!records.is_empty(), "{} of {count} records came", values.len());
+        assert!(!records.is_empty(), "received {} of {count} records", values.len());
         values.extend(
             records
                 .iter()
@@ -146,7 +149,7 @@ pub(crate) fn poll_values(consumer: &mut Consumer, count: usize) -> Vec<(i32, Of
     values
 }
 
-/// Every value of partition `t-0` that can be read, by fetching.
+/// Fetches all values of partition `t-0` below the high watermark.
 pub(crate) fn all_values(broker: &Broker) -> Vec<Vec<u8>> {
     let partition = broker.partition(&tp(0)).unwrap();
     let (mut offset, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
@@ -159,8 +162,7 @@ pub(crate) fn all_values(broker: &Broker) -> Vec<Vec<u8>> {
     values
 }
 
-/// A broker in which nothing happens by itself: topics of the default durability show what was sent after
-/// [`show`](Simulated::show), and time passes when it is told to.
+/// A broker on a simulated disk and clock, without background threads. The test triggers syncs and advances time.
 pub(crate) struct Simulated {
     pub(crate) broker: Broker,
     pub(crate) disk: SimulatedDisk,
@@ -173,29 +175,29 @@ impl Simulated {
         Simulated { broker: disk.open_broker(store.dir.path(), config.read_mode(read_mode())).unwrap(), disk, store }
     }
 
-    /// With topic `t`.
+    /// Creates a simulated broker with topic `t`.
     pub(crate) fn with_topic(partitions: i32, config: TopicConfig) -> Self {
         let simulated = Simulated::new(BrokerConfig::new());
         simulated.broker.create_topic("t", partitions, config).unwrap();
         simulated
     }
 
-    /// Moves the high watermarks to the log ends.
+    /// Syncs all partitions, which moves their high watermarks to the log ends.
     pub(crate) fn show(&self) {
         Background::of(&self.broker).flush();
     }
 
-    /// Lets time pass, and does what is due then.
+    /// Advances the clock and runs the timers that are due.
     pub(crate) fn pass(&self, time: Duration) {
         self.disk.clock().advance(time);
         Background::of(&self.broker).run_timers();
     }
 }
 
-/// Appends one batch of ten records that takes exactly `size` bytes, and does not wait for anything.
+/// Appends one batch of ten records and exactly `size` bytes, without waiting for the acknowledgement.
 pub(crate) fn send_batch(broker: &Broker, partition: i32, size: usize) {
     const HEADER: usize = 61;
-    /// What a record takes beside a value of 64 bytes or more: two lengths of two bytes, and five fields of one.
+    /// Overhead of a record whose value has at least 64 bytes: two 2-byte lengths and five 1-byte fields.
     const FRAME: usize = 9;
     let share = (size - HEADER) / 10;
     let last = size - HEADER - 9 * share;
@@ -206,7 +208,7 @@ pub(crate) fn send_batch(broker: &Broker, partition: i32, size: usize) {
     }
 }
 
-/// What a task does when it is woken: nothing but to count.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 pub(crate) struct Wakes(AtomicUsize);
 
@@ -219,7 +221,7 @@ impl Wakes {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Polls `future` once, for this task.
+    /// Polls `future` once with this waker.
     pub(crate) fn poll<F: Future + Unpin>(self: &Arc<Self>, future: &mut F) -> Poll<F::Output> {
         Pin::new(future).poll(&mut Context::from_waker(&Waker::from(Arc::clone(self))))
     }
@@ -231,12 +233,12 @@ impl Wake for Wakes {
     }
 }
 
-/// What `poll` returned, which is to be ready.
+/// Unwraps `Poll::Ready`, and panics on `Poll::Pending`.
 #[track_caller]
 pub(crate) fn ready<T>(poll: Poll<T>) -> T {
     match poll {
         Poll::Ready(value) => value,
-        Poll::Pending => panic!("it waits"),
+        Poll::Pending => panic!("the future is still pending"),
     }
 }
 
@@ -258,32 +260,32 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// A fetch of `partition` that waits for ever, parked: it was polled once by the task that is returned.
+/// Starts a fetch without a timeout and asserts that its first poll is pending. Returns the future and its waker.
 pub(crate) fn parked(
     partition: &Arc<Partition>,
     offset: Offset,
-    options: thalweg::FetchOptions,
+    options: FetchOptions,
 ) -> (thalweg::FetchFuture, Arc<Wakes>) {
     let (mut future, wakes) = (partition.fetch_async(offset, &options.max_wait(Duration::MAX)), Wakes::new());
-    assert!(wakes.poll(&mut future).is_pending(), "it is to wait");
+    assert!(wakes.poll(&mut future).is_pending(), "the fetch should be pending");
     assert_eq!(wakes.count(), 0);
     (future, wakes)
 }
 
-/// Longer than any test takes, also by a simulated clock, which lies far in the past: who waits as long is woken or hangs.
+/// A timeout that never expires, even if it starts on a simulated clock, which lies far in the past.
 pub(crate) const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 86_400);
 
 /// Longer than any test takes by the real clock.
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-/// A value whose record, without key and headers, takes exactly `size` bytes as a batch of its own.
+/// Returns a value whose single-record batch, without key or headers, has exactly `size` bytes.
 pub(crate) fn value_of(size: usize) -> Vec<u8> {
     const HEADER: usize = 61;
     const FRAME: usize = 9; // as in `send_batch`
     vec![7; size - HEADER - FRAME]
 }
 
-/// Waits for what another thread is about to do.
+/// Spins until another thread makes a condition true. Panics with `what` if that takes too long.
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     for _ in 0..50_000_000 {
@@ -292,26 +294,26 @@ pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
         }
         thread::yield_now();
     }
-    panic!("never came: {what}");
+    panic!("timed out waiting for: {what}");
 }
 
-/// No batch has memory any more. Who has just been acknowledged may be a moment ahead of whoever wrote the batch.
+/// Waits until all of `buffer.memory` is free. The writer may release a batch's memory just after acknowledging it.
 #[track_caller]
 pub(crate) fn assert_memory_is_back(producer: &Producer) {
-    eventually("all of buffer.memory", || {
+    eventually("release of all buffer.memory", || {
         let stats = producer.stats();
         stats.buffer_available_bytes == stats.buffer_total_bytes
     });
 }
 
-/// Bytes of `buffer.memory` that batches have.
+/// Returns the bytes of `buffer.memory` that are in use.
 pub(crate) fn taken(producer: &Producer) -> u64 {
     let stats = producer.stats();
     stats.buffer_total_bytes - stats.buffer_available_bytes
 }
 
-/// Has a record for `t-0` written by a thread of its own, on a disk that holds all writes until the hold is dropped: who
-/// sends to this partition meanwhile leaves its batches to that thread.
+/// Sends a record to `t-0` on a new thread and blocks its disk write until the returned `Held` is dropped. Meanwhile,
+/// other senders queue their batches for that thread.
 pub(crate) fn stall<'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
     disk: &SimulatedDisk,
@@ -322,4 +324,80 @@ pub(crate) fn stall<'scope>(
     let writer = scope.spawn(move || producer.send(ProducerRecord::new("t", &value).partition(0))?.wait());
     held.wait_for(1);
     (held, writer)
+}
+
+/// Aborts the process with a message unless it is dropped within 30 seconds, so that a hanging test is identified.
+pub(crate) struct Watchdog {
+    _end: Sender<()>,
+}
+
+impl Watchdog {
+    #[expect(clippy::print_stdout, reason = "names the test that hangs")]
+    pub(crate) fn new(what: &'static str) -> Self {
+        let (end, ended) = channel::<()>();
+        thread::spawn(move || {
+            if ended.recv_timeout(Duration::from_secs(30)) == Err(RecvTimeoutError::Timeout) {
+                println!("HANG: {what}");
+                std::process::abort();
+            }
+        });
+        Watchdog { _end: end }
+    }
+}
+
+/// Returns the values in `partition`, by offset.
+pub(crate) fn values_by_offset(partition: &Partition) -> BTreeMap<i64, String> {
+    let (found, outcome) = values_before_error(partition);
+    outcome.unwrap();
+    found
+}
+
+/// Returns the values that precede the first unreadable batch of `partition`, and the result of the last fetch.
+pub(crate) fn values_before_error(partition: &Partition) -> (BTreeMap<i64, String>, Result<()>) {
+    let (mut next, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
+    let mut found = BTreeMap::new();
+    while next < end {
+        let fetched = match partition.fetch(next, &FetchOptions::new()) {
+            Ok(fetched) => fetched,
+            Err(error) => return (found, Err(error)),
+        };
+        let records = fetched.decode(true).unwrap();
+        assert!(!records.is_empty(), "no records at offset {next}, below the high watermark {end}");
+        for record in records.iter() {
+            found.insert(record.offset(), String::from_utf8_lossy(record.value().unwrap()).into_owned());
+            next = record.offset() + 1;
+        }
+    }
+    (found, Ok(()))
+}
+
+/// A xorshift generator. The seed must not be zero.
+pub(crate) struct Random(pub(crate) u64);
+
+impl Random {
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        self.0
+    }
+
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
+        (self.next() >> 11) as usize % limit.max(1)
+    }
+}
+
+/// Returns true if the test `name` is the only test in this process. Otherwise runs it in a child process, asserts that it
+/// passes there, and returns false. Tests that measure the memory of the whole process need this isolation.
+#[cfg(target_os = "linux")]
+pub(crate) fn enter_own_process(name: &str) -> bool {
+    const CHILD: &str = "THALWEG_TEST_OWN_PROCESS";
+    if std::env::var_os(CHILD).is_some() {
+        return true;
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = command.args(["--exact", name]).env(CHILD, "1").output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}\n{stdout}", output.status);
+    false
 }

@@ -10,7 +10,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::shares::Simulated;
+use crate::share::delivery::Simulated;
 
 /// Rejects every job that can be taken, and writes the letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
@@ -133,10 +133,10 @@ fn only_handled_letters_are_freed() {
         let broker = world.open();
 
         // Another share group finishes the letters before any is handled.
-        let mut alerts = broker.share_consumer(crate::shares::config()).unwrap();
+        let mut alerts = broker.share_consumer(crate::share::delivery::config()).unwrap();
         alerts.subscribe(&["dlq.q"]).unwrap();
         let alerts = alerts.into_deliveries();
-        (0..4).for_each(|_| crate::shares::take(&alerts).accept().wait().unwrap());
+        (0..4).for_each(|_| crate::share::delivery::take(&alerts).accept().wait().unwrap());
         free_space(&world, &broker);
         assert_eq!(offsets(&broker), [0, 1, 2, 3]);
 

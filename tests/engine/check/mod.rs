@@ -1,0 +1,5 @@
+//! The offline tools: `verify`, `dump` and `repair`.
+
+mod interrupted_changes;
+mod repair;
+mod verify;

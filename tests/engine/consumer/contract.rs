@@ -1,0 +1,337 @@
+//! What every consumer does, whoever made it: one set of stories for the real engine, with its threads and the clock of the
+//! system, and for the [`MockConsumer`] that applications are tested with.
+
+use std::time::Duration;
+
+use thalweg::simulation::MockConsumer;
+use thalweg::{
+    AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, ErrorKind, GroupProtocol, Offset,
+    OffsetAndMetadata, ProducerRecord, TopicPartition,
+};
+
+use crate::groups::rebalance::{Told, config};
+use crate::support::{HOUR, Store, fast, producer, tp};
+
+/// What there is besides the consumer: topic `t` with two partitions.
+trait World {
+    fn broker(&self) -> &Broker;
+
+    fn add(&self, record: ProducerRecord<'_>) -> Offset;
+
+    /// Removes the records of a partition before an offset.
+    fn begin_at(&self, partition: TopicPartition, offset: Offset);
+
+    /// Puts the consumer out of its group.
+    fn evict(&self);
+}
+
+impl World for Broker {
+    fn broker(&self) -> &Broker {
+        self
+    }
+
+    fn add(&self, record: ProducerRecord<'_>) -> Offset {
+        producer(self).send(record).unwrap().wait().unwrap().offset
+    }
+
+    fn begin_at(&self, partition: TopicPartition, offset: Offset) {
+        self.partition(&partition).unwrap().delete_records(offset).unwrap();
+    }
+
+    fn evict(&self) {
+        self.remove_group_members("g", None).unwrap();
+    }
+}
+
+impl World for MockConsumer {
+    fn broker(&self) -> &Broker {
+        self.broker()
+    }
+
+    fn add(&self, record: ProducerRecord<'_>) -> Offset {
+        self.add_record(record).unwrap()
+    }
+
+    fn begin_at(&self, partition: TopicPartition, offset: Offset) {
+        self.update_beginning_offsets(&[(partition, offset)]).unwrap();
+    }
+
+    fn evict(&self) {
+        self.lose_partitions().unwrap();
+    }
+}
+
+type Story = fn(&dyn World, Consumer);
+
+fn with_engine(config: ConsumerConfig, story: Story) {
+    let store = Store::new();
+    let broker = store.open_with(BrokerConfig::new().offsets_topic_num_partitions(1));
+    broker.create_topic("t", 2, fast()).unwrap();
+    let consumer = broker.consumer(config).unwrap();
+    story(&broker, consumer);
+}
+
+fn with_mock(config: ConsumerConfig, story: Story) {
+    let (consumer, mock) = MockConsumer::new(config).unwrap();
+    mock.broker().create_topic("t", 2, fast()).unwrap();
+    story(&mock, consumer);
+}
+
+macro_rules! stories {
+    ($($story:ident: $config:expr;)*) => {
+        mod engine {
+            use super::*;
+            $(#[test] fn $story() { with_engine($config, super::$story) })*
+        }
+
+        mod mock {
+            use super::*;
+            $(#[test] fn $story() { with_mock($config, super::$story) })*
+        }
+    };
+}
+
+stories! {
+    it_subscribes_or_is_assigned_partitions: config();
+    a_group_of_one_has_all_partitions_also_new_ones: config();
+    so_it_has_where_the_coordinator_shares_out: config_of_coordinator();
+    assigned_partitions_need_no_group: ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
+    records_come_with_all_that_they_have: config();
+    no_poll_returns_more_than_it_may: config().max_poll_records(2);
+    a_seek_moves_the_position: config();
+    a_paused_partition_loses_nothing: config();
+    a_group_goes_on_where_it_has_committed: config();
+    what_a_poll_returned_is_committed_by_a_later_one: config().enable_auto_commit(true).auto_commit_interval(Duration::ZERO);
+    closing_commits_and_leaves: config().enable_auto_commit(true);
+    it_begins_at_the_end_by_default: config().auto_offset_reset(AutoOffsetReset::Latest);
+    without_a_policy_it_does_not_guess: config().auto_offset_reset(AutoOffsetReset::None);
+    lookups_move_nothing: config();
+    listeners_are_told: config();
+    who_was_put_out_commits_nothing_and_joins_again: config();
+    so_it_does_where_the_coordinator_shares_out: config_of_coordinator();
+    a_wake_up_ends_one_call: config();
+}
+
+fn config_of_coordinator() -> ConsumerConfig {
+    config().group_protocol(GroupProtocol::Consumer)
+}
+
+/// Partition, offset and value of what one poll returns. There is something to return.
+#[track_caller]
+fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset, String)> {
+    let records = consumer.poll(HOUR).unwrap();
+    let text = |value: Option<&[u8]>| String::from_utf8(value.unwrap().to_vec()).unwrap();
+    records.iter().map(|record| (record.partition(), record.offset(), text(record.value()))).collect()
+}
+
+#[track_caller]
+fn assert_nothing_comes(consumer: &mut Consumer) {
+    assert!(consumer.poll(Duration::from_millis(1)).unwrap().is_empty());
+}
+
+fn add(world: &dyn World, partition: i32, values: &[&str]) {
+    values.iter().for_each(|value| _ = world.add(ProducerRecord::new("t", value).partition(partition)));
+}
+
+fn committed(consumer: &Consumer) -> [Option<Offset>; 2] {
+    let committed = consumer.committed(&[tp(0), tp(1)]).unwrap();
+    [0, 1].map(|at| committed[at].1.as_ref().map(OffsetAndMetadata::offset))
+}
+
+fn it_subscribes_or_is_assigned_partitions(_: &dyn World, mut consumer: Consumer) {
+    let is_illegal = |outcome: thalweg::Result<()>| {
+        assert!(matches!(outcome.unwrap_err().kind(), ErrorKind::IllegalState { .. }));
+    };
+    is_illegal(consumer.poll(Duration::ZERO).map(drop));
+    consumer.subscribe(&["t"]).unwrap();
+    is_illegal(consumer.assign(&[tp(0)]));
+    is_illegal(consumer.seek(&tp(0), 0));
+    consumer.unsubscribe().unwrap();
+    consumer.assign(&[tp(0)]).unwrap();
+    is_illegal(consumer.subscribe(&["t"]));
+    assert_eq!(consumer.assignment(), [tp(0)]);
+    assert_nothing_comes(&mut consumer);
+}
+
+fn a_group_of_one_has_all_partitions_also_new_ones(world: &dyn World, mut consumer: Consumer) {
+    consumer.subscribe(&["t", "later"]).unwrap();
+    assert_eq!(consumer.assignment(), []);
+    assert_nothing_comes(&mut consumer);
+    assert_eq!(consumer.assignment(), [tp(0), tp(1)]);
+    world.broker().create_partitions("t", 3).unwrap();
+    world.broker().create_topic("later", 1, fast()).unwrap();
+    add(world, 2, &["a"]);
+    assert_eq!(poll(&mut consumer), [(2, 0, "a".to_owned())]);
+    assert_eq!(consumer.assignment(), [TopicPartition::new("later", 0), tp(0), tp(1), tp(2)]);
+}
+
+fn so_it_has_where_the_coordinator_shares_out(world: &dyn World, consumer: Consumer) {
+    a_group_of_one_has_all_partitions_also_new_ones(world, consumer);
+}
+
+fn assigned_partitions_need_no_group(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a"]);
+    add(world, 1, &["b", "c"]);
+    assert_eq!(consumer.subscribe(&["t"]).unwrap_err().kind(), &ErrorKind::InvalidGroupId);
+    consumer.assign(&[tp(1)]).unwrap();
+    assert_eq!(poll(&mut consumer).len() + consumer.poll(Duration::ZERO).unwrap().len(), 2);
+    assert_eq!(consumer.commit_sync().unwrap_err().kind(), &ErrorKind::InvalidGroupId);
+    assert_nothing_comes(&mut consumer);
+}
+
+fn records_come_with_all_that_they_have(world: &dyn World, mut consumer: Consumer) {
+    let record = ProducerRecord::new("t", "v").key("k").header("h", Some("1")).header("h", None::<&str>);
+    assert_eq!(world.add(record.partition(1).timestamp(1000)), 0);
+    assert_eq!(world.add(ProducerRecord::tombstone("t", "k").partition(1).timestamp(2000)), 1);
+    consumer.subscribe(&["t"]).unwrap();
+    let records = consumer.poll(HOUR).unwrap();
+    let [record, tombstone] = &records.iter().collect::<Vec<_>>()[..] else { panic!("{records:?}") };
+    assert_eq!((record.key(), record.value(), record.timestamp()), (Some(&b"k"[..]), Some(&b"v"[..]), 1000));
+    let headers: Vec<_> = record.headers().map(|header| (header.key().into_owned(), header.value())).collect();
+    assert_eq!(headers, [("h".to_owned(), Some(&b"1"[..])), ("h".to_owned(), None)]);
+    assert_eq!((tombstone.key(), tombstone.value(), tombstone.timestamp()), (Some(&b"k"[..]), None, 2000));
+}
+
+fn no_poll_returns_more_than_it_may(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a", "b", "c"]);
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!([poll(&mut consumer).len(), poll(&mut consumer).len()], [2, 1]);
+}
+
+fn a_seek_moves_the_position(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a", "b", "c"]);
+    consumer.assign(&[tp(0)]).unwrap();
+    assert_eq!((poll(&mut consumer).len(), consumer.position(&tp(0)).unwrap()), (3, 3));
+    consumer.seek(&tp(0), 2).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 2, "c".to_owned())]);
+    world.begin_at(tp(0), 1);
+    consumer.seek_to_beginning(&[tp(0)]).unwrap();
+    assert_eq!(consumer.position(&tp(0)).unwrap(), 1);
+    consumer.seek_to_end(&[tp(0)]).unwrap();
+    assert_nothing_comes(&mut consumer);
+    consumer.seek(&tp(0), 0).unwrap(); // gone: the policy says where to go on
+    assert_eq!(poll(&mut consumer)[0], (0, 1, "b".to_owned()));
+}
+
+fn a_paused_partition_loses_nothing(world: &dyn World, mut consumer: Consumer) {
+    consumer.subscribe(&["t"]).unwrap();
+    assert_nothing_comes(&mut consumer);
+    consumer.pause(&[tp(0)]).unwrap();
+    add(world, 0, &["a"]);
+    add(world, 1, &["b"]);
+    assert_eq!(poll(&mut consumer), [(1, 0, "b".to_owned())]);
+    assert_nothing_comes(&mut consumer);
+    consumer.resume(&[tp(0)]).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())]);
+}
+
+fn a_group_goes_on_where_it_has_committed(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a", "b", "c"]);
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!(poll(&mut consumer).len(), 3);
+    assert_eq!(committed(&consumer), [None, None]);
+    consumer.commit_sync().unwrap();
+    assert_eq!(committed(&consumer), [Some(3), Some(0)]);
+    consumer.commit_async_offsets(&[(tp(0), OffsetAndMetadata::new(1).with_metadata("half"))]).wait().unwrap();
+    let found = consumer.committed(&[tp(0)]).unwrap();
+    assert_eq!(found[0].1, Some(OffsetAndMetadata::new(1).with_metadata("half")));
+    consumer.unsubscribe().unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned()), (0, 2, "c".to_owned())]);
+}
+
+fn what_a_poll_returned_is_committed_by_a_later_one(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a"]);
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!(poll(&mut consumer).len(), 1);
+    assert_ne!(committed(&consumer)[0], Some(1));
+    assert_nothing_comes(&mut consumer);
+    assert_eq!(committed(&consumer)[0], Some(1));
+}
+
+fn closing_commits_and_leaves(world: &dyn World, mut consumer: Consumer) {
+    let told = Told::default();
+    add(world, 0, &["a"]);
+    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+    assert_eq!(poll(&mut consumer).len(), 1);
+    assert_eq!(world.broker().group("g").unwrap().members.len(), 1);
+    consumer.close().unwrap();
+    let group = world.broker().group("g").unwrap();
+    assert!(group.members.is_empty());
+    let offset = group.offsets.iter().find(|offset| offset.partition == tp(0)).unwrap();
+    assert_eq!(offset.committed.as_ref().map(OffsetAndMetadata::offset), Some(1));
+    assert_eq!(told.take(), ["it assigned 01", "it revoked 01"]);
+}
+
+fn it_begins_at_the_end_by_default(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a"]);
+    consumer.subscribe(&["t"]).unwrap();
+    assert_nothing_comes(&mut consumer);
+    add(world, 0, &["b"]);
+    assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned())]);
+}
+
+fn without_a_policy_it_does_not_guess(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a", "b"]);
+    consumer.assign(&[tp(0)]).unwrap();
+    let partitions = vec![tp(0)];
+    assert_eq!(consumer.poll(HOUR).unwrap_err().kind(), &ErrorKind::NoOffsetForPartition { partitions });
+    consumer.seek(&tp(0), 0).unwrap();
+    assert_eq!(poll(&mut consumer).len(), 2);
+    world.begin_at(tp(0), 1);
+    consumer.seek(&tp(0), 0).unwrap();
+    let error = consumer.poll(HOUR).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, log_start: 1, .. }), "{error}");
+}
+
+fn lookups_move_nothing(world: &dyn World, mut consumer: Consumer) {
+    for timestamp in [1000, 2000, 3000] {
+        world.add(ProducerRecord::new("t", "v").partition(1).timestamp(timestamp));
+    }
+    world.begin_at(tp(1), 1);
+    consumer.assign(&[tp(1)]).unwrap();
+    assert_eq!(consumer.beginning_offsets(&[tp(1), tp(0)]).unwrap(), [(tp(1), 1), (tp(0), 0)]);
+    assert_eq!(consumer.end_offsets(&[tp(1), tp(0)]).unwrap(), [(tp(1), 3), (tp(0), 0)]);
+    let found = consumer.offsets_for_times(&[(tp(1), 2001), (tp(1), 3001)]).unwrap();
+    assert_eq!((found[0].1.map(|found| (found.offset(), found.timestamp())), found[1].1), (Some((2, 3000)), None));
+    assert_eq!(consumer.partitions_for("t").unwrap(), [tp(0), tp(1)]);
+    assert_eq!(consumer.partitions_for("none").unwrap(), []);
+    assert_eq!(consumer.position(&tp(1)).unwrap(), 1);
+}
+
+fn listeners_are_told(world: &dyn World, mut consumer: Consumer) {
+    let told = Told::default();
+    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+    assert_nothing_comes(&mut consumer);
+    assert_eq!(told.take(), ["it assigned 01"]);
+    world.broker().create_partitions("t", 3).unwrap();
+    assert_nothing_comes(&mut consumer);
+    assert_eq!(told.take(), ["it revoked 01", "it assigned 012"]);
+    consumer.unsubscribe().unwrap();
+    assert_eq!(told.take(), ["it revoked 012"]);
+}
+
+fn who_was_put_out_commits_nothing_and_joins_again(world: &dyn World, mut consumer: Consumer) {
+    let told = Told::default();
+    add(world, 0, &["a"]);
+    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+    assert_eq!(poll(&mut consumer).len(), 1);
+    world.evict();
+    let error = consumer.commit_sync().unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::CommitFailed { group: "g".to_owned() });
+    assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())], "again, since it was not committed");
+    assert_eq!(told.take(), ["it assigned 01", "it lost 01", "it assigned 01"]);
+    consumer.commit_sync().unwrap();
+}
+
+fn so_it_does_where_the_coordinator_shares_out(world: &dyn World, consumer: Consumer) {
+    who_was_put_out_commits_nothing_and_joins_again(world, consumer);
+}
+
+fn a_wake_up_ends_one_call(world: &dyn World, mut consumer: Consumer) {
+    add(world, 0, &["a"]);
+    consumer.subscribe(&["t"]).unwrap();
+    consumer.waker().wake();
+    assert_eq!(consumer.poll(HOUR).unwrap_err().kind(), &ErrorKind::Wakeup);
+    assert_eq!(poll(&mut consumer).len(), 1);
+}

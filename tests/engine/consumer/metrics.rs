@@ -1,0 +1,112 @@
+//! What a consumer counts.
+
+use std::time::Duration;
+
+use thalweg::simulation::Background;
+use thalweg::{AutoOffsetReset, ConsumerConfig, GroupProtocol};
+
+use crate::groups::rebalance::{SECOND, Told, config, member, settle};
+use crate::support::{Simulated, fast, send_batch, tp};
+
+#[test]
+fn a_consumer_counts_what_it_has_fetched_and_returned() {
+    let simulated = Simulated::with_topic(2, fast());
+    send_batch(&simulated.broker, 0, 1000);
+    send_batch(&simulated.broker, 0, 1000);
+    send_batch(&simulated.broker, 1, 900);
+    let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(12);
+    let mut consumer = simulated.broker.consumer(config).unwrap();
+    let unused = consumer.metrics();
+    assert_eq!((unused.records_consumed_total, unused.records_lag_max, unused.last_poll_ago), (0, None, None));
+    assert!(unused.metrics().all(|(_, value)| value.is_finite()), "{unused}");
+    consumer.assign(&[tp(0), tp(1)]).unwrap();
+
+    assert_eq!(consumer.poll(Duration::ZERO).unwrap().len(), 12);
+    let metrics = consumer.metrics();
+    assert_eq!((metrics.fetch_total, metrics.fetch_size_max, metrics.bytes_consumed_total), (1, 2900, 2900));
+    assert_eq!((metrics.records_consumed_total, metrics.records_per_request_avg), (12, 12.0));
+    // The first partition is at 12 of 20, the second at 0 of 10.
+    assert_eq!((metrics.records_lag_max, metrics.records_lead_min), (Some(10), Some(0)));
+    let [first, second] = &metrics.partitions[..] else { panic!("{metrics}") };
+    assert_eq!((first.records_consumed_total, first.records_lag, first.records_lead), (12, Some(8), Some(12)));
+    assert_eq!((&second.partition, second.records_lag), (&tp(1), Some(10)));
+
+    let text = metrics.to_string();
+    assert!(
+        text.contains("records-lag-max 10\n") && text.contains("t-0 records-consumed-total 12 records-lag 8"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_consumer_counts_the_time_between_polls() {
+    let simulated = Simulated::with_topic(1, fast());
+    let mut consumer = simulated.broker.consumer(ConsumerConfig::new()).unwrap();
+    consumer.assign(&[tp(0)]).unwrap();
+    for millis in [100, 200, 300] {
+        consumer.poll(Duration::ZERO).unwrap();
+        simulated.pass(Duration::from_millis(millis));
+    }
+    let metrics = consumer.metrics();
+    // A look at this clock takes time.
+    let is_about = |time: Duration, millis| (millis..millis + 5).contains(&time.as_millis());
+    assert!(is_about(metrics.time_between_poll_avg, 150), "{metrics}");
+    assert!(is_about(metrics.time_between_poll_max, 200), "{metrics}");
+    assert!(metrics.last_poll_ago.is_some_and(|time| is_about(time, 300)), "{metrics}");
+    assert!(metrics.poll_idle_ratio_avg < 0.01, "{metrics}");
+    consumer.poll(Duration::from_millis(400)).unwrap();
+    assert!((0.39..0.42).contains(&consumer.metrics().poll_idle_ratio_avg), "400 of 1000 ms");
+}
+
+#[test]
+fn a_member_counts_commits_heartbeats_and_rebalances() {
+    for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
+        let simulated = Simulated::with_topic(2, fast());
+        let told = Told::default();
+        let config = config().group_protocol(protocol);
+        let mut a = member(&simulated.broker, "a", &config, &told);
+        assert_eq!(a.metrics().group.heartbeat_total, 0);
+        settle(&mut [&mut a]);
+        let mut b = member(&simulated.broker, "b", &config, &told);
+        settle(&mut [&mut a, &mut b]);
+        a.commit_sync().unwrap(); // positions are committed, read or not
+        a.commit_async();
+        simulated.pass(6 * SECOND);
+        let group = a.metrics().group;
+        assert_eq!((group.assigned_partitions, group.commits.count, group.failed_rebalance_total), (1, 2, 0));
+        assert!(Duration::ZERO < group.commit_sync_time);
+        assert!(0 < group.heartbeat_total && group.last_heartbeat_ago.is_some_and(|ago| ago < SECOND), "{group:?}");
+        assert_eq!((group.rebalances.count, group.revoked.count, group.lost.count), (2, 1, 0));
+        let classic = u64::from(protocol == GroupProtocol::Classic);
+        assert_eq!((group.joins.count, group.syncs.count), (2 * classic, 2 * classic));
+        assert!(group.last_rebalance_ago.is_some_and(|ago| 6 * SECOND <= ago), "{group:?}");
+        let text = a.metrics().to_string();
+        assert!(text.contains("rebalance-total 2\n") && text.contains("commit-total 2\n"), "{text}");
+
+        Background::of(&simulated.broker).stop_heartbeats(&a);
+        simulated.pass(Duration::from_secs(60));
+        settle(&mut [&mut a, &mut b]);
+        let group = a.metrics().group;
+        assert_eq!(group.lost.count, 1, "{group:?}");
+        let beats = group.heartbeat_total;
+        a.unsubscribe().unwrap();
+        let group = a.metrics().group;
+        assert!((group.heartbeat_total, group.last_heartbeat_ago) == (beats, None), "{group:?}");
+    }
+}
+
+#[test]
+fn a_rebalance_that_was_left_is_not_part_of_the_next() {
+    let simulated = Simulated::with_topic(1, fast());
+    let mut first = member(&simulated.broker, "first", &config(), &Told::default());
+    settle(&mut [&mut first]);
+    let mut other = member(&simulated.broker, "other", &config(), &Told::default());
+    other.poll(Duration::ZERO).unwrap(); // waits for the first to join anew
+    other.unsubscribe().unwrap();
+    first.close().unwrap();
+    simulated.pass(60 * SECOND);
+    other.subscribe(&["t"]).unwrap();
+    settle(&mut [&mut other]);
+    let rebalances = other.metrics().group.rebalances;
+    assert!(rebalances.count == 1 && rebalances.max < SECOND, "{rebalances:?}");
+}

@@ -1,0 +1,229 @@
+//! What a test of an application can have happen to its consumer. What such a consumer does as any other is in `contract`.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use thalweg::serialization::StringDeserializer;
+use thalweg::simulation::MockConsumer;
+use thalweg::{
+    AssignmentStrategy, AutoOffsetReset, Consumer, ConsumerConfig, Error, ErrorKind, GroupProtocol, Offset,
+    OffsetAndMetadata, ProducerConfig, ProducerRecord, Result, TopicPartition, typed,
+};
+
+use crate::groups::rebalance::{Told, config};
+use crate::support::tp;
+
+fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
+    let records = consumer.poll(Duration::from_secs(1)).unwrap();
+    records.iter().map(|record| (record.partition(), record.offset())).collect()
+}
+
+/// Kafka's `testSimpleMock`.
+#[test]
+fn records_are_read_and_committed() {
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!(poll(&mut consumer), []);
+    mock.rebalance(&[tp(0), tp(1)]).unwrap();
+    for (key, value) in [("key1", "value1"), ("key2", "value2")] {
+        mock.add_record(ProducerRecord::new("t", value).key(key).partition(0)).unwrap();
+    }
+    assert_eq!(poll(&mut consumer), [(0, 0), (0, 1)]);
+    assert_eq!(consumer.position(&tp(0)).unwrap(), 2);
+    assert_eq!(mock.committed(&tp(0)).unwrap(), None);
+    consumer.commit_sync().unwrap();
+    assert_eq!(mock.committed(&tp(0)).unwrap().as_ref().map(OffsetAndMetadata::offset), Some(2));
+}
+
+/// Kafka's `testRebalanceListener`.
+#[test]
+fn a_rebalance_gives_exactly_these_partitions() {
+    let eager = "revoked 012, assigned 01, revoked 01, assigned , revoked , assigned 0, revoked 0, assigned 1";
+    // Who gives partitions up joins once more, for others to get them.
+    let cooperative = "revoked 2, assigned , assigned , revoked 01, assigned , assigned , assigned 0, revoked 0, \
+                       assigned 1, assigned ";
+    let by_coordinator = "revoked 2, assigned , revoked 01, assigned , assigned 0, revoked 0, assigned , assigned 1";
+    let protocols = [
+        (config(), eager),
+        (config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]), cooperative),
+        (config().group_protocol(GroupProtocol::Consumer), by_coordinator),
+    ];
+    for (config, expected) in protocols {
+        let (mut consumer, mock) = MockConsumer::new(config).unwrap();
+        mock.update_end_offsets(&[(tp(2), 0)]).unwrap();
+        let told = Told::default();
+        consumer.subscribe_with(&["t"], told.listener("")).unwrap();
+        assert_eq!(poll(&mut consumer), []);
+        assert_eq!((consumer.assignment(), told.take()), (vec![tp(0), tp(1), tp(2)], vec![" assigned 012".to_owned()]));
+        for partitions in [&[tp(0), tp(1)][..], &[], &[tp(0)], &[tp(1)]] {
+            mock.rebalance(partitions).unwrap();
+            assert_eq!(poll(&mut consumer), []);
+            assert_eq!(consumer.assignment(), partitions);
+        }
+        assert_eq!(told.take().join(",").trim_start(), expected);
+        // It stays so, whatever else the group shares out anew for.
+        mock.add_record(ProducerRecord::new("t", "v").partition(3)).unwrap();
+        assert_eq!(poll(&mut consumer), []);
+        assert_eq!(consumer.assignment(), [tp(1)]);
+    }
+}
+
+/// As any assignor of an application may.
+#[test]
+fn a_partition_that_is_assigned_twice_is_read_once() {
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    mock.add_record(ProducerRecord::new("t", "v")).unwrap();
+    mock.rebalance(&[tp(0), tp(0)]).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 0)]);
+    assert_eq!(consumer.assignment(), [tp(0)]);
+}
+
+#[test]
+fn what_is_shared_out_before_the_first_poll_counts() {
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    mock.rebalance(&[tp(1), TopicPartition::new("another", 0)]).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    assert_eq!(poll(&mut consumer), []);
+    assert_eq!(consumer.assignment(), [tp(1)], "it has not subscribed to the other topic");
+}
+
+#[test]
+fn partitions_begin_and_end_where_they_are_told_to() {
+    let (mut consumer, mock) = MockConsumer::new(config().auto_offset_reset(AutoOffsetReset::None)).unwrap();
+    let add = || mock.add_record(ProducerRecord::new("t", "v").partition(0)).unwrap();
+    assert_eq!([add(), add()], [0, 1]);
+    mock.update_end_offsets(&[(tp(0), 10), (tp(1), 7)]).unwrap();
+    assert_eq!(add(), 10);
+    consumer.assign(&[tp(0)]).unwrap();
+    consumer.seek(&tp(0), 0).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 0), (0, 1), (0, 10)]);
+    for _ in 0..2 {
+        assert_eq!(consumer.end_offsets(&[tp(0), tp(1)]).unwrap(), [(tp(0), 11), (tp(1), 7)]);
+    }
+    mock.update_beginning_offsets(&[(tp(0), 1), (tp(1), 5_000_000_000)]).unwrap();
+    assert_eq!(consumer.beginning_offsets(&[tp(0), tp(1)]).unwrap(), [(tp(0), 1), (tp(1), 5_000_000_000)]);
+    assert_eq!(mock.add_record(ProducerRecord::new("t", "v").partition(1)).unwrap(), 5_000_000_000);
+    consumer.seek(&tp(0), 0).unwrap();
+    let error = consumer.poll(Duration::ZERO).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, log_start: 1, .. }), "{error}");
+    let is_refused = |outcome: Result<()>| {
+        let error = outcome.unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
+    };
+    is_refused(mock.update_beginning_offsets(&[(tp(0), 0)]));
+    is_refused(mock.update_end_offsets(&[(tp(0), 10)]));
+    is_refused(mock.update_end_offsets(&[(tp(0), Offset::MAX)]));
+}
+
+#[test]
+fn each_poll_runs_one_task() {
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    let add = |mock: &MockConsumer| mock.add_record(ProducerRecord::new("t", "v")).map(drop);
+    mock.schedule_poll_task(|_| Ok(()));
+    mock.schedule_poll_task(add);
+    mock.schedule_poll_task(|_| Err(Error::simulated(ErrorKind::StorageFull, Some(&tp(0)))));
+    mock.schedule_poll_task(|mock| {
+        mock.wake();
+        Ok(())
+    });
+    mock.schedule_poll_task(move |mock| {
+        mock.schedule_poll_task(add); // for the poll after this one
+        mock.rebalance(&[tp(0), tp(1)])
+    });
+    assert_eq!(poll(&mut consumer), []);
+    assert_eq!(poll(&mut consumer), [(0, 0)]);
+    let error = consumer.poll(Duration::ZERO).unwrap_err();
+    assert_eq!((error.kind(), error.partition()), (&ErrorKind::StorageFull, Some(&tp(0))));
+    assert_eq!(consumer.poll(Duration::ZERO).unwrap_err().kind(), &ErrorKind::Wakeup);
+    assert_eq!(poll(&mut consumer), [(0, 0)], "it was not committed before the partitions came anew");
+    assert_eq!(consumer.assignment(), [tp(0), tp(1)]);
+    assert_eq!(poll(&mut consumer).len(), 1);
+    assert_eq!(poll(&mut consumer), []);
+}
+
+#[test]
+fn no_poll_waits_and_time_passes_all_the_same() {
+    const HOUR_MS: i64 = 3_600_000;
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    for (timeout, expected) in [(Duration::ZERO, 0), (Duration::from_secs(90), 90_000), (Duration::MAX, HOUR_MS)] {
+        let before = mock.clock().timestamp();
+        assert!(consumer.poll(timeout).unwrap().is_empty());
+        let passed = mock.clock().timestamp() - before;
+        assert!((expected..expected + 100).contains(&passed), "{timeout:?}: {passed} ms");
+    }
+    // What waits for more to come waits by this clock, too.
+    let config = config().fetch_min_bytes(1000).fetch_max_wait(Duration::from_millis(500));
+    let (mut consumer, mock) = MockConsumer::new(config).unwrap();
+    mock.add_record(ProducerRecord::new("t", "v")).unwrap();
+    consumer.assign(&[tp(0)]).unwrap();
+    let before = mock.clock().timestamp();
+    assert_eq!(consumer.poll(Duration::MAX).unwrap().len(), 1);
+    assert!((500..600).contains(&(mock.clock().timestamp() - before)));
+}
+
+#[test]
+fn who_takes_too_long_between_two_polls_is_put_out() {
+    let (mut consumer, mock) = MockConsumer::new(config().max_poll_interval(Duration::from_secs(60))).unwrap();
+    let told = Told::default();
+    mock.add_record(ProducerRecord::new("t", "v")).unwrap();
+    consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
+    assert_eq!(poll(&mut consumer), [(0, 0)]);
+    mock.clock().advance(Duration::from_secs(59));
+    assert_eq!(poll(&mut consumer), []);
+    mock.clock().advance(Duration::from_secs(61));
+    assert_eq!(poll(&mut consumer), [(0, 0)]);
+    assert_eq!(told.take(), ["it assigned 0", "it lost 0", "it assigned 0"]);
+}
+
+#[test]
+fn it_can_be_of_types_and_in_another_thread() {
+    let (consumer, mock) = MockConsumer::new(config()).unwrap();
+    let (values, received) = mpsc::channel();
+    let application = thread::spawn(move || -> Result<()> {
+        let mut consumer = typed::Consumer::<str, str>::new(consumer, StringDeserializer, StringDeserializer);
+        consumer.subscribe(&["t"])?;
+        loop {
+            match consumer.poll(Duration::from_millis(100)) {
+                Ok(records) => {
+                    records.iter().for_each(|record| values.send(record.value().map(str::to_owned)).unwrap())
+                }
+                Err(error) if *error.kind() == ErrorKind::Wakeup => return consumer.close(),
+                Err(error) => return Err(error),
+            }
+        }
+    });
+    for value in ["a", "b"] {
+        mock.add_record(ProducerRecord::new("t", value)).unwrap();
+        assert_eq!(received.recv().unwrap().as_deref(), Some(value));
+    }
+    assert!(!mock.is_closed());
+    mock.wake();
+    application.join().unwrap().unwrap();
+    assert!(mock.is_closed());
+}
+
+#[test]
+fn an_application_can_produce_where_it_consumes() {
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    let producer = mock.broker().producer(ProducerConfig::new()).unwrap();
+    mock.update_end_offsets(&[(TopicPartition::new("out", 0), 0)]).unwrap();
+    mock.add_record(ProducerRecord::new("in", "a")).unwrap();
+    consumer.subscribe(&["in", "out"]).unwrap();
+    for record in consumer.poll(Duration::ZERO).unwrap().iter() {
+        producer.send(ProducerRecord::new("out", record.value().unwrap())).unwrap().detach();
+    }
+    let records = consumer.poll(Duration::from_secs(1)).unwrap();
+    assert_eq!(records.iter().map(|record| record.topic()).collect::<Vec<_>>(), ["out"]);
+}
+
+#[test]
+fn without_a_group_there_is_nothing_to_share_out() {
+    let (_consumer, mock) = MockConsumer::new(ConsumerConfig::new()).unwrap();
+    for outcome in [mock.rebalance(&[tp(0)]), mock.lose_partitions(), mock.committed(&tp(0)).map(drop)] {
+        assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::InvalidGroupId);
+    }
+}

@@ -1,0 +1,16 @@
+//! Consumers: assignment, polling, seeking and errors.
+
+mod async_api;
+mod callbacks;
+mod contract;
+mod delivery_guarantees;
+mod errors;
+mod fetch_wait;
+mod lookups;
+mod metrics;
+mod mock;
+mod pause;
+mod poll;
+mod recreated_topic;
+mod seek;
+mod wakeup;

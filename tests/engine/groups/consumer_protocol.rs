@@ -1,0 +1,147 @@
+//! What only those groups do whose coordinator shares out the partitions (`group.protocol=consumer`).
+
+use std::time::Duration;
+
+use thalweg::{
+    BrokerConfig, ConsumerConfig, ErrorKind, GroupProtocol, GroupState, ListenerResult, Rebalance, RebalanceListener,
+    TopicPartition,
+};
+
+use crate::groups::rebalance::{Told, assigned, member, settle};
+use crate::support::{Simulated, fast, poll_values, send_each, tp};
+
+fn config() -> ConsumerConfig {
+    crate::groups::rebalance::config().group_protocol(GroupProtocol::Consumer)
+}
+
+#[test]
+fn members_may_read_different_topics_by_name_and_by_pattern() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
+    one.subscribe(&["t"]).unwrap();
+    all.subscribe_pattern("t.*", ()).unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
+    broker.create_topic("tt", 2, fast()).unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "as many for each");
+    one.subscribe(&["u"]).unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one).len(), assigned(&all).len()), (0, 4));
+}
+
+#[test]
+fn the_group_compares_patterns_if_it_is_asked_to() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
+    one.subscribe(&["t"]).unwrap();
+    for (pattern, reason) in [("t(", "unclosed group"), ("(?=t)", "look-around")] {
+        let refused = all.subscribe_group_pattern(pattern, ()).unwrap_err();
+        assert!(refused.to_string().contains(reason), "{refused}");
+    }
+    all.subscribe_group_pattern("t+", ()).unwrap();
+    let refused = all.subscribe_pattern("t+", ()).unwrap_err();
+    assert!(matches!(refused.kind(), ErrorKind::IllegalState { .. }), "{refused}");
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
+    broker.create_topic("tt", 2, fast()).unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "as many for each");
+    all.subscribe_group_pattern("tt|none", ()).unwrap();
+    broker.create_topic("ttt", 1, fast()).unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!(all.assignment(), [TopicPartition::new("tt", 0), TopicPartition::new("tt", 1)]);
+    broker.delete_topic("tt").unwrap();
+    settle(&mut [&mut one, &mut all]);
+    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), String::new()));
+
+    let mut classic = broker.consumer(config().group_id("other").group_protocol(GroupProtocol::Classic)).unwrap();
+    let refused = classic.subscribe_group_pattern("t", ()).unwrap_err();
+    assert!(refused.to_string().contains("subscribe_pattern"), "{refused}");
+}
+
+#[test]
+fn a_member_that_an_administrator_removes_learns_of_it_and_joins_anew() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let told = Told::default();
+    let mut a = member(broker, "a", &config(), &told);
+    settle(&mut [&mut a]);
+    broker.remove_group_members("g", None).unwrap();
+    assert_eq!(broker.group("g").unwrap().listing.state, GroupState::Empty);
+    settle(&mut [&mut a]);
+    assert_eq!(told.take(), ["a assigned 01", "a lost 01", "a assigned 01"]);
+}
+
+#[test]
+fn the_protocols_do_not_mix_and_an_empty_group_changes_its_own() {
+    let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
+    let told = Told::default();
+    let classic = crate::groups::rebalance::config();
+    for (first, second) in [(&config(), &classic), (&classic, &config())] {
+        let mut a = member(&broker, "a", first, &told);
+        settle(&mut [&mut a]);
+        a.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
+        let mut b = member(&broker, "b", second, &told);
+        let error = b.poll(Duration::ZERO).unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::InconsistentGroupProtocol { group: "g".to_owned() });
+        a.close().unwrap();
+        settle(&mut [&mut b]);
+        assert_eq!(assigned(&b), "0");
+        assert!(b.committed(&[tp(0)]).unwrap()[0].1.is_some(), "offsets stay");
+        b.close().unwrap();
+    }
+    // What is read again is what was there.
+    let before = broker.group("g").unwrap();
+    broker.close().unwrap();
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+    assert_eq!(broker.group("g").unwrap(), before);
+    broker.delete_group("g").unwrap();
+    assert!(broker.groups().is_empty());
+}
+
+#[test]
+fn a_group_is_described_with_its_members() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let mut a = member(broker, "a", &config().group_remote_assignor("range"), &Told::default());
+    settle(&mut [&mut a]);
+    let group = broker.group("g").unwrap();
+    assert_eq!((group.listing.state, group.assignor.as_deref()), (GroupState::Stable, Some("range")));
+    assert_eq!(group.members[0].assignment, [tp(0), tp(1)]);
+    assert_eq!((&*group.members[0].client_id, &*group.listing.protocol_type), ("a", "consumer"));
+    let error = broker.delete_group_offsets("g", &[tp(0)]).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::GroupSubscribedToTopic { .. }), "{error}");
+    assert!(matches!(broker.delete_group("g").unwrap_err().kind(), ErrorKind::NonEmptyGroup { .. }));
+}
+
+/// Commits what it gives, and fails the first time that it gets something.
+#[derive(Default)]
+struct Reluctant {
+    has_failed: bool,
+}
+
+impl RebalanceListener for Reluctant {
+    fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            return Err("no room".into());
+        }
+        assert!(partitions.is_empty(), "they are here already");
+        Ok(())
+    }
+
+    fn on_partitions_revoked(&mut self, rebalance: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
+        Ok(rebalance.commit_sync()?)
+    }
+}
+
+#[test]
+fn a_listener_that_fails_is_told_again_and_can_commit_what_it_gives() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    send_each(broker, ["x"]);
+    let mut a = broker.consumer(config().client_id("a")).unwrap();
+    a.subscribe_with(&["t"], Reluctant::default()).unwrap();
+    let error = a.poll(Duration::ZERO).unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::CallbackFailed { callback: "on_partitions_assigned" });
+    assert_eq!(poll_values(&mut a, 1).len(), 1);
+    a.unsubscribe().unwrap();
+    assert_eq!(a.committed(&[tp(0)]).unwrap()[0].1.as_ref().unwrap().offset(), 1);
+}

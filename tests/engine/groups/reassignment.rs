@@ -1,0 +1,175 @@
+//! Consumers that give partitions up and have them again: nothing that came meanwhile is passed over.
+
+use std::time::Duration;
+
+use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, GroupProtocol, Offset, Result};
+
+use crate::groups::rebalance::{Told, member, settle};
+use crate::support::{Simulated, Wakes, fast, ready, send_each, tp};
+
+const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
+
+type Call = fn(&mut Consumer) -> Result<()>;
+
+/// Begins at the end, which is the default.
+fn latest(group: Option<&str>) -> ConsumerConfig {
+    let config = ConsumerConfig::new();
+    if let Some(group) = group { config.group_id(group).enable_auto_commit(false) } else { config }
+}
+
+fn polled(consumer: &mut Consumer) -> Vec<Offset> {
+    consumer.poll(Duration::ZERO).unwrap().iter().map(|record| record.offset()).collect()
+}
+
+fn polled_by_task(consumer: &mut Consumer) -> Vec<Offset> {
+    let records = ready(Wakes::new().poll(&mut Box::pin(consumer.poll_async(Duration::ZERO)))).unwrap();
+    records.iter().map(|record| record.offset()).collect()
+}
+
+/// Has partition `t-0`, and has read the records that are in there by now, which are `a`, `b` and `c`.
+fn reader(broker: &Broker, config: ConsumerConfig) -> Consumer {
+    let mut consumer = broker.consumer(config).unwrap();
+    consumer.assign(&[tp(0)]).unwrap();
+    assert_eq!(polled(&mut consumer), [0_i64; 0]);
+    let offsets = send_each(broker, ["a", "b", "c"]);
+    assert_eq!(polled(&mut consumer), offsets);
+    consumer
+}
+
+#[test]
+fn who_assigns_a_partition_again_goes_on_where_it_was() {
+    for group in [None, Some("g")] {
+        for poll in [polled, polled_by_task] {
+            let Simulated { broker, .. } = &Simulated::with_topic(3, fast());
+            let mut consumer = reader(broker, latest(group));
+            consumer.assign(&[tp(1)]).unwrap();
+            assert_eq!(poll(&mut consumer), [0_i64; 0]);
+            send_each(broker, ["d"]);
+            consumer.assign(&[tp(0), tp(1)]).unwrap();
+            consumer.assign(&[tp(2)]).unwrap(); // it has not polled in between
+            send_each(broker, ["e"]);
+            consumer.assign(&[tp(0), tp(1)]).unwrap();
+            assert_eq!(poll(&mut consumer), [3, 4]);
+            consumer.assign(&[tp(1)]).unwrap();
+            send_each(broker, ["f"]);
+            consumer.assign(&[tp(0)]).unwrap();
+            assert_eq!(consumer.position(&tp(0)).unwrap(), 5);
+        }
+    }
+}
+
+#[test]
+fn who_has_moved_and_not_polled_goes_on_there() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let mut consumer = reader(broker, latest(None));
+    let seeks: [(Call, Offset); 3] = [
+        (|consumer| consumer.seek(&tp(0), 1), 1),
+        (|consumer| consumer.seek_to_beginning(&[]), 0),
+        (|consumer| consumer.seek_to_end(&[]), 3),
+    ];
+    for (seek, expected) in seeks {
+        seek(&mut consumer).unwrap();
+        consumer.assign(&[tp(1)]).unwrap();
+        consumer.assign(&[tp(0)]).unwrap();
+        assert_eq!(consumer.position(&tp(0)).unwrap(), expected);
+    }
+    consumer.assign(&[tp(1)]).unwrap();
+    send_each(broker, ["d"]);
+    consumer.assign(&[tp(0)]).unwrap();
+    assert_eq!(polled(&mut consumer), [3]);
+}
+
+/// A reader that goes through partitions one by one, again and again, finds all of each.
+#[test]
+fn what_is_committed_and_a_policy_that_passes_nothing_over_count_first() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let come_back = |consumer: &mut Consumer| {
+        consumer.assign(&[tp(1)]).unwrap();
+        consumer.assign(&[tp(0)]).unwrap();
+    };
+    let mut earliest = reader(broker, latest(None).auto_offset_reset(AutoOffsetReset::Earliest));
+    come_back(&mut earliest);
+    assert_eq!(polled(&mut earliest), [0, 1, 2]);
+
+    let mut committing = broker.consumer(latest(Some("g"))).unwrap();
+    committing.assign(&[tp(0)]).unwrap();
+    committing.seek(&tp(0), 0).unwrap();
+    assert_eq!(polled(&mut committing), [0, 1, 2]);
+    committing.commit_sync_offsets(&[(tp(0), 2.into())]).unwrap(); // the last one was not processed
+    come_back(&mut committing);
+    assert_eq!(polled(&mut committing), [2]);
+
+    let mut deciding = broker.consumer(latest(None).auto_offset_reset(AutoOffsetReset::None)).unwrap();
+    deciding.assign(&[tp(0)]).unwrap();
+    deciding.seek(&tp(0), 3).unwrap();
+    come_back(&mut deciding);
+    let error = deciding.poll(Duration::ZERO).unwrap_err();
+    assert_eq!(error.kind(), &ErrorKind::NoOffsetForPartition { partitions: vec![tp(0)] });
+}
+
+#[test]
+fn a_topic_that_was_made_anew_is_another_one() {
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let mut consumer = reader(broker, latest(None));
+    consumer.assign(&[tp(1)]).unwrap();
+    broker.delete_topic("t").unwrap();
+    broker.create_topic("t", 2, fast()).unwrap();
+    send_each(broker, ["v"; 9]);
+    consumer.assign(&[tp(0)]).unwrap();
+    assert_eq!(consumer.position(&tp(0)).unwrap(), 9);
+}
+
+#[test]
+fn a_member_that_gets_a_partition_back_goes_on_where_it_was() {
+    for protocol in PROTOCOLS {
+        let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+        broker.create_topic("u", 1, fast()).unwrap();
+        let mut consumer = broker.consumer(latest(Some("g")).group_protocol(protocol)).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        assert_eq!(polled(&mut consumer), [0_i64; 0]);
+        consumer.subscribe(&["u"]).unwrap();
+        assert_eq!(polled(&mut consumer), [0_i64; 0]);
+        assert_eq!(consumer.assignment().len(), 1);
+        send_each(broker, ["a"]);
+        consumer.subscribe(&["t"]).unwrap();
+        assert_eq!(polled(&mut consumer), [0], "{protocol:?}");
+    }
+    // An eager rebalance takes everything for a while.
+    let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
+    let (config, told) = (latest(Some("g")), Told::default());
+    let mut a = member(broker, "a", &config, &told);
+    settle(&mut [&mut a]);
+    let mut b = member(broker, "b", &config, &told);
+    assert_eq!((polled(&mut b), polled(&mut a)), (vec![], vec![]));
+    send_each(broker, ["a"]);
+    let mut found = Vec::new();
+    for _ in 0..5 {
+        found.extend([polled(&mut a), polled(&mut b)].concat());
+    }
+    assert_eq!((a.assignment(), found), (vec![tp(0)], vec![0]));
+}
+
+#[test]
+fn who_unsubscribes_commits_nothing_and_goes_on_where_it_was() {
+    let by_name: Call = |consumer| consumer.subscribe(&["t"]);
+    let by_pattern: Call = |consumer| consumer.subscribe_pattern("t", ());
+    let by_group_pattern: Call = |consumer| consumer.subscribe_group_pattern("t", ());
+    let by_hand: Call = |consumer| consumer.assign(&[tp(0)]);
+    let ways = [by_name, by_pattern, by_hand, by_group_pattern];
+    for (protocol, ways) in PROTOCOLS.into_iter().zip([&ways[..3], &ways]) {
+        for (from, to) in ways.iter().flat_map(|from| ways.iter().map(move |to| (from, to))) {
+            let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
+            let config = ConsumerConfig::new().group_id("g").group_protocol(protocol); // it commits by itself, after a while
+            let mut consumer = broker.consumer(config).unwrap();
+            from(&mut consumer).unwrap();
+            assert_eq!(polled(&mut consumer), [0_i64; 0]);
+            send_each(broker, ["a", "b", "c"]);
+            assert_eq!(polled(&mut consumer), [0, 1, 2]);
+            consumer.unsubscribe().unwrap();
+            assert_eq!(consumer.committed(&[tp(0)]).unwrap(), [(tp(0), None)]);
+            send_each(broker, ["d", "e", "f"]);
+            to(&mut consumer).unwrap();
+            assert_eq!(polled(&mut consumer), [3, 4, 5], "{protocol:?}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Every timer of groups and consumers by the clock on the wall, with the threads that look at it: what it is for happens, and
+//! not before its time is over. Whatever else follows from it is tested with clocks that tests move.
+//!
+//! These have none: `metadata.max.age.ms`, `request.timeout.ms` and `default.api.timeout.ms`, since nothing is asked of another
+//! machine, and `group.consumer.regex.refresh.interval.ms`, since consumers look at their patterns themselves.
+
+#![expect(clippy::disallowed_methods, reason = "what is promised is a time")]
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::{
+    Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, ErrorKind, GroupProtocol, ListenerResult, Rebalance,
+    RebalanceListener, TopicPartition,
+};
+
+use crate::support::{Store, consumer, fast, send_each, tp};
+
+/// What the timer in question is set to. The others are set to [`LONG`].
+const TIME: Duration = Duration::from_millis(200);
+
+/// Longer than any test takes, and not longer than a session may be.
+const LONG: Duration = Duration::from_secs(20 * 60);
+
+/// After so long a timer has failed.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Runs a test for both at the same time: most of it is waiting.
+fn with_each_protocol(test: impl Fn(GroupProtocol) + Sync) {
+    thread::scope(|scope| {
+        scope.spawn(|| test(GroupProtocol::Classic));
+        scope.spawn(|| test(GroupProtocol::Consumer));
+    });
+}
+
+/// With topic `t` of two partitions, in whose groups a session can be as short as that.
+fn open(store: &Store, session: Duration, config: BrokerConfig) -> Broker {
+    let config = config.offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
+    let config = config.group_min_session_timeout(TIME).group_consumer_min_session_timeout(TIME);
+    let config = config.group_consumer_max_session_timeout(LONG).group_consumer_session_timeout(session);
+    let config = config.group_consumer_min_heartbeat_interval(TIME / 4).group_consumer_heartbeat_interval(TIME / 4);
+    let broker = store.open_with(config);
+    broker.create_topic("t", 2, fast()).unwrap();
+    broker
+}
+
+fn config(protocol: GroupProtocol, session: Duration) -> ConsumerConfig {
+    let config = crate::groups::rebalance::config().group_protocol(protocol).max_poll_interval(LONG);
+    match protocol {
+        GroupProtocol::Classic => config.session_timeout(session).heartbeat_interval(TIME / 4),
+        _ => config, // the broker says so
+    }
+}
+
+fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
+    let mut consumer = broker.consumer(config.clone()).unwrap();
+    consumer.subscribe(&["t"]).unwrap();
+    consumer
+}
+
+/// Has members poll until they have so many partitions each, whatever else they are told.
+#[track_caller]
+fn poll_until(members: &mut [&mut Consumer], shares: &[usize]) {
+    let began = Instant::now();
+    while !members.iter().map(|member| member.assignment().len()).eq(shares.iter().copied()) {
+        assert!(began.elapsed() < PATIENCE, "never came: {shares:?}");
+        members.iter_mut().for_each(|member| _ = member.poll(Duration::from_millis(1)));
+    }
+}
+
+/// Has an only member left wait for the partitions of one who is not there any more, which was heard of after `heard` for the
+/// last time.
+#[track_caller]
+fn assert_takes_over_in_time(heard: Instant, left: &mut Consumer) {
+    assert_eq!(left.assignment().len(), 1);
+    poll_until(&mut [left], &[2]);
+    assert_in_time(heard);
+}
+
+/// What has just happened did not happen before a timer was over that began after `began`.
+#[track_caller]
+fn assert_in_time(began: Instant) {
+    let elapsed = began.elapsed();
+    assert!(TIME <= elapsed, "after {elapsed:?}");
+}
+
+#[test]
+fn a_member_without_heartbeats_is_out_when_its_session_ends() {
+    with_each_protocol(|protocol| {
+        let store = Store::new();
+        let broker = open(&store, TIME, BrokerConfig::new());
+        let config = config(protocol, TIME);
+        let mut left = member(&broker, &config);
+        poll_until(&mut [&mut left], &[2]);
+        let heard = Instant::now();
+        let mut silent = member(&broker, &config);
+        poll_until(&mut [&mut left, &mut silent], &[1, 1]);
+        Background::of(&broker).stop_heartbeats(&silent);
+        assert_takes_over_in_time(heard, &mut left);
+    });
+}
+
+#[test]
+fn heartbeats_keep_a_member_in_beyond_its_session() {
+    with_each_protocol(|protocol| {
+        let store = Store::new();
+        let broker = open(&store, TIME, BrokerConfig::new());
+        let config = config(protocol, TIME);
+        let (mut busy, mut other) = (member(&broker, &config), member(&broker, &config));
+        poll_until(&mut [&mut busy, &mut other], &[1, 1]);
+        let busy_since = Instant::now();
+        while busy_since.elapsed() < 3 * TIME {
+            other.poll(TIME / 10).unwrap();
+        }
+        assert_eq!(other.assignment().len(), 1);
+        busy.commit_sync().unwrap();
+    });
+}
+
+#[test]
+fn a_static_member_that_was_closed_is_out_when_its_session_ends() {
+    with_each_protocol(|protocol| {
+        let store = Store::new();
+        let broker = open(&store, TIME, BrokerConfig::new());
+        let config = config(protocol, TIME);
+        let mut left = member(&broker, &config);
+        poll_until(&mut [&mut left], &[2]);
+        let heard = Instant::now();
+        let mut named = member(&broker, &config.group_instance_id("named"));
+        poll_until(&mut [&mut left, &mut named], &[1, 1]);
+        named.close().unwrap();
+        assert_takes_over_in_time(heard, &mut left);
+    });
+}
+
+#[test]
+fn a_member_that_does_not_poll_is_out_after_max_poll_interval() {
+    with_each_protocol(|protocol| {
+        let store = Store::new();
+        let broker = open(&store, LONG, BrokerConfig::new());
+        let config = config(protocol, LONG);
+        let (mut stuck, mut left) =
+            (member(&broker, &config.clone().max_poll_interval(TIME)), member(&broker, &config));
+        poll_until(&mut [&mut left], &[2]);
+        let polled = Instant::now();
+        poll_until(&mut [&mut left, &mut stuck], &[1, 1]);
+        assert_takes_over_in_time(polled, &mut left);
+        assert!(matches!(stuck.commit_sync().unwrap_err().kind(), ErrorKind::CommitFailed { .. }));
+    });
+}
+
+#[test]
+fn a_poll_that_waits_is_no_silence_however_long() {
+    with_each_protocol(|protocol| {
+        let store = Store::new();
+        let broker = open(&store, LONG, BrokerConfig::new());
+        let mut idle = member(&broker, &config(protocol, LONG).max_poll_interval(3 * TIME));
+        poll_until(&mut [&mut idle], &[2]);
+        let before = broker.group("g").unwrap();
+        let began = Instant::now();
+        assert!(idle.poll(4 * TIME).unwrap().is_empty());
+        assert!(4 * TIME <= began.elapsed());
+        assert_eq!(broker.group("g").unwrap(), before);
+    });
+}
+
+#[test]
+fn who_does_not_join_the_next_generation_is_left_behind_after_the_rebalance_timeout() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new());
+    let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
+    let began = Instant::now();
+    let mut absent = member(&broker, &config);
+    poll_until(&mut [&mut absent], &[2]);
+    Background::of(&broker).stop_heartbeats(&absent); // nor does anybody see that it does not poll
+    let mut next = member(&broker, &config);
+    poll_until(&mut [&mut next], &[2]);
+    assert_in_time(began);
+}
+
+#[test]
+fn who_does_not_ask_for_its_share_is_out_after_the_rebalance_timeout() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new());
+    let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
+    let mut leader = member(&broker, &config);
+    poll_until(&mut [&mut leader], &[2]);
+    let began = Instant::now();
+    let mut absent = member(&broker, &config);
+    absent.poll(Duration::ZERO).unwrap(); // joins
+    leader.poll(Duration::ZERO).unwrap(); // shares out
+    Background::of(&broker).stop_heartbeats(&absent);
+    assert_ne!(leader.assignment().len(), 2);
+    poll_until(&mut [&mut leader], &[2]);
+    assert_in_time(began);
+}
+
+/// Keeps what it is to give up.
+struct Reluctant;
+
+impl RebalanceListener for Reluctant {
+    fn on_partitions_revoked(&mut self, _: &mut Rebalance<'_>, _: &[TopicPartition]) -> ListenerResult {
+        Err("not yet".into())
+    }
+}
+
+#[test]
+fn who_does_not_give_up_its_partitions_is_out_after_the_rebalance_timeout() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new());
+    let config = config(GroupProtocol::Consumer, LONG);
+    let began = Instant::now();
+    let mut reluctant = broker.consumer(config.clone().max_poll_interval(TIME)).unwrap();
+    reluctant.subscribe_with(&["t"], Reluctant).unwrap();
+    poll_until(&mut [&mut reluctant], &[2]);
+    let mut next = member(&broker, &config);
+    next.poll(Duration::ZERO).unwrap();
+    let _ = reluctant.poll(Duration::ZERO); // fails, and so do the next ones
+    Background::of(&broker).stop_heartbeats(&reluctant); // nor does anybody see that it does not poll
+    poll_until(&mut [&mut next], &[2]);
+    assert_in_time(began);
+}
+
+#[test]
+fn a_new_group_waits_for_more_members_for_as_long_as_it_is_told_to() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new().group_initial_rebalance_delay(TIME));
+    let config = config(GroupProtocol::Classic, LONG);
+    let began = Instant::now();
+    let (mut a, mut b) = (member(&broker, &config), member(&broker, &config));
+    poll_until(&mut [&mut a, &mut b], &[1, 1]);
+    assert_in_time(began);
+}
+
+#[test]
+fn a_coordinator_shares_out_no_more_often_than_its_interval_says() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new().group_consumer_assignment_interval(TIME));
+    let config = config(GroupProtocol::Consumer, LONG);
+    let began = Instant::now();
+    let mut first = member(&broker, &config);
+    poll_until(&mut [&mut first], &[2]);
+    let mut second = member(&broker, &config);
+    poll_until(&mut [&mut first, &mut second], &[1, 1]);
+    assert_in_time(began);
+}
+
+#[test]
+fn an_automatic_commit_comes_after_its_interval() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new());
+    send_each(&broker, ["x"]);
+    let config = config(GroupProtocol::Classic, LONG).enable_auto_commit(true).auto_commit_interval(TIME);
+    let observer = consumer(&broker, "g");
+    let began = Instant::now();
+    let mut reader = member(&broker, &config);
+    while observer.committed(&[tp(0)]).unwrap()[0].1.is_none() {
+        assert!(began.elapsed() < PATIENCE);
+        reader.poll(Duration::from_millis(1)).unwrap();
+    }
+    assert_in_time(began);
+}
+
+#[test]
+fn too_few_bytes_are_returned_after_fetch_max_wait() {
+    let store = Store::new();
+    let broker = open(&store, LONG, BrokerConfig::new());
+    send_each(&broker, ["x"]);
+    let config = config(GroupProtocol::Classic, LONG).fetch_min_bytes(1 << 20).fetch_max_wait(TIME);
+    let mut reader = broker.consumer(config).unwrap();
+    reader.assign(&[tp(0)]).unwrap();
+    let began = Instant::now();
+    assert_eq!(reader.poll(LONG).unwrap().len(), 1);
+    assert_in_time(began);
+}
+
+/// The shortest retention is a minute, so that what is over was committed by a clock that is years behind.
+#[test]
+fn committed_offsets_that_are_over_go_at_the_next_look() {
+    let (store, disk) = (Store::new(), SimulatedDisk::new());
+    let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
+    broker.create_topic("t", 1, fast()).unwrap();
+    consumer(&broker, "old").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
+    broker.close().unwrap();
+    let began = Instant::now();
+    let config = BrokerConfig::new().offsets_retention(Duration::from_secs(60)).offsets_retention_check_interval(TIME);
+    let broker = store.open_with(config);
+    consumer(&broker, "new").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
+    while broker.group("old").is_ok() {
+        assert!(began.elapsed() < PATIENCE);
+        thread::yield_now();
+    }
+    assert_in_time(began);
+    assert!(broker.group("new").is_ok());
+}

@@ -1,0 +1,16 @@
+//! Producers: sending, acknowledgements, batching and limits.
+
+mod ack_wakers;
+mod acks;
+mod append_batch;
+mod backpressure;
+mod callbacks;
+mod close;
+mod direct_append;
+mod large_records;
+mod limits;
+mod memory;
+mod misuse;
+mod partitioning;
+mod retries;
+mod send;

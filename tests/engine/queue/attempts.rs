@@ -1,0 +1,232 @@
+//! What counts as an attempt of a job, and what is recorded about it.
+
+use std::error::Error;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+use thalweg::queue::{Delivery, End, IntoEnd, Queue, QueueConfig};
+use thalweg::simulation::Background;
+use thalweg::{Broker, TopicPartition};
+
+use crate::queue::order::{push, push_keyed, take, try_take};
+use crate::share::delivery::{SECOND, Simulated};
+use crate::support::eventually;
+
+/// Kills the process while `jobs` are running, and opens the broker again.
+fn crash<T>(world: &Simulated, broker: Broker, jobs: T) -> Broker {
+    world.disk.kill();
+    drop(jobs);
+    drop(broker);
+    world.disk.restart();
+    world.open()
+}
+
+fn reasons(broker: &Broker, queue: &str) -> Vec<String> {
+    Background::of(broker).run_timers();
+    broker.dead_letters(queue).unwrap().into_iter().map(|letter| letter.message).collect()
+}
+
+#[test]
+fn crashing_jobs_use_no_attempts_of_other_queues() {
+    for (bad_tries, healthy_tries) in [(5, 5), (8, 1), (1, 2)] {
+        let world = Simulated::new();
+        let mut broker = world.open();
+        let config = |tries| QueueConfig::new().tries(tries).first_retry_after(Duration::ZERO);
+        push(&broker.queue_with("bad", config(bad_tries)).unwrap(), &["crashes"; 2]);
+        push(&broker.queue_with("healthy", config(healthy_tries)).unwrap(), &["fails"]);
+        let mut failures = 0;
+        for round in 0.. {
+            assert!(round < 40, "the crashing jobs are never found");
+            let [bad, healthy] = ["bad", "healthy"].map(|name| broker.queue(name).unwrap());
+            // The healthy job starts first and takes longer.
+            let running = try_take(&healthy);
+            match try_take(&bad) {
+                Some(job) => broker = crash(&world, broker, (job, running)),
+                None if running.is_some() => failures += 1, // dropping it fails it
+                None => break,
+            }
+        }
+        assert_eq!(failures, healthy_tries);
+        assert_eq!(reasons(&broker, "healthy"), ["the worker dropped it"]);
+        let crashed = reasons(&broker, "bad");
+        assert!(crashed.len() == 2 && crashed.iter().all(|reason| reason.starts_with("the process ended")));
+    }
+}
+
+#[test]
+fn isolated_job_pauses_other_queues_for_a_limited_time() {
+    let world = Simulated::new();
+    let mut broker = world.open();
+    let queues = |broker: &Broker| ["a", "b"].map(|name| broker.queue(name).unwrap());
+    queues(&broker).iter().for_each(|queue| push(queue, &["long"]));
+    for count in 1..=2 {
+        let running = queues(&broker).each_ref().map(take);
+        assert!(running.iter().all(|job| job.delivery_count() == count));
+        broker = crash(&world, broker, running);
+    }
+    let [a, b] = queues(&broker);
+    let _isolated = take(&a);
+    assert!(try_take(&b).is_none());
+    world.pass(&broker, 11 * SECOND);
+    assert!(try_take(&b).is_none(), "its own suspect waits for the running job");
+    world.pass(&broker, 11 * SECOND);
+    assert_eq!(take(&b).delivery_count(), 3);
+}
+
+/// Runs `test` while the handler of the first job hangs. The second argument of `test` makes that handler return `end`.
+fn with_hanging_handler(queue: &Queue, end: End, test: impl FnOnce(&mpsc::Receiver<i64>, &dyn Fn())) {
+    let ((started, starts), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+    let released = std::sync::Mutex::new(released);
+    thread::scope(|scope| {
+        let handler = |job: &Delivery| {
+            started.send(job.offset()).unwrap();
+            if (job.offset(), job.delivery_count()) != (0, 1) {
+                return End::Accept;
+            }
+            let _ = released.lock().unwrap().recv();
+            end.clone()
+        };
+        scope.spawn(move || queue.work(3, handler).unwrap());
+        assert_eq!(starts.recv_timeout(60 * SECOND), Ok(0));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            test(&starts, &|| release.send(()).unwrap());
+        }));
+        drop(release);
+        queue.close(60 * SECOND).unwrap();
+        outcome.unwrap();
+    });
+}
+
+fn keyed_with_time_limit(tries: i32) -> QueueConfig {
+    QueueConfig::new().tries(tries).one_at_a_time_by_key().time_for_a_job(SECOND).first_retry_after(Duration::ZERO)
+}
+
+#[test]
+fn hanging_handler_keeps_its_job_and_key_from_other_handlers() {
+    let failed = || End::Fail("timeout".to_owned());
+    for (tries, end, later) in
+        [(5, End::Accept, &[1][..]), (1, End::Accept, &[1]), (5, failed(), &[0, 1]), (1, failed(), &[1])]
+    {
+        let world = Simulated::new();
+        let broker = world.open();
+        let queue = broker.queue_with("q", keyed_with_time_limit(tries)).unwrap();
+        push_keyed(&queue, ["a", "a"]);
+        let dead = usize::from(tries == 1 && end != End::Accept);
+        with_hanging_handler(&queue, end, |starts, release| {
+            world.pass(&broker, 5 * SECOND);
+            push_keyed(&queue, ["b"]);
+            assert_eq!(starts.recv_timeout(60 * SECOND), Ok(2));
+            release();
+            eventually("all jobs end", || {
+                Background::of(&broker).run_timers();
+                queue.is_empty().unwrap()
+            });
+            assert_eq!(starts.try_iter().collect::<Vec<_>>(), later);
+        });
+        assert_eq!(reasons(&broker, "q").len(), dead);
+    }
+}
+
+#[test]
+fn reopened_queue_does_not_start_a_job_whose_handler_still_runs() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["hangs"]);
+    with_hanging_handler(&queue, End::Accept, |_, release| {
+        assert_eq!(queue.close(Duration::ZERO).unwrap(), 1);
+        let (again, (started, starts)) = (broker.queue("q").unwrap(), mpsc::channel());
+        push(&again, &["other"]);
+        thread::scope(|scope| {
+            scope.spawn(|| again.work(1, |job| started.send(job.offset()).unwrap()).unwrap());
+            let first = starts.recv_timeout(60 * SECOND);
+            release();
+            let second = starts.recv_timeout(60 * SECOND);
+            again.close(60 * SECOND).unwrap();
+            assert_eq!((first, second), (Ok(1), Ok(0)));
+        });
+    });
+}
+
+#[test]
+fn reasons_survive_snapshots_closes_and_kills() {
+    for is_killed in [false, true] {
+        let world = Simulated::new();
+        let broker = world.open();
+        let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(3600 * SECOND)).unwrap();
+        push(&queue, &["job"; 301]);
+        // Long enough to cause several snapshots, each with several records of notes.
+        let reason = |offset: i64| format!("{offset:>1000}");
+        take(&queue).fail("busy").detach();
+        (1..=300).for_each(|offset| take(&queue).reject(reason(offset)).detach());
+        let broker = if is_killed {
+            crash(&world, broker, queue)
+        } else {
+            broker.close().unwrap();
+            world.open()
+        };
+        let _queue = broker.queue("q").unwrap();
+        assert!(reasons(&broker, "q").into_iter().eq((1..=300).map(reason)));
+        let waiting = broker.share_records("q", &TopicPartition::new("q", 0)).unwrap().remove(0);
+        assert_eq!(waiting.reason.as_deref(), Some("busy"));
+    }
+}
+
+#[derive(Debug)]
+struct Outer(io::Error);
+
+impl fmt::Display for Outer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot send")
+    }
+}
+
+impl Error for Outer {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&self.0)
+    }
+}
+
+#[test]
+fn reason_includes_the_chain_of_causes() {
+    /// Prints its causes in the alternate format, as `anyhow::Error` does.
+    struct Report;
+    impl fmt::Display for Report {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(if f.alternate() { "cannot send: refused" } else { "cannot send" })
+        }
+    }
+    let error = || Outer(io::Error::other("refused"));
+    let ends = [
+        End::from_error(&error()),
+        Err::<(), Box<dyn Error>>(error().into()).into_end(),
+        Err::<(), Box<dyn Error + Send>>(Box::new(error())).into_end(),
+        Err::<(), Box<dyn Error + Send + Sync>>(error().into()).into_end(),
+        Err::<(), _>(io::Error::other(error())).into_end(),
+        Err::<(), _>(Report).into_end(),
+    ];
+    assert_eq!(ends, [(); 6].map(|()| End::Fail("cannot send: refused".to_owned())));
+}
+
+#[test]
+fn longest_delays_saturate_also_after_a_restart() {
+    let world = Simulated::new();
+    let config = QueueConfig::new().first_retry_after(Duration::MAX).time_for_a_job(Duration::MAX);
+    let broker = world.open();
+    let queue = broker.queue_with("q", config).unwrap();
+    push(&queue, &["postponed", "failed"]);
+    take(&queue).postpone(Duration::MAX).wait().unwrap();
+    take(&queue).fail("busy").wait().unwrap();
+    broker.close().unwrap();
+    for _ in 0..2 {
+        let broker = world.open();
+        let queue = broker.queue("q").unwrap();
+        world.clock().advance(3600 * SECOND);
+        Background::of(&broker).run_timers();
+        assert!(try_take(&queue).is_none() && queue.len().unwrap() == 2);
+        let postponed = broker.share_records("q", &TopicPartition::new("q", 0)).unwrap().remove(0);
+        assert!(Some(Duration::from_secs(1 << 40)) < postponed.until);
+        broker.close().unwrap();
+    }
+}

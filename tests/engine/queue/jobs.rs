@@ -1,0 +1,410 @@
+//! Queues: jobs, dead letters, order by key, types, and what else works on the same topic and group.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use thalweg::queue::{End, Queue, QueueConfig, ShareConsumerConfig};
+use thalweg::serialization::{DeserializerError, StringSerializer};
+use thalweg::{
+    AutoOffsetReset, ConsumerConfig, ErrorKind, GroupProtocol, Headers, OffsetReset, ProducerRecord, TopicConfig,
+    TopicPartition, typed,
+};
+
+use crate::support::{Store, block_on};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Works until everything is done.
+fn work_off<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::queue::Delivery) -> E + Sync) {
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !queue.is_empty().unwrap() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            queue.close(60 * SECOND).unwrap()
+        });
+        queue.work(8, handler).unwrap();
+    });
+}
+
+#[test]
+fn jobs_of_before_the_first_worker_are_done_and_their_space_comes_back() {
+    let store = Store::new();
+    let broker = store.open();
+    let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
+    let config = || QueueConfig::new().topic(topic.clone().internal_segment_bytes(1000));
+    let queue = broker.queue_with("mails", config()).unwrap();
+    let jobs: Vec<_> = (0..300).map(|number| number.to_string()).collect();
+    queue.push_all(&jobs).unwrap().wait().unwrap();
+    drop(queue);
+    broker.close().unwrap();
+    let broker = store.open();
+    broker.enforce_retention().unwrap();
+    let queue = broker.queue_with("mails", config()).unwrap();
+    assert_eq!(queue.len().unwrap(), 300);
+    assert!(queue.oldest().unwrap().is_some());
+    let done = Mutex::new(Vec::new());
+    work_off(&queue, |job| done.lock().unwrap().push(job.text().into_owned()));
+    let mut done = done.into_inner().unwrap();
+    done.sort_by_key(|job| job.parse::<u32>().unwrap());
+    assert_eq!(done, jobs);
+    assert_eq!(queue.oldest().unwrap(), None);
+    thread::sleep(Duration::from_millis(2));
+    broker.enforce_retention().unwrap();
+    assert_eq!(broker.partition(&TopicPartition::new("mails", 0)).unwrap().log_start().unwrap(), 300);
+}
+
+#[test]
+fn dead_letters_are_looked_at_driven_again_and_dropped() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    for number in [[0], [1], [2], [3], [4], [5]] {
+        let record = ProducerRecord::new("mails", "v").header("number", Some(&number)).key(&number);
+        queue.producer().send(record).unwrap().wait().unwrap();
+    }
+    let end =
+        |job: &thalweg::queue::Delivery| End::Reject(if job.offset() % 2 == 0 { "even" } else { "odd" }.to_owned());
+    queue.work_until_empty(1, end).unwrap(); // one after the other: letters stand in the order in which they were written
+    let letters = broker.dead_letters("mails").unwrap();
+    let found: Vec<_> = letters.iter().map(|letter| (letter.offset, letter.message.as_str())).collect();
+    assert_eq!(found, [(0, "even"), (1, "odd"), (2, "even"), (3, "odd"), (4, "even"), (5, "odd")]);
+    assert_eq!(
+        (&*letters[3].group, letters[3].delivery_count, letters[3].origin.to_string()),
+        ("mails", 1, "mails-0".to_owned())
+    );
+
+    let redriven = broker.redrive("mails", |letter| letter.message == "odd", None).unwrap();
+    assert_eq!((redriven.sent, redriven.missing), (3, 0));
+    let left: Vec<_> = broker.dead_letters("mails").unwrap().iter().map(|letter| letter.offset).collect();
+    assert_eq!(left, [0, 2, 4]);
+    let queue = broker.queue("mails").unwrap();
+    for number in [1, 3, 5] {
+        let job = queue.take(SECOND).unwrap().unwrap();
+        assert_eq!((job.key(), job.delivery_count()), (Some(&[number][..]), 1));
+        assert_eq!(job.headers().count(), 1, "those of the dead letter are gone");
+        job.accept();
+    }
+    assert_eq!(broker.discard("mails", |letter| letter.offset != 2).unwrap(), 2);
+    broker.create_topic("elsewhere", 1, TopicConfig::new()).unwrap();
+    broker.close().unwrap();
+    let broker = store.open();
+    assert_eq!(broker.redrive("mails", |_| true, Some("elsewhere")).unwrap().sent, 1, "known after a restart");
+    assert_eq!(broker.partition(&TopicPartition::new("elsewhere", 0)).unwrap().log_end().unwrap(), 1);
+    assert_eq!(broker.dead_letters("mails").unwrap(), []);
+    assert_eq!(broker.dead_letters("nobody").unwrap(), []);
+}
+
+/// The queue's own topic has its name, and a group that reads it would hold back its space for ever.
+#[test]
+fn a_look_for_dead_letters_that_are_not_there_is_no_reader_of_the_queue() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    assert_eq!(broker.discard("mails", |_| true).unwrap(), 0);
+    assert_eq!(broker.redrive("mails", |_| true, None).unwrap().sent, 0);
+    assert_eq!(broker.dead_letters("mails").unwrap(), []);
+    let groups: Vec<_> = broker.groups().into_iter().map(|group| group.group).collect();
+    assert_eq!(groups, ["mails"]);
+}
+
+/// A group and its partitions know each other.
+#[test]
+fn everything_can_be_printed() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.push("job").unwrap().wait().unwrap();
+    let consumer = broker.share_consumer(ShareConsumerConfig::new().group_id("mails")).unwrap();
+    let job = queue.take(SECOND).unwrap().unwrap();
+    for text in [format!("{job:?}"), format!("{queue:?}"), format!("{consumer:?}"), format!("{:?}", job.accept())] {
+        assert!(!text.is_empty());
+    }
+}
+
+#[test]
+fn jobs_with_the_same_key_are_done_in_their_order() {
+    let store = Store::new();
+    let broker = store.open();
+    let config = QueueConfig::new().one_at_a_time_by_key().first_retry_after(Duration::from_millis(1)).tries(3);
+    let queue = broker.queue_with("mails", config).unwrap();
+    let jobs: Vec<_> = (0..1000).map(|number| (format!("key {}", number % 10), number.to_string())).collect();
+    let records = jobs.iter().map(|(key, value)| ProducerRecord::new("mails", value).key(key));
+    queue.producer().send_all(records).unwrap().wait().unwrap();
+    let (in_hand, most, done) = (Mutex::new(HashMap::new()), AtomicUsize::new(0), Mutex::new(HashMap::new()));
+    work_off(&queue, |job| {
+        let (key, number) = (job.key().unwrap().to_vec(), job.text().parse::<u32>().unwrap());
+        {
+            let mut in_hand = in_hand.lock().unwrap();
+            assert_eq!(in_hand.insert(key.clone(), number), None, "one of a key at a time");
+            most.fetch_max(in_hand.len(), Ordering::Relaxed);
+        }
+        thread::yield_now();
+        // One in a hundred fails once, and the fourth key always.
+        let fails = number % 10 == 4 || number % 100 == 17 && job.delivery_count() == 1;
+        if !fails {
+            done.lock().unwrap().entry(key.clone()).or_insert_with(Vec::new).push(number);
+        }
+        in_hand.lock().unwrap().remove(&key);
+        if fails { Err("busy") } else { Ok(()) }
+    });
+    assert!(most.into_inner() > 1, "different keys overlap");
+    let done = done.into_inner().unwrap();
+    for key in (0..10).filter(|key| *key != 4) {
+        let expected: Vec<_> = (0..100).map(|number| 10 * number + key).collect();
+        assert_eq!(done[format!("key {key}").as_bytes()], expected);
+    }
+    let dead: Vec<_> = broker.dead_letters("mails").unwrap().iter().map(|letter| letter.offset).collect();
+    assert!(dead.iter().copied().eq((0..100).map(|number| 10 * number + 4)), "{dead:?}");
+}
+
+#[test]
+fn the_order_of_keys_is_known_after_a_restart() {
+    let store = Store::new();
+    let config = || QueueConfig::new().one_at_a_time_by_key();
+    let broker = store.open();
+    let queue = broker.queue_with("mails", config()).unwrap();
+    for (key, value) in [("a", "1"), ("a", "2"), ("b", "3"), ("a", "4")] {
+        queue.push_with_key(key, value).unwrap().wait().unwrap();
+    }
+    let first = queue.take(SECOND).unwrap().unwrap();
+    queue.take(SECOND).unwrap().unwrap().accept();
+    first.fail("busy").wait().unwrap(); // waits for a second
+    drop(queue);
+    broker.close().unwrap();
+    let broker = store.open();
+    let queue = broker.queue_with("mails", config()).unwrap();
+    let order = [(); 3].map(|()| {
+        let job = queue.take(60 * SECOND).unwrap().unwrap();
+        let value = job.text().into_owned();
+        job.accept();
+        value
+    });
+    assert_eq!(order, ["1", "2", "4"]);
+}
+
+#[test]
+fn jobs_have_types_and_what_cannot_be_read_is_put_aside() {
+    fn number(_: &str, _: Headers<'_>, bytes: &[u8]) -> Result<String, DeserializerError> {
+        let text = str::from_utf8(bytes)?;
+        if text.is_empty() { Err("it is empty".into()) } else { Ok(text.to_owned()) }
+    }
+    let store = Store::new();
+    let broker = store.open();
+    let queue = typed::Queue::<String>::new(broker.queue("mails").unwrap(), StringSerializer, number);
+    for job in ["", "ann"] {
+        queue.push(&job.to_owned()).unwrap().wait().unwrap();
+    }
+    let job = queue.take(SECOND).unwrap().unwrap();
+    assert_eq!((job.value().as_str(), job.delivery_count()), ("ann", 1));
+    job.accept();
+    while !queue.is_empty().unwrap() {
+        thread::yield_now();
+    }
+    assert_eq!(broker.dead_letters("mails").unwrap()[0].message, "the job cannot be read: it is empty");
+
+    let jobs = ["bob".to_owned(), String::new()];
+    queue.push_all(&jobs).unwrap().into_iter().for_each(|ack| _ = ack.wait().unwrap());
+    queue.push_with_key("key", &jobs[0]).unwrap().wait().unwrap();
+    queue.push_after(Duration::ZERO, &jobs[0]).unwrap().wait().unwrap();
+    while queue.len().unwrap() < 4 {
+        thread::yield_now(); // until the last one has come
+    }
+    let done = AtomicUsize::new(0);
+    let count = |job: String, _: &thalweg::queue::Delivery| {
+        assert_eq!(job, "bob");
+        done.fetch_add(1, Ordering::Relaxed);
+    };
+    queue.work_until_empty(2, count).unwrap();
+    assert_eq!((done.into_inner(), broker.dead_letters("mails").unwrap().len()), (3, 2));
+}
+
+#[test]
+fn a_task_gets_jobs_and_gives_back_what_it_is_cancelled_with() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue_with("mails", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            thread::sleep(Duration::from_millis(10));
+            queue.push("ann").unwrap().wait().unwrap();
+        });
+        let job = block_on(queue.take_async()).unwrap().unwrap();
+        drop(job); // as a task does that is cancelled
+    });
+    let job = block_on(queue.take_async()).unwrap().unwrap();
+    assert_eq!(job.delivery_count(), 2);
+    block_on(job.accept()).unwrap();
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| block_on(queue.take_async()).unwrap().is_none());
+        thread::sleep(Duration::from_millis(10));
+        assert_eq!(block_on(queue.close_async(60 * SECOND)).unwrap(), 0);
+        assert!(waiting.join().unwrap());
+    });
+}
+
+#[test]
+fn a_name_is_that_of_one_kind_of_group() {
+    let store = Store::new();
+    let broker = store.open_with_topic(1, TopicConfig::new());
+    let share = || broker.share_consumer(ShareConsumerConfig::new().group_id("g"));
+    drop(share().unwrap());
+    for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
+        let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g").group_protocol(protocol)).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        let error = consumer.poll(SECOND).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }), "{protocol:?}: {error}");
+    }
+    let partition = TopicPartition::new("t", 0);
+    let mut outsider = broker.consumer(ConsumerConfig::new().group_id("g").enable_auto_commit(false)).unwrap();
+    outsider.commit_sync_offsets(&[(partition.clone(), 0.into())]).unwrap_err();
+    assert_eq!(broker.groups()[0].protocol_type, "share");
+    broker.delete_group("g").unwrap();
+    outsider.commit_sync_offsets(&[(partition, 0.into())]).unwrap();
+    let error = share().unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }), "{error}");
+}
+
+#[test]
+fn groups_are_reset_and_deleted_while_nobody_is_there() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.push_all(["1", "2", "3"]).unwrap().wait().unwrap();
+    queue.take(SECOND).unwrap().unwrap().accept();
+    let mails = [TopicPartition::new("mails", 0)];
+    let error = broker.reset_share_group_offsets("mails", &mails, OffsetReset::Earliest).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::NonEmptyGroup { .. }), "{error}");
+    assert!(matches!(broker.delete_group("mails").unwrap_err().kind(), ErrorKind::NonEmptyGroup { .. }));
+    drop(queue);
+    assert_eq!(broker.reset_share_group_offsets("mails", &mails, OffsetReset::ShiftBy(1)).unwrap()[0].1, 2);
+    broker.close().unwrap();
+    let broker = store.open();
+    assert_eq!(broker.share_group("mails").unwrap().partitions[0].start, 2);
+    broker.delete_group("mails").unwrap();
+    assert!(matches!(broker.share_group("mails").unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
+    broker.close().unwrap();
+    let broker = store.open();
+    assert!(broker.groups().is_empty());
+    assert_eq!(broker.queue("mails").unwrap().take(SECOND).unwrap().unwrap().offset(), 0, "it begins anew");
+}
+
+#[test]
+fn everything_else_works_on_a_queue() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.push("ann").unwrap().wait().unwrap();
+    let config = ConsumerConfig::new().group_id("statistics").auto_offset_reset(AutoOffsetReset::Earliest);
+    let mut consumer = broker.consumer(config).unwrap();
+    consumer.subscribe(&["mails"]).unwrap();
+    assert_eq!(consumer.poll(10 * SECOND).unwrap().len(), 1);
+    consumer.close().unwrap();
+    broker.delete_topic("mails").unwrap();
+    assert!(queue.take(Duration::from_millis(1)).unwrap().is_none());
+    assert_eq!(queue.len().unwrap(), 0);
+    let again = broker.queue("mails").unwrap();
+    again.push("bob").unwrap().wait().unwrap();
+    assert_eq!(again.take(SECOND).unwrap().unwrap().value(), b"bob");
+}
+
+#[test]
+fn a_worker_that_waits_for_room_goes_on_when_another_one_has_finished() {
+    let store = Store::new();
+    let broker = store.open();
+    let config = QueueConfig::new().group(ShareConsumerConfig::new().share_partition_max_record_locks(1));
+    let queue = broker.queue_with("mails", config).unwrap();
+    queue.push_all(["1", "2"]).unwrap().wait().unwrap();
+    let first = queue.take(SECOND).unwrap().unwrap();
+    thread::scope(|scope| {
+        let second = scope.spawn(|| queue.take(60 * SECOND).unwrap().unwrap().offset());
+        thread::sleep(Duration::from_millis(20));
+        first.accept().wait().unwrap();
+        assert_eq!(second.join().unwrap(), 1);
+    });
+}
+
+#[test]
+fn a_group_whose_dead_letters_could_have_no_topic_is_refused() {
+    let store = Store::new();
+    let broker = store.open();
+    let error = broker.share_consumer(ShareConsumerConfig::new().group_id("größe")).unwrap_err();
+    assert!(error.to_string().contains("errors.deadletterqueue.topic.name cannot be dlq.größe"), "{error}");
+    let named = ShareConsumerConfig::new().group_id("größe").errors_deadletterqueue_topic_name("dead");
+    let mut consumer = broker.share_consumer(named).unwrap();
+    let error = consumer.subscribe(&["dead"]).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
+}
+
+#[test]
+fn no_setting_of_the_topic_has_undone_jobs_go() {
+    let store = Store::new();
+    let broker = store.open();
+    broker.create_topic("there", 1, TopicConfig::new().retention(Some(SECOND))).unwrap();
+    let larger = QueueConfig::new().topic(TopicConfig::new().retention(Some(SECOND)).max_message_bytes(3 << 20));
+    for (name, config) in [("there", QueueConfig::new()), ("larger", larger)] {
+        let queue = broker.queue_with(name, config).unwrap();
+        let old = ProducerRecord::new(name, "a job").timestamp(1);
+        queue.producer().send(old).unwrap().wait().unwrap();
+        broker.enforce_retention().unwrap();
+        assert_eq!(queue.take(SECOND).unwrap().unwrap().value(), b"a job");
+    }
+    broker.queue("larger").unwrap().push(vec![0; 2 << 20]).unwrap().wait().unwrap();
+}
+
+#[test]
+fn a_letter_that_cannot_be_sent_again_stays_alone() {
+    let store = Store::new();
+    let broker = store.open();
+    let config = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(3 << 20));
+    let queue = broker.queue_with("mails", config).unwrap();
+    for job in [vec![0; 10], vec![1; 2 << 20], vec![2; 10]] {
+        queue.push(job).unwrap().wait().unwrap();
+    }
+    queue.work_until_empty(1, |_| End::Reject("an outage".to_owned())).unwrap();
+    let error = broker.redrive("mails", |_| true, Some("missing")).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+    assert_eq!(broker.dead_letters("mails").unwrap().len(), 3);
+    broker.create_topic("small", 1, TopicConfig::new()).unwrap();
+    for _ in 0..2 {
+        let error = broker.redrive("mails", |_| true, Some("small")).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }), "{error}");
+        assert_eq!(broker.partition(&TopicPartition::new("small", 0)).unwrap().log_end().unwrap(), 2);
+        assert_eq!(broker.dead_letters("mails").unwrap().len(), 1);
+    }
+    assert_eq!(broker.redrive("mails", |_| true, None).unwrap().sent, 1);
+}
+
+#[test]
+fn a_closed_queue_has_left_its_group_and_a_refused_one_leaves_nothing() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.close(SECOND).unwrap();
+    broker.queue_with("mails", QueueConfig::new().tries(9)).unwrap();
+    queue.push("a job").unwrap().wait().unwrap();
+    broker.delete_group("mails").unwrap();
+
+    let mut consumer = broker.consumer(ConsumerConfig::new().group_id("billing")).unwrap();
+    consumer.subscribe(&["mails"]).unwrap();
+    consumer.poll(Duration::ZERO).unwrap();
+    consumer.commit_sync().unwrap();
+    assert!(matches!(broker.queue("billing").unwrap_err().kind(), ErrorKind::InconsistentGroupProtocol { .. }));
+    assert!(broker.queue_with("none", QueueConfig::new().tries(0)).is_err());
+    assert!(broker.topic("billing").is_err() && broker.topic("none").is_err());
+}
+
+#[test]
+fn a_queue_of_a_closed_broker_says_so() {
+    let store = Store::new();
+    let broker = store.open();
+    let queue = broker.queue("mails").unwrap();
+    queue.push("a job").unwrap().wait().unwrap();
+    broker.close().unwrap();
+    assert_eq!(*queue.len().unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(*queue.oldest().unwrap_err().kind(), ErrorKind::Closed);
+}

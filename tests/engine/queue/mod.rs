@@ -1,0 +1,7 @@
+//! Job queues.
+
+mod attempts;
+mod dead_letters;
+mod jobs;
+mod order;
+mod settings;

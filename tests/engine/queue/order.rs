@@ -1,0 +1,180 @@
+//! The order in which jobs run, and that no job starves.
+
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use thalweg::queue::{Delivery, Queue, QueueConfig, ShareConsumerConfig, ShareRecordState};
+use thalweg::simulation::Background;
+use thalweg::{ProducerRecord, TopicPartition};
+
+use crate::share::delivery::{SECOND, Simulated};
+use crate::support::{Wakes, block_on};
+
+pub(crate) fn push(queue: &Queue, jobs: &[&str]) {
+    queue.push_all(jobs).unwrap().wait().unwrap();
+}
+
+pub(crate) fn push_keyed<'a>(queue: &Queue, keys: impl IntoIterator<Item = &'a str>) {
+    let records = keys.into_iter().map(|key| ProducerRecord::new(queue.name(), key).key(key));
+    queue.producer().send_all(records).unwrap().wait().unwrap();
+}
+
+#[track_caller]
+pub(crate) fn take(queue: &Queue) -> Delivery {
+    try_take(queue).expect("a job is runnable")
+}
+
+pub(crate) fn try_take(queue: &Queue) -> Option<Delivery> {
+    queue.take(Duration::ZERO).unwrap()
+}
+
+/// Accepts all runnable jobs, and returns them in order.
+fn drain(queue: &Queue) -> Vec<String> {
+    let accept = |job: Delivery| {
+        let text = job.text().into_owned();
+        job.accept().detach();
+        text
+    };
+    std::iter::from_fn(|| try_take(queue)).map(accept).collect()
+}
+
+#[test]
+fn jobs_run_in_the_order_in_which_they_became_runnable() {
+    for restarts in [false, true] {
+        let world = Simulated::new();
+        let mut broker = world.open();
+        let mut queue = broker.queue("q").unwrap();
+        push(&queue, &["due at 3", "due at 1", "at once", "pushed at 0"]);
+        for delay in [3, 1, 0] {
+            world.clock().advance(Duration::from_millis(1));
+            take(&queue).postpone(delay * SECOND).wait().unwrap();
+        }
+        for job in ["pushed at 2", "pushed at 4"] {
+            world.pass(&broker, 2 * SECOND);
+            push(&queue, &[job]);
+        }
+        if restarts {
+            broker.close().unwrap();
+            broker = world.open();
+            queue = broker.queue("q").unwrap();
+        }
+        assert_eq!(drain(&queue), ["pushed at 0", "at once", "due at 1", "pushed at 2", "due at 3", "pushed at 4"]);
+    }
+}
+
+#[test]
+fn job_that_fails_without_backoff_does_not_overtake_others() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
+    push(&queue, &["fails", "other"]);
+    take(&queue).fail("busy").detach();
+    assert_eq!(drain(&queue), ["other", "fails"]);
+}
+
+#[test]
+fn backlog_of_one_key_does_not_block_other_keys() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let group = ShareConsumerConfig::new().share_partition_max_waiting_records(100);
+    let queue = broker.queue_with("q", QueueConfig::new().group(group).one_at_a_time_by_key()).unwrap();
+    push_keyed(&queue, ["a", "b"].into_iter().cycle().take(2000).chain(["c"; 2000]).chain(["d"]));
+    let running = [(); 4].map(|()| take(&queue));
+    assert_eq!(running.each_ref().map(|job| job.offset()), [0, 1, 2000, 4000]);
+    assert!(try_take(&queue).is_none());
+    assert_eq!(queue.len().unwrap(), 4001);
+    // Retention must keep the blocked jobs, and a restart must restore their order.
+    let [_a, _b, _c, d] = running;
+    d.accept().wait().unwrap();
+    broker.enforce_retention().unwrap();
+    broker.close().unwrap();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    let mut next = [0, 1, 2000];
+    while let Some(job) = try_take(&queue) {
+        let key = usize::from(job.value()[0] - b'a');
+        assert_eq!(job.offset(), next[key]);
+        next[key] += if key == 2 { 1 } else { 2 };
+        job.accept().detach();
+    }
+    assert_eq!(next, [2000, 2001, 4000]);
+}
+
+#[test]
+fn busy_keys_on_all_workers_let_a_later_key_run() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
+    push_keyed(&queue, ["a"; 100].into_iter().chain(["b"; 100]).chain(["c"]));
+    let [a, _b] = [take(&queue), take(&queue)];
+    a.accept().detach();
+    assert_eq!(drain(&queue)[..3], ["a", "c", "a"]);
+}
+
+#[test]
+fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["retried", "rejected"]);
+    take(&queue).fail("busy").wait().unwrap();
+    let rejected = take(&queue);
+    world.pass(&broker, 2 * SECOND);
+    rejected.reject("invalid").wait().unwrap();
+    let records = broker.share_records("q", &TopicPartition::new("q", 0)).unwrap();
+    let listed: Vec<_> = records.iter().map(|record| (record.state, record.until, record.reason.as_deref())).collect();
+    let retry = (ShareRecordState::Waiting, Some(Duration::ZERO), Some("busy"));
+    assert_eq!(listed, [retry, (ShareRecordState::DeadLettering, None, Some("invalid"))]);
+    let state = queue.describe().unwrap().partitions.remove(0);
+    assert_eq!((queue.len().unwrap(), state.waiting, state.next_due), (2, 1, Some(Duration::ZERO)));
+}
+
+#[test]
+fn len_counts_overdue_scheduled_jobs_and_added_partitions() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    queue.push_after(SECOND, "scheduled").unwrap().wait().unwrap();
+    assert_eq!(queue.len().unwrap(), 0);
+    world.clock().advance(3 * SECOND);
+    assert_eq!((queue.len().unwrap(), queue.oldest().unwrap()), (1, Some(2 * SECOND)));
+    Background::of(&broker).run_timers();
+    assert_eq!(queue.len().unwrap(), 1);
+    broker.create_partitions("q", 2).unwrap();
+    queue.producer().send(ProducerRecord::new("q", "job").partition(1)).unwrap().wait().unwrap();
+    assert_eq!(queue.len().unwrap(), 2);
+}
+
+#[test]
+fn unpolled_take_does_not_hold_the_wake_up_of_other_tasks() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    let (mut parked, mut active, wakes) = (pin!(queue.take_async()), pin!(queue.take_async()), Wakes::new());
+    for _ in 0..2 {
+        assert!(Wakes::new().poll(&mut parked).is_pending() && wakes.poll(&mut active).is_pending());
+    }
+    let before = wakes.count();
+    push(&queue, &["job"]);
+    assert!(before < wakes.count());
+    assert!(matches!(wakes.poll(&mut active), Poll::Ready(Ok(Some(_)))));
+}
+
+#[test]
+fn task_that_takes_in_a_loop_yields() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["job"; 100]);
+    let mut task = pin!(async {
+        for _ in 0..100 {
+            queue.take_async().await.unwrap().unwrap().accept().detach();
+        }
+    });
+    let wakes = Wakes::new();
+    assert!(wakes.poll(&mut task).is_pending() && wakes.count() == 1);
+    assert!(90 < queue.len().unwrap());
+    block_on(task);
+    assert_eq!(queue.len().unwrap(), 0);
+}

@@ -1,0 +1,150 @@
+//! The settings that are stored with a queue.
+
+use std::time::Duration;
+
+use thalweg::queue::{Queue, QueueConfig, ShareConsumerConfig};
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
+use thalweg::{Broker, BrokerConfig, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig};
+
+use crate::queue::order::{push, take, try_take};
+use crate::share::delivery::{SECOND, Simulated};
+
+fn tries(count: i32) -> QueueConfig {
+    QueueConfig::new().tries(count).first_retry_after(Duration::ZERO)
+}
+
+/// Fails jobs until none is runnable, and returns the number of deliveries.
+fn fail_all(queue: &Queue) -> usize {
+    std::iter::from_fn(|| try_take(queue)).map(|job| job.fail("busy").detach()).count()
+}
+
+#[test]
+fn plain_open_uses_the_stored_settings_after_a_power_cut() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let _queue = broker.queue_with("q", tries(9).time_for_a_job(SECOND)).unwrap();
+    let after = tempfile::tempdir().unwrap();
+    let cut = Cut { at: world.disk.operations(), survival: Survival::Nothing, seed: 0 };
+    world.disk.cut(&cut).write(world.dir.path(), after.path().join("data")).unwrap();
+
+    let disk = SimulatedDisk::new();
+    let broker = disk.open_broker(after.path().join("data"), BrokerConfig::new()).unwrap();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["job"]);
+    let _late = take(&queue);
+    for _ in 0..3 {
+        disk.clock().advance(SECOND / 2);
+        Background::of(&broker).run_timers();
+    }
+    assert_eq!(fail_all(&queue), 8, "the first attempt has timed out");
+}
+
+#[test]
+fn queue_with_changes_the_settings_of_open_handles() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let first = broker.queue_with("q", tries(2)).unwrap();
+    let plain = broker.queue("q").unwrap();
+    drop(broker.queue_with("q", tries(7)).unwrap());
+    for queue in [first, plain] {
+        push(&queue, &["job"]);
+        assert_eq!(fail_all(&queue), 7);
+    }
+}
+
+#[test]
+fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
+    let world = Simulated::new();
+    let broker = world.open();
+    // A share consumer stores no settings, like a queue of an earlier release.
+    crate::share::delivery::fill(&broker, 1);
+    let config = ShareConsumerConfig::new().group_id("t").share_delivery_count_limit(20);
+    let jobs = crate::share::delivery::jobs(&broker, config.share_retry_backoff(Duration::ZERO));
+    (0..6).for_each(|_| jobs.try_take().unwrap().unwrap().fail("busy").detach());
+    let _held = jobs.try_take().unwrap().unwrap();
+    broker.close().unwrap();
+
+    let broker = world.open();
+    push(&broker.queue("t").unwrap(), &["other"]);
+    Background::of(&broker).run_timers();
+    assert_eq!(broker.dead_letters("t").unwrap(), []);
+    assert_eq!(fail_all(&broker.queue_with("t", tries(20)).unwrap()), 14 + 20);
+}
+
+#[test]
+fn dead_letter_topic_is_found_without_a_member() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("failed");
+    let queue = broker.queue_with("q", QueueConfig::new().group(group)).unwrap();
+    push(&queue, &["job"]);
+    take(&queue).reject("invalid").wait().unwrap();
+    Background::of(&broker).run_timers();
+    broker.close().unwrap();
+    assert_eq!(ReadOnlyBroker::open(world.dir.path()).unwrap().dead_letters("q").unwrap().len(), 1);
+    assert_eq!(Broker::open(world.dir.path()).unwrap().dead_letters("q").unwrap().len(), 1);
+}
+
+#[test]
+fn recreated_queue_starts_with_the_defaults() {
+    let world = Simulated::new();
+    let broker = world.open();
+    drop(broker.queue_with("q", tries(7)).unwrap());
+    broker.delete_topic("q").unwrap();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["job"]);
+    assert_eq!(fail_all(&queue), 1, "the retry waits for the default backoff");
+}
+
+#[test]
+fn queue_opens_with_new_settings_on_a_full_disk() {
+    let world = Simulated::new();
+    let broker = world.open();
+    push(&broker.queue("q").unwrap(), &["job"]);
+    broker.close().unwrap();
+    let broker = world.open();
+    broker.create_topic("filler", 1, TopicConfig::new()).unwrap();
+    world.disk.set_capacity(Some(4 << 20));
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    for len in [100_000, 1000, 1] {
+        while producer.send(ProducerRecord::new("filler", &vec![0; len])).and_then(|ack| ack.wait()).is_ok() {}
+    }
+    assert_eq!(fail_all(&broker.queue_with("q", tries(3)).unwrap()), 3);
+}
+
+#[test]
+fn first_open_of_a_queue_keeps_dead_letters_that_were_copied_here() {
+    let (source, target) = (Simulated::new(), Simulated::new());
+    let (from, to) = (source.open(), target.open());
+    let queue = from.queue("q").unwrap();
+    push(&queue, &["job"]);
+    take(&queue).reject("invalid").wait().unwrap();
+    Background::of(&from).run_timers();
+    let letter = from.dead_letters("q").unwrap().remove(0).letter;
+    to.create_topic("dlq.q", 1, TopicConfig::new()).unwrap();
+    let producer = to.producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::forward("dlq.q", &letter)).unwrap().wait().unwrap();
+    let queue = to.queue("q").unwrap();
+    assert_eq!(to.redrive("q", |_| true, None).unwrap().sent, 1);
+    assert_eq!(take(&queue).value(), b"job");
+}
+
+#[test]
+fn corrupt_settings_are_an_error_until_they_are_set_again() {
+    let world = Simulated::new();
+    let broker = world.open();
+    for name in ["damaged", "intact"] {
+        push(&broker.queue_with(name, tries(3)).unwrap(), &["job"]);
+    }
+    broker.close().unwrap();
+    let log = world.dir.path().join("__thalweg_group_configs-0/00000000000000000000.log");
+    crate::support::overwrite(&log, 70, b"?");
+
+    let broker = Broker::open(world.dir.path()).unwrap();
+    for error in [broker.queue("damaged").unwrap_err(), broker.redrive("damaged", |_| true, None).unwrap_err()] {
+        assert!(matches!(error.kind(), thalweg::ErrorKind::CorruptRecord { .. }), "{error}");
+    }
+    assert_eq!(fail_all(&broker.queue("intact").unwrap()), 3);
+    drop(broker.queue_with("damaged", tries(2)).unwrap());
+    assert_eq!(fail_all(&broker.queue("damaged").unwrap()), 2);
+}

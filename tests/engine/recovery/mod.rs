@@ -1,0 +1,10 @@
+//! Recovery: opening directories after crashes and corruption.
+
+mod bit_flips;
+mod corrupt_segments;
+mod corruption;
+mod metadata_files;
+pub(crate) mod open;
+#[cfg(target_os = "linux")]
+mod stale_files;
+mod wrong_file_type;

@@ -1,0 +1,542 @@
+//! Share groups when something goes wrong around them: disks that are full or fail, records and topics that go, clocks that are
+//! set.
+
+use std::task::Poll;
+use std::thread;
+use std::time::Duration;
+
+use thalweg::queue::{AcknowledgeType, AcknowledgementMode, AcquireMode, ShareOrder};
+use thalweg::simulation::{Background, Fault, OperationKind};
+use thalweg::{
+    AutoOffsetReset, Broker, CleanupPolicy, Durability, ErrorKind, FetchOptions, OffsetReset, ProducerConfig,
+    ProducerRecord, TopicConfig, TopicPartition,
+};
+
+use crate::share::delivery::{SECOND, Simulated, config, consumer, dead_letters, fill, jobs, partition, state, take};
+use crate::support::{Store, Wakes, ready};
+
+const ENOSPC: i32 = 28;
+
+fn full() -> Fault {
+    Fault::of(OperationKind::Write).errno(ENOSPC).written(0).for_ever()
+}
+
+fn send(broker: &Broker, record: ProducerRecord<'_>) {
+    broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
+}
+
+#[test]
+fn what_a_full_disk_refuses_can_be_accepted_later() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 10);
+    let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit);
+    let mut member = consumer(&broker, explicit);
+    let records = member.poll(SECOND).unwrap();
+    let (first, others) = (records.iter().take(3), records.iter().skip(3));
+    first.for_each(|record| member.acknowledge(&record, AcknowledgeType::Accept).unwrap());
+    assert!(member.commit_sync().unwrap()[0].1.is_ok());
+    others.for_each(|record| member.acknowledge(&record, AcknowledgeType::Accept).unwrap());
+    world.disk.fail(full());
+    let outcome = member.commit_sync().unwrap();
+    assert_eq!(outcome[0].1.as_ref().unwrap_err().kind(), &ErrorKind::StorageFull);
+    assert_eq!((state(&broker).start, state(&broker).in_hand), (3, 7));
+    world.disk.heal();
+    assert!(member.commit_sync().unwrap()[0].1.is_ok());
+    assert_eq!((state(&broker).start, state(&broker).in_hand), (10, 0));
+    assert!(member.commit_sync().unwrap().is_empty(), "nothing is left to be sent");
+    drop(member);
+
+    fill(&broker, 10);
+    let mut member = consumer(&broker, config());
+    assert_eq!(member.poll(SECOND).unwrap().len(), 10);
+    world.disk.fail(full());
+    assert_eq!(member.poll(SECOND).unwrap_err().kind(), &ErrorKind::StorageFull);
+    assert_eq!(member.poll(SECOND).unwrap_err().kind(), &ErrorKind::StorageFull);
+    assert_eq!((state(&broker).start, state(&broker).in_hand), (10, 10));
+    world.disk.heal();
+    assert!(member.poll(Duration::ZERO).unwrap().is_empty());
+    assert_eq!((state(&broker).start, state(&broker).in_hand), (20, 0));
+    drop(member);
+
+    // A job whose end could not be written comes again when its time is over.
+    fill(&broker, 1);
+    let pool = jobs(&broker, config().max_poll_interval(SECOND).share_retry_backoff(Duration::ZERO));
+    let job = take(&pool);
+    world.disk.fail(full());
+    assert_eq!(job.accept().wait().unwrap_err().kind(), &ErrorKind::StorageFull);
+    world.pass(&broker, 2 * SECOND);
+    assert_eq!(state(&broker).in_hand, 1);
+    world.disk.heal();
+    world.pass(&broker, SECOND);
+    let job = take(&pool);
+    assert_eq!((job.offset(), job.delivery_count()), (20, 2));
+    job.accept().wait().unwrap();
+    assert_eq!(state(&broker).start, 21);
+}
+
+#[test]
+fn the_timer_rests_while_the_state_cannot_be_written() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 1);
+    let pool = jobs(&broker, config().max_poll_interval(SECOND));
+    let _held = take(&pool);
+    world.disk.fail(full());
+    world.clock().advance(SECOND + Duration::from_millis(1));
+    Background::of(&broker).run_timers();
+    world.disk.heal();
+    Background::of(&broker).run_timers();
+    assert_eq!(state(&broker).in_hand, 1, "it tried again at once, and would do so for ever");
+    world.pass(&broker, Duration::from_millis(200));
+    assert_eq!((state(&broker).in_hand, state(&broker).waiting), (0, 1));
+}
+
+/// Defends D24.
+#[test]
+fn a_dead_letter_waits_until_it_can_be_written() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 4);
+    broker.create_topic("dlq.g", 1, TopicConfig::new().max_message_bytes(1000)).unwrap();
+    let pool = jobs(&broker, config());
+    let rejected = [take(&pool), take(&pool)];
+    let [first, second] = rejected;
+    first.reject("short").wait().unwrap();
+    second.reject("long ".repeat(500)).wait().unwrap(); // which is too much also without the record
+    take(&pool).accept().wait().unwrap();
+    world.pass(&broker, 60 * SECOND);
+    let troubled = state(&broker);
+    assert_eq!((troubled.start, troubled.dead_letters_under_way, troubled.waiting), (1, 1, 0));
+    assert!(troubled.dead_letter_error.is_some());
+    assert_eq!(dead_letters(&broker).len(), 1, "the one that could be written is there once");
+    take(&pool).accept().wait().unwrap(); // others go on
+    broker.alter_topic("dlq.g", TopicConfig::new()).unwrap();
+    world.pass(&broker, SECOND);
+    let letters = dead_letters(&broker);
+    let offsets: Vec<_> = letters.iter().map(|(headers, _)| headers["__dlq.errors.offset"].as_str()).collect();
+    assert_eq!(offsets, ["0", "1"]);
+    assert_eq!((state(&broker).start, state(&broker).dead_letter_error), (4, None));
+}
+
+/// Defends D24.
+#[test]
+fn a_dead_letter_is_there_once_while_the_state_of_the_group_cannot_be_written() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 2);
+    let pool = jobs(&broker, config());
+    take(&pool).reject("no").wait().unwrap();
+    let is_state = |path: &std::path::Path| {
+        let in_topic =
+            path.parent().and_then(|dir| dir.to_str()).is_some_and(|dir| dir.contains("__share_group_state"));
+        in_topic && path.extension().is_some_and(|kind| kind == "log") && path.metadata().unwrap().len() > 0
+    };
+    let dirs = std::fs::read_dir(world.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let files = dirs.filter(|path| path.is_dir()).flat_map(|dir| std::fs::read_dir(dir).unwrap());
+    let state_file = files.map(|entry| entry.unwrap().path()).find(|path| is_state(path)).unwrap();
+    let job = take(&pool);
+    world.disk.fail_writeback(state_file).unwrap();
+    assert!(job.accept().wait().unwrap_err().is_storage());
+    world.pass(&broker, 5 * SECOND);
+    assert_eq!((dead_letters(&broker).len(), state(&broker).start), (1, 0));
+    fill(&broker, 1);
+    assert!(pool.try_take().is_err(), "nothing can be handed out that nobody writes down");
+    drop(pool);
+    world.disk.kill_broker(broker);
+    let broker = world.open();
+    let _pool = jobs(&broker, config());
+    world.pass(&broker, SECOND);
+    assert!((1..=2).contains(&dead_letters(&broker).len()));
+    assert_eq!(state(&broker).dead_letters_under_way, 0);
+}
+
+#[test]
+fn no_lock_and_no_retry_goes_by_the_wall_clock() {
+    const HOUR_MS: i64 = 3_600_000;
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 2);
+    let pool = jobs(&broker, config().max_poll_interval(10 * SECOND));
+    for jump in [-HOUR_MS, HOUR_MS] {
+        let held = take(&pool);
+        take(&pool).fail("busy").wait().unwrap();
+        world.clock().set_wall_clock(jump);
+        world.pass(&broker, Duration::from_millis(890));
+        assert!(pool.try_take().unwrap().is_none(), "not before its time");
+        world.pass(&broker, Duration::from_millis(220));
+        let again = take(&pool);
+        assert_eq!(again.delivery_count(), 2);
+        again.accept().wait().unwrap();
+        world.pass(&broker, 8 * SECOND);
+        assert_eq!(state(&broker).in_hand, 1);
+        world.pass(&broker, SECOND);
+        assert_eq!(state(&broker).expired, u64::from(jump > 0) + 1);
+        assert!(held.accept().wait().is_err());
+        world.pass(&broker, 2 * SECOND);
+        take(&pool).accept().wait().unwrap();
+        fill(&broker, 2);
+    }
+}
+
+#[test]
+fn workers_outlive_their_topic_and_find_the_next_one_of_its_name() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 2);
+    let pool = jobs(&broker, config());
+    let held = take(&pool);
+    let mut next = Box::pin(pool.take_async());
+    let wakes = Wakes::new();
+    drop(ready(wakes.poll(&mut next)).unwrap()); // the second record
+    next = Box::pin(pool.take_async());
+    assert!(wakes.poll(&mut next).is_pending());
+    broker.delete_topic("t").unwrap();
+    let gone = |error: thalweg::Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+    assert!(gone(held.renew().unwrap_err()) && gone(held.accept().wait().unwrap_err()));
+    assert!(wakes.poll(&mut next).is_pending());
+    fill(&broker, 1);
+    let job = loop {
+        if let Poll::Ready(job) = wakes.poll(&mut next) {
+            break job.unwrap().unwrap();
+        }
+        thread::yield_now();
+    };
+    assert_eq!((job.offset(), job.delivery_count()), (0, 1));
+    job.accept().wait().unwrap();
+    assert_eq!((state(&broker).start, broker.share_group("g").unwrap().partitions.len()), (1, 1));
+}
+
+#[test]
+fn a_record_that_may_end_the_process_and_is_deleted_keeps_no_other_waiting() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let twice = || config().share_delivery_count_limit(2).share_retry_backoff(Duration::ZERO);
+    let pool = || {
+        let mut member = broker.share_consumer(twice()).unwrap();
+        member.subscribe(&["a", "b"]).unwrap();
+        member.into_deliveries()
+    };
+    for topic in ["a", "b"] {
+        broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
+        send(&broker, ProducerRecord::new(topic, topic));
+    }
+    let held = pool();
+    let held = (take(&held), take(&held), held);
+    world.disk.kill();
+    drop(held);
+    drop(broker);
+    world.disk.restart();
+    let broker = world.open();
+    let mut member = broker.share_consumer(twice()).unwrap();
+    member.subscribe(&["a", "b"]).unwrap();
+    let pool = member.into_deliveries();
+    let first = take(&pool);
+    assert!(pool.try_take().unwrap().is_none(), "one of them at a time");
+    broker.delete_topic(first.topic()).unwrap();
+    assert_ne!(take(&pool).topic(), first.topic());
+}
+
+#[test]
+fn what_is_sent_to_added_partitions_is_delivered_from_the_first_record_on() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 3);
+    let latest = config().share_auto_offset_reset(AutoOffsetReset::Latest);
+    drop(jobs(&broker, latest.clone()));
+    let mut count = 1;
+    let mut add = |broker: &Broker| {
+        count += 1;
+        broker.create_partitions("t", count).unwrap();
+        send(broker, ProducerRecord::new("t", "new").partition(count - 1));
+        count - 1
+    };
+    // While nobody is there, across a restart, and under a member.
+    let added = add(&broker);
+    broker.close().unwrap();
+    let broker = store.open();
+    let pool = jobs(&broker, latest);
+    let job = take(&pool);
+    assert_eq!((job.topic_partition(), job.offset()), (&TopicPartition::new("t", added), 0));
+    job.accept().wait().unwrap();
+    assert!(pool.try_take().unwrap().is_none());
+    let added = add(&broker);
+    let job = take(&pool);
+    assert_eq!((job.topic_partition(), job.offset()), (&TopicPartition::new("t", added), 0));
+}
+
+/// A subscription that failed in the middle is none: what was there before it is not delivered.
+#[test]
+fn a_group_that_begins_at_the_end_does_so_whatever_fails_first() {
+    let world = Simulated::new();
+    let broker = world.open();
+    broker.create_topic("t", 3, TopicConfig::new()).unwrap();
+    for number in 0..3 {
+        send(&broker, ProducerRecord::new("t", "old").partition(number));
+    }
+    let mut failed = 0;
+    for writes in 0..8 {
+        let config = config().group_id(format!("g{writes}")).share_auto_offset_reset(AutoOffsetReset::Latest);
+        let mut member = broker.share_consumer(config).unwrap();
+        world.disk.fail(full().after(writes));
+        failed += usize::from(member.subscribe(&["t"]).is_err());
+        world.disk.heal();
+        member.subscribe(&["t"]).unwrap();
+        assert!(member.poll(Duration::ZERO).unwrap().is_empty(), "after {writes} writes");
+    }
+    assert!(failed >= 3);
+}
+
+#[test]
+fn who_waits_for_one_of_few_locks_is_told() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 3);
+    let pool = jobs(&broker, config().share_partition_max_record_locks(1));
+    let held = take(&pool);
+    let (mut next, wakes) = (Box::pin(pool.take_async()), Wakes::new());
+    assert!(wakes.poll(&mut next).is_pending());
+    let before = wakes.count();
+    held.accept();
+    assert!(before < wakes.count());
+    assert_eq!(ready(wakes.poll(&mut next)).unwrap().unwrap().offset(), 1);
+}
+
+#[test]
+fn a_group_with_an_order_by_key_can_be_joined_when_records_have_gone() {
+    let store = Store::new();
+    let broker = store.open();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    for number in 0..10_u8 {
+        send(&broker, ProducerRecord::new("t", &[number]).key(&[number % 2]));
+    }
+    let by_key = || config().share_order(ShareOrder::Key);
+    let pool = jobs(&broker, by_key());
+    for _ in 0..2 {
+        take(&pool).fail("busy").wait().unwrap();
+    }
+    assert!(pool.try_take().unwrap().is_none(), "all wait for these two");
+    drop(pool);
+    broker.partition(&partition()).unwrap().delete_records(5).unwrap();
+    let pool = jobs(&broker, by_key());
+    let (one, other) = (take(&pool), take(&pool));
+    assert_eq!([one.offset(), other.offset()], [5, 6]);
+    assert!(pool.try_take().unwrap().is_none());
+}
+
+#[test]
+fn a_record_that_compaction_has_taken_lets_the_next_one_of_its_key_go() {
+    let store = Store::new();
+    let broker = store.open();
+    let topic = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
+    broker.create_topic("t", 1, topic.internal_segment_bytes(1000)).unwrap();
+    send(&broker, ProducerRecord::new("t", "old").key("k"));
+    send(&broker, ProducerRecord::new("t", "new").key("k"));
+    let pool = jobs(&broker, config().share_order(ShareOrder::Key));
+    let old = take(&pool);
+    assert!(pool.try_take().unwrap().is_none(), "the other one is behind it");
+    for number in 0..20_u8 {
+        send(&broker, ProducerRecord::new("t", &[0; 200]).key(&[number]));
+    }
+    broker.compact_now().unwrap();
+    let first = broker.partition(&partition()).unwrap().fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
+    assert_eq!(first.iter().next().unwrap().offset(), 1);
+    old.postpone(Duration::ZERO).wait().unwrap();
+    let earlier: Vec<_> = (0..20).map(|_| take(&pool)).collect();
+    assert!(earlier.iter().all(|job| job.value().len() == 200), "they were runnable before the postponed one");
+    assert_eq!(take(&pool).value(), b"new");
+}
+
+#[test]
+fn nobody_joins_a_group_while_it_is_being_deleted() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 1);
+    drop(jobs(&broker, config()));
+    thread::scope(|scope| {
+        let held = world.disk.hold_syncs();
+        let deleting = scope.spawn(|| broker.delete_group("g").unwrap());
+        held.wait_for(1);
+        let joined = broker.share_consumer(config());
+        drop(held);
+        deleting.join().unwrap();
+        assert_eq!(joined.is_ok(), broker.share_group("g").is_ok());
+    });
+    assert_eq!(take(&jobs(&broker, config())).offset(), 0);
+}
+
+#[test]
+fn a_group_that_is_reset_while_retention_looks_keeps_its_records() {
+    let world = Simulated::new();
+    let broker = world.open();
+    let topic = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
+    broker.create_topic("t", 1, topic.retention(Some(Duration::ZERO)).retention_share_hold(true)).unwrap();
+    let pool = jobs(&broker, config());
+    for _ in 0..10 {
+        send(&broker, ProducerRecord::new("t", &[0; 100]));
+        take(&pool).accept();
+    }
+    drop(pool);
+    world.clock().advance(SECOND);
+    thread::scope(|scope| {
+        let held = world.disk.hold_syncs();
+        let look = scope.spawn(|| broker.enforce_retention().unwrap());
+        held.wait_for(1);
+        let reset =
+            scope.spawn(|| broker.reset_share_group_offsets("g", &[partition()], OffsetReset::Earliest).unwrap());
+        while state(&broker).start > 0 {
+            thread::yield_now();
+        }
+        drop(held);
+        assert_eq!(reset.join().unwrap()[0].1, 0);
+        look.join().unwrap();
+    });
+    assert_eq!(take(&jobs(&broker, config())).offset(), 0);
+}
+
+#[test]
+fn a_dead_letter_that_is_being_written_at_the_close_is_there_once() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 2);
+    let pool = jobs(&broker, config());
+    take(&pool).reject("no").wait().unwrap();
+    world.pass(&broker, SECOND);
+    take(&pool).reject("no").wait().unwrap();
+    thread::scope(|scope| {
+        let held = world.disk.hold_syncs();
+        scope.spawn(|| Background::of(&broker).run_timers());
+        held.wait_for(1);
+        let closing = scope.spawn(|| broker.shutdown());
+        // It has nothing to sync before the letter is known to be there.
+        for _ in 0..100 {
+            thread::sleep(Duration::from_millis(1));
+            if held.waiting() > 1 {
+                break;
+            }
+        }
+        drop(held);
+        closing.join().unwrap().unwrap();
+    });
+    drop((pool, broker));
+    let broker = world.open();
+    let _pool = jobs(&broker, config());
+    world.pass(&broker, SECOND);
+    assert_eq!(dead_letters(&broker).len(), 2);
+}
+
+/// And not that the process ended, which nobody would look for elsewhere.
+#[test]
+fn dead_letters_say_what_has_become_of_each_record() {
+    let world = Simulated::new();
+    let broker = world.open();
+    fill(&broker, 4);
+    let explicit = config().share_acknowledgement_mode(AcknowledgementMode::Explicit).share_delivery_count_limit(1);
+    let mut member = consumer(&broker, explicit.max_poll_records(1));
+    let released = member.poll(SECOND).unwrap().iter().next().unwrap().offset();
+    member.acknowledge_offset(&partition(), released, AcknowledgeType::Release).unwrap();
+    member.commit_sync().unwrap();
+    drop(member);
+    let mut member = consumer(&broker, config().share_delivery_count_limit(1));
+    assert_eq!(member.poll(SECOND).unwrap().len(), 3);
+    world.pass(&broker, 32 * SECOND);
+    let messages: Vec<_> = dead_letters(&broker)
+        .into_iter()
+        .map(|(mut headers, _)| headers.remove("__dlq.errors.message").unwrap())
+        .collect();
+    assert_eq!(messages.len(), 4);
+    assert!(messages[0].contains("released") && messages[1..].iter().all(|text| text.contains("time")), "{messages:?}");
+}
+
+#[test]
+fn dead_letters_are_there_once_whoever_runs_the_timer() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 300);
+    let pool = jobs(&broker, config());
+    thread::scope(|scope| {
+        let rejects = scope.spawn(|| {
+            for _ in 0..300 {
+                take(&pool).reject("no");
+            }
+        });
+        while !rejects.is_finished() || state(&broker).dead_letters_under_way > 0 {
+            broker.create_topic("other", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+            broker.delete_topic("other").unwrap();
+        }
+    });
+    let end = broker.partition(&TopicPartition::new("dlq.g", 0)).unwrap().log_end().unwrap();
+    assert_eq!(end, 300);
+}
+
+#[test]
+fn a_poll_can_be_accepted_when_its_first_records_have_gone() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 10);
+    let mut member = consumer(&broker, config());
+    assert_eq!(member.poll(SECOND).unwrap().len(), 10);
+    broker.partition(&partition()).unwrap().delete_records(5).unwrap();
+    assert_eq!((state(&broker).lost, state(&broker).in_hand), (5, 5));
+    member.commit_sync().unwrap().into_iter().for_each(|(_, outcome)| outcome.unwrap());
+    assert_eq!((state(&broker).start, state(&broker).backlog), (10, Some(0)));
+}
+
+#[test]
+fn whole_batches_bring_no_second_record_of_a_key() {
+    let store = Store::new();
+    let broker = store.open();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let records = (0..4).map(|_| ProducerRecord::new("t", "v").key("k"));
+    broker.producer(ProducerConfig::new()).unwrap().send_all(records).unwrap().wait().unwrap();
+    let whole = config().share_order(ShareOrder::Key).share_acquire_mode(AcquireMode::BatchOptimized);
+    for max in [1, 500] {
+        let mut member = consumer(&broker, whole.clone().max_poll_records(max));
+        assert_eq!(member.poll(SECOND).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn all_who_close_a_pool_learn_of_its_end() {
+    let store = Store::new();
+    let broker = store.open();
+    fill(&broker, 1);
+    let pool = jobs(&broker, config());
+    let held = take(&pool);
+    thread::scope(|scope| {
+        let closing = [(); 2].map(|()| scope.spawn(|| pool.close(Duration::MAX).unwrap()));
+        held.accept().wait().unwrap();
+        assert_eq!(closing.map(|closing| closing.join().unwrap()), [0, 0]);
+    });
+}
+
+#[test]
+fn a_damaged_record_becomes_a_dead_letter_and_the_others_go_on() {
+    for order in [ShareOrder::None, ShareOrder::Key] {
+        let store = Store::new();
+        let broker = store.open();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        (0..5_u8).for_each(|number| send(&broker, ProducerRecord::new("t", &[number]).key(&[number])));
+        broker.close().unwrap();
+        let path = store.file("00000000000000000000.log");
+        let mut content = std::fs::read(&path).unwrap();
+        let batch = content.len() / 5;
+        content[3 * batch - 2] ^= 1; // in the batch of offset 2
+        std::fs::write(&path, content).unwrap();
+
+        let broker = store.open();
+        let pool = jobs(&broker, config().share_order(order));
+        let taken: Vec<_> = (0..4).map(|_| take(&pool)).collect();
+        assert_eq!(taken.iter().map(|job| job.offset()).collect::<Vec<_>>(), [0, 1, 3, 4]);
+        taken.into_iter().for_each(|job| job.accept().wait().unwrap());
+        assert!(pool.try_take().unwrap().is_none());
+        while state(&broker).start < 5 {
+            thread::sleep(Duration::from_millis(1)); // until the letter is there
+        }
+        let letters = broker.dead_letters("g").unwrap();
+        assert_eq!((letters.len(), letters[0].offset, letters[0].delivery_count), (1, 2, 0));
+        assert!(letters[0].message.contains("checksum"), "{}", letters[0].message);
+        let redriven = broker.redrive("g", |_| true, None).unwrap();
+        assert_eq!((redriven.sent, redriven.missing), (0, 1));
+    }
+}

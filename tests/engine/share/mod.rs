@@ -1,0 +1,4 @@
+//! Share groups (KIP-932).
+
+pub(crate) mod delivery;
+mod failures;

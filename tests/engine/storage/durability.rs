@@ -1,0 +1,304 @@
+//! The durability guarantees of the manual: what survives power cuts, killed processes and failed syncs.
+
+use std::future::Future;
+use std::path::Path;
+use std::pin::pin;
+use std::task::{Context, Waker};
+use std::thread;
+use std::time::Duration;
+
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::{
+    Broker, BrokerConfig, Durability, ErrorKind, FetchOptions, Offset, Producer, ProducerConfig, ProducerRecord,
+    RecordMetadata, TopicConfig, TopicPartition,
+};
+
+fn send(producer: &Producer, durability: Durability) -> thalweg::Result<RecordMetadata> {
+    producer.send(ProducerRecord::new("t", "v").durability(durability))?.wait()
+}
+
+fn log_end(broker: &Broker) -> Offset {
+    broker.partition(&TopicPartition::new("t", 0)).unwrap().log_end().unwrap()
+}
+
+/// Opens a copy of the directory as a power cut would leave it if all unsynced data were lost.
+fn after_a_power_cut(disk: &SimulatedDisk, data: &Path) -> Broker {
+    let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
+    let after = data.with_file_name(format!("after-{}", cut.at));
+    assert!(disk.cut(&cut).write(data, &after).unwrap());
+    Broker::open(after).unwrap()
+}
+
+/// Defends D1 and D5.
+#[test]
+fn fsync_record_survives_power_cut() {
+    for topic in [Durability::Os, Durability::Interval, Durability::Fsync] {
+        for wanted in [Durability::Os, Durability::Fsync] {
+            let dir = tempfile::tempdir().unwrap();
+            let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+            let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+            broker.create_topic("t", 1, TopicConfig::new().durability(topic)).unwrap();
+            let sent = send(&broker.producer(ProducerConfig::new()).unwrap(), wanted).unwrap();
+            assert!(topic.max(wanted) <= sent.durability);
+            let survives = topic.max(wanted) == Durability::Fsync;
+            assert_eq!(sent.durable_offset, Offset::from(survives));
+            assert_eq!(log_end(&after_a_power_cut(&disk, &data)), Offset::from(survives), "{topic}, {wanted}");
+        }
+    }
+}
+
+/// Mode `os` is the control case: its records are never synced.
+///
+/// Defends D2.
+#[test]
+fn interval_mode_syncs_after_flush_interval_or_flush_messages() {
+    let interval = || TopicConfig::new().durability(Durability::Interval);
+    let never = Duration::from_secs(3600);
+    for (config, is_synced) in [
+        (interval().flush_interval(Duration::from_millis(5)), true),
+        (interval().flush_interval(never).flush_messages(3), true),
+        (interval().flush_interval(never).flush_messages(1_000_000), false),
+        (TopicConfig::new().durability(Durability::Os).flush_interval(Duration::from_millis(5)), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 1, config).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        let looks = if is_synced { 1_000_000 } else { 5000 };
+        let look = |_| {
+            thread::yield_now();
+            send(&producer, Durability::Os).unwrap().durable_offset > 0
+        };
+        assert_eq!((0..looks).any(look), is_synced);
+    }
+    // After the sync, the records survive a power cut, whether the topic or the record requested the interval.
+    let os = TopicConfig::new().durability(Durability::Os);
+    for (config, wanted) in [(interval(), Durability::Os), (os, Durability::Interval)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, config).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        (0..10).for_each(|_| assert_eq!(send(&producer, wanted).unwrap().durability, Durability::Interval));
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 0);
+        Background::of(&broker).flush();
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 10);
+    }
+}
+
+/// A record whose sync failed must not be acknowledged later as if its sync were still to come.
+///
+/// Defends D10.
+#[test]
+fn interval_mode_acknowledges_nothing_after_failed_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+    let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Interval)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
+    let sent = producer.send(ProducerRecord::new("t", "written")).unwrap();
+    disk.fail(Fault::of(OperationKind::Sync));
+    Background::of(&broker).flush();
+    assert!(matches!(sent.wait().unwrap_err().kind(), ErrorKind::Storage { .. }));
+    assert!(matches!(send(&producer, Durability::Os).unwrap_err().kind(), ErrorKind::Storage { .. }));
+}
+
+/// The record's own request must count even though its topic was also in mode `fsync` when it was sent.
+///
+/// Defends D5.
+#[test]
+fn fsync_record_is_synced_after_topic_changes_to_os() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimulatedDisk::new();
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    let record = ProducerRecord::new("t", "v").durability(Durability::Fsync);
+    let mut ack = pin!(producer.send(record).unwrap());
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(ack.as_mut().poll(&mut context).is_pending());
+    broker.alter_topic("t", TopicConfig::new().durability(Durability::Os)).unwrap();
+    Background::of(&broker).flush();
+    producer.flush().unwrap();
+    assert!(ack.as_mut().poll(&mut context).is_ready(), "the record was not synced");
+}
+
+/// The directory sync for a new segment fails with `EMFILE`. That must not count as a failed sync.
+///
+/// Defends D11.
+#[test]
+fn file_descriptor_exhaustion_is_transient() {
+    const EMFILE: i32 = 24;
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+    let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(500)).unwrap();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    disk.fail(Fault::of(OperationKind::SyncDir).errno(EMFILE).for_ever());
+    let (sent, error) = (0..100).find_map(|at| Some((at, send(&producer, Durability::Fsync).err()?))).unwrap();
+    assert!(sent > 1 && matches!(error.kind(), ErrorKind::Io { .. }), "after {sent}: {error}");
+    assert_eq!(broker.stats().read_only_partitions, 0);
+    let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+    assert_eq!(partition.high_watermark().unwrap(), sent);
+    disk.heal();
+    let next = send(&producer, Durability::Fsync).unwrap();
+    assert_eq!(
+        (next.offset, partition.high_watermark().unwrap()),
+        (sent + 1, sent + 2),
+        "the record with the unknown outcome must be in the log"
+    );
+    assert_eq!(log_end(&after_a_power_cut(&disk, &data)), sent + 2);
+}
+
+/// Defends D13.
+#[test]
+fn successful_close_makes_all_records_durable() {
+    for is_closed in [false, true] {
+        for fails in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+            let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+            broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+            let config = ProducerConfig::new().linger(Duration::from_secs(3600)).enable_idempotence(false);
+            let producer = broker.producer(config).unwrap();
+            producer.send(ProducerRecord::new("t", "v")).unwrap().detach(); // still in the producer's batch
+            if fails {
+                disk.fail(Fault::of(OperationKind::Sync));
+            }
+            match is_closed {
+                false => disk.kill_broker(broker),
+                true => assert_eq!(broker.close().is_err(), fails),
+            }
+            let left = after_a_power_cut(&disk, &data);
+            let is_safe = is_closed && !fails;
+            assert_eq!((left.recovery().clean, log_end(&left)), (is_safe, Offset::from(is_safe)));
+        }
+    }
+}
+
+/// After a failed sync and a kill, the page cache holds pages that never reached the device. The control case is a disk
+/// whose cache cannot be dropped.
+///
+/// Defends D15.
+#[test]
+fn data_only_in_page_cache_is_not_treated_as_durable() {
+    for is_dropped in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let send = |broker: &Broker, value: u8| {
+            let producer = broker.producer(ProducerConfig::new())?;
+            producer.send(ProducerRecord::new("t", &[value; 20_000]))?.wait() // longer than a page
+        };
+        send(&broker, 1).unwrap();
+        disk.fail(Fault::of(OperationKind::Sync));
+        send(&broker, 2).unwrap_err();
+        disk.kill_broker(broker);
+        if !is_dropped {
+            disk.switch_off_drop_cache();
+        }
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        let acknowledged = send(&broker, 3).unwrap().offset;
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)) > acknowledged, is_dropped);
+    }
+}
+
+/// A killed process leaves its writes in the page cache. Their writeback failed, and another process consumed the
+/// error. The control case is a disk whose cache cannot be bypassed.
+///
+/// Defends D1 and D15.
+#[test]
+fn tail_of_killed_process_is_verified_before_sync_counts() {
+    for is_read in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        let send = |broker: &Broker, durability| {
+            let producer = broker.producer(ProducerConfig::new())?;
+            producer.send(ProducerRecord::new("t", &[7; 20_000]).durability(durability))?.wait()
+        };
+        send(&broker, Durability::Os).unwrap();
+        let file = data.join("t-0/00000000000000000000.log");
+        disk.fail_writeback(&file).unwrap();
+        disk.sync_elsewhere(&file).unwrap_err();
+        disk.kill_broker(broker);
+        if !is_read {
+            disk.switch_off_drop_cache();
+        }
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        assert_eq!(log_end(&broker), 1);
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 0, "the record was never acknowledged as durable");
+        let sent = send(&broker, Durability::Fsync).unwrap();
+        assert_eq!((sent.offset, sent.durable_offset), (1, 2));
+        assert_eq!(log_end(&after_a_power_cut(&disk, &data)) == 2, is_read);
+    }
+}
+
+/// After a power cut, the page cache is empty and any unsynced write may be missing on the device. The control case is
+/// a disk that cannot distinguish one boot from another.
+///
+/// Defends D6.
+#[test]
+fn page_cache_is_trusted_only_within_same_boot() {
+    for tells_runs in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let disk = || {
+            let disk = SimulatedDisk::new();
+            if !tells_runs {
+                disk.switch_off_whereabouts();
+            }
+            disk
+        };
+        let first = disk();
+        let broker = first.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        (0..20).for_each(|_| drop(producer.send(ProducerRecord::new("t", &[7; 2000])).unwrap().wait().unwrap()));
+        let can_all_be_read = |seed: u64| {
+            let after = dir.path().join(seed.to_string());
+            first.cut(&Cut { at: first.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
+            let broker = disk().open_broker(&after, BrokerConfig::new()).unwrap();
+            let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+            (0..log_end(&broker)).all(|offset| {
+                let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(0));
+                fetched.and_then(|fetched| fetched.decode(true)).is_ok_and(|records| !records.is_empty())
+            })
+        };
+        let seeds = if tells_runs { 100 } else { 10_000 }; // stops at the first failing seed
+        assert_eq!((0..seeds).all(can_all_be_read), tells_runs);
+    }
+}
+
+/// After an I/O error the page cache is unreliable, so the marker that lets the next process trust it must be removed.
+///
+/// Defends D15.
+#[test]
+fn io_error_removes_running_marker() {
+    const ENOSPC: i32 = 28;
+    for (fault, stays) in [
+        (None, true),
+        (Some(Fault::of(OperationKind::Write).errno(ENOSPC)), true),
+        (Some(Fault::of(OperationKind::Write)), false),
+        (Some(Fault::of(OperationKind::Sync)), false),
+        (Some(Fault::of(OperationKind::SyncDir)), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(300)).unwrap();
+        let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+        let send = || producer.send(ProducerRecord::new("t", &[7; 200]))?.wait();
+        send().unwrap();
+        let mark = data.join("thalweg.running");
+        assert!(mark.exists());
+        fault.into_iter().for_each(|fault| disk.fail(fault));
+        assert_eq!(send().is_err(), fault.is_some(), "{fault:?}");
+        assert_eq!(mark.exists(), stays, "{fault:?}");
+        drop(producer);
+        let _ = broker.close();
+        assert!(!mark.exists(), "close must remove the marker");
+    }
+}

@@ -1,0 +1,17 @@
+//! Storage: durability, retention, compaction and the data directory.
+
+mod clock_jumps;
+mod compaction;
+mod disk_reserve;
+mod durability;
+mod failing_device;
+#[cfg(all(unix, not(thalweg_portable)))]
+mod moved_directory;
+mod overlay_fs;
+mod power_cuts;
+mod preallocate;
+mod preallocated_tail;
+mod read_only;
+mod record_durability;
+mod retention;
+mod size_limit;

@@ -1,0 +1,56 @@
+//! The preallocated tail of the active segment, as concurrent readers and backups see it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBroker, Severity, TopicConfig, verify};
+
+use crate::support::{Random, Watchdog, tp, values_by_offset};
+
+/// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
+#[test]
+fn concurrent_reader_never_sees_preallocated_tail() {
+    let _watchdog = Watchdog::new("concurrent_reader_never_sees_preallocated_tail");
+    for preallocate in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let config = TopicConfig::new().preallocate(preallocate).internal_segment_bytes(300_000);
+        broker.create_topic("t", 1, config.max_message_bytes(250_000)).unwrap();
+        let producer = broker.producer(ProducerConfig::new().retries(0).batch_size(250_000)).unwrap();
+        let stop = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| {
+                let reader = ReadOnlyBroker::open(dir.path()).unwrap();
+                let partition = reader.partition(&tp(0)).unwrap();
+                let mut next = 0;
+                let mut last = false;
+                loop {
+                    let fetched = partition.fetch(next, &FetchOptions::new()).unwrap();
+                    for record in fetched.decode(true).unwrap().iter() {
+                        assert_eq!(record.offset(), next);
+                        next += 1;
+                    }
+                    let end = partition.high_watermark().unwrap();
+                    assert!(end >= next);
+                    if last && end == next {
+                        return next;
+                    }
+                    last = stop.load(Ordering::Relaxed);
+                }
+            });
+            let mut random = Random(7);
+            for _ in 0..150 {
+                let value = vec![b'x'; [20, 3000, 100_000, 240_000][random.below(4)]];
+                producer.send(ProducerRecord::new("t", &value)).unwrap().wait().unwrap();
+            }
+            stop.store(true, Ordering::Relaxed);
+            assert_eq!(reader.join().unwrap(), 150);
+        });
+        let backup = dir.path().with_extension("backup");
+        broker.checkpoint(&backup).unwrap();
+        assert!(verify(&backup).unwrap().worst() < Some(Severity::Warning), "{}", verify(&backup).unwrap());
+        let copy = Broker::open(&backup).unwrap();
+        assert_eq!(values_by_offset(&copy.partition(&tp(0)).unwrap()).len(), 150);
+        drop(copy);
+        std::fs::remove_dir_all(&backup).unwrap();
+    }
+}

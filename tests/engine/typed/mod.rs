@@ -1,0 +1,6 @@
+//! Typed producers and consumers, and their serializers.
+
+#[cfg(feature = "avro")]
+mod avro;
+mod consumer;
+mod producer;

@@ -1,0 +1,113 @@
+//! Kafka's own assignors share out partitions as ours do. Skips where Kafka is not installed; see `tests/kafka/README.md`.
+
+#![cfg(unix)] // shell scripts start Kafka
+#![expect(clippy::print_stdout, reason = "a skip is said")]
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use thalweg::{
+    CooperativeStickyAssignor, MemberSubscription, PartitionAssignor, RangeAssignor, RoundRobinAssignor,
+    StickyAssignor, TopicPartition,
+};
+
+/// Exit code of the scripts where Kafka or Java is missing.
+const SKIPPED: i32 = 77;
+
+/// Members that come and go. With the sticky assignors all subscribe to the same topics: for others Kafka's answer is not the
+/// only one that is as even.
+#[test]
+fn kafka_shares_out_alike() {
+    let mut random = numbers();
+    let (mut questions, mut answers) = (String::new(), Vec::new());
+    let assignors: [&dyn PartitionAssignor; 4] =
+        [&RangeAssignor, &RoundRobinAssignor, &StickyAssignor, &CooperativeStickyAssignor];
+    for assignor in assignors.into_iter().cycle().take(2000) {
+        let is_sticky = assignor.name().contains("sticky");
+        let counts: BTreeMap<Arc<str>, i32> =
+            (0..=random(4)).map(|topic| (format!("t{topic}").into(), random(9) + 1)).collect();
+        let mut members: Vec<MemberSubscription> = Vec::new();
+        for generation in 0..5 {
+            members.retain(|_| 0 < random(4));
+            // Kafka goes through its members in the order of a hash map, which for these ids is that of the alphabet.
+            for id in ('a'..='j').map(String::from) {
+                if random(4) == 0 && members.iter().all(|member| member.member_id != id) {
+                    let topics: Vec<_> = counts.keys().filter(|_| is_sticky || 0 < random(3)).cloned().collect();
+                    members.push(MemberSubscription::new(id, topics));
+                }
+            }
+            if members.is_empty() {
+                continue; // Kafka never asks for that
+            }
+            let assigned = assignor.assign(&counts, &members);
+            questions += &question(assignor, &counts, &members);
+            answers.push(answer(&members, &assigned));
+            for (member, partitions) in members.iter_mut().zip(assigned) {
+                member.generation = Some(generation);
+                member.user_data = assignor.user_data(&partitions, Some(generation));
+                member.owned_partitions = partitions;
+            }
+        }
+    }
+    let Some(kafkas) = ask_kafka(&questions) else { return };
+    assert_eq!(kafkas.lines().count(), answers.len());
+    for ((question, kafkas), ours) in questions.lines().zip(kafkas.lines()).zip(answers) {
+        assert_eq!(ours, kafkas, "{question}");
+    }
+}
+
+/// The answers of `Assignors.java`; `None` where Kafka is missing, which is said.
+fn ask_kafka(questions: &str) -> Option<String> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, questions).unwrap();
+    let mut command = Command::new("bash");
+    command.arg(folder.join("run.sh")).arg(folder.join("Assignors.java")).stdin(file.reopen().unwrap());
+    let output = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(SKIPPED) {
+        println!("skipped: {}", errors.trim());
+        return None;
+    }
+    assert!(output.status.success(), "{errors}");
+    Some(String::from_utf8(output.stdout).unwrap())
+}
+
+fn question(
+    assignor: &dyn PartitionAssignor,
+    counts: &BTreeMap<Arc<str>, i32>,
+    members: &[MemberSubscription],
+) -> String {
+    let counts = words(counts.iter().map(|(topic, count)| format!("{topic}:{count}")));
+    let members = members.iter().map(|member| {
+        let user_data = member.user_data.iter().flatten().map(|byte| format!("{byte:02x}"));
+        let (topics, owned) = (words(&member.topics), words(&member.owned_partitions));
+        let generation = member.generation.unwrap_or(-1);
+        format!("|{};{topics};{owned};{generation};{}", member.member_id, user_data.collect::<String>())
+    });
+    format!("{}|{counts}{}\n", assignor.name(), members.collect::<String>())
+}
+
+fn answer(members: &[MemberSubscription], assigned: &[Vec<TopicPartition>]) -> String {
+    let members = members.iter().zip(assigned);
+    let mut members: Vec<_> = members.map(|(member, owned)| format!("{}={}", member.member_id, words(owned))).collect();
+    members.sort_unstable();
+    members.join("|")
+}
+
+fn words(words: impl IntoIterator<Item: Display>) -> String {
+    words.into_iter().map(|word| word.to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// Numbers below a limit that look like chance and are the same each time.
+fn numbers() -> impl FnMut(i32) -> i32 {
+    let mut state = 1_u64;
+    move |limit| {
+        state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        (state >> 40) as i32 % limit
+    }
+}

@@ -1,0 +1,179 @@
+//! A consumer of a story.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use thalweg::{Broker, Consumer, ConsumerConfig, ConsumerRecords, Offset, OffsetAndMetadata, Result, TopicPartition};
+
+use super::observations::{Seen, list};
+use super::runner::{Patience, offsets, partition};
+
+/// What a script leaves out, as in `Groups.java`.
+const DEFAULTS: &[(&str, &str)] = &[("auto.offset.reset", "earliest"), ("enable.auto.commit", "false")];
+/// How long one of many polls waits.
+const POLL: Duration = Duration::from_millis(1);
+
+/// A consumer, and what it has seen in this step.
+pub(crate) struct Member {
+    /// Not there if it could not be made, and after it was closed.
+    consumer: Option<Consumer>,
+    seen: Seen,
+}
+
+impl Member {
+    pub(crate) fn new(broker: &Broker, name: &str, settings: &[&str]) -> Self {
+        let settings = settings.iter().map(|setting| setting.split_once('=').unwrap());
+        let mut properties: BTreeMap<_, _> = DEFAULTS.iter().copied().chain([("client.id", name)]).collect();
+        properties.extend(settings);
+        if !properties.contains_key("group.protocol") {
+            properties.entry("heartbeat.interval.ms").or_insert("50"); // less than every session
+        }
+        let consumer = ConsumerConfig::from_properties(properties).and_then(|config| broker.consumer(config));
+        let seen = Seen::default();
+        let consumer = consumer.map_err(|error| seen.note_error(&error)).ok();
+        Member { consumer, seen }
+    }
+
+    pub(crate) fn take_events(&self) -> Vec<String> {
+        self.seen.take()
+    }
+
+    /// How many things it has seen.
+    pub(crate) fn events(&self) -> usize {
+        self.seen.count()
+    }
+
+    /// Whether it is in its group, with so many partitions.
+    pub(crate) fn has(&self, count: usize) -> bool {
+        self.seen.has_joined() && self.consumer.as_ref().unwrap().assignment().len() == count
+    }
+
+    pub(crate) fn note_unsettled(&self) {
+        self.seen.note(format!("unsettled{}", list(&self.consumer.as_ref().unwrap().assignment())));
+    }
+
+    /// A step of the script, or the error that it brings.
+    pub(crate) fn attempt(&mut self, verb: &str, rest: &[&str]) {
+        if let Err(error) = self.step(verb, rest) {
+            self.seen.note_error(&error);
+        }
+    }
+
+    fn step(&mut self, verb: &str, rest: &[&str]) -> Result<()> {
+        match verb {
+            "poll" => self.poll(rest.first().map_or(0, |count| count.parse().unwrap()))?,
+            "await" => self.wait_for(rest[0]),
+            "join" => self.join(),
+            "on" => {
+                self.seen.react(rest[0], &rest[1..]);
+            }
+            "close" => self.consumer.take().unwrap().close()?,
+            _ => self.call(verb, rest)?,
+        }
+        Ok(())
+    }
+
+    /// A step that is one call.
+    fn call(&mut self, verb: &str, rest: &[&str]) -> Result<()> {
+        let (consumer, seen) = (self.consumer.as_mut().unwrap(), &self.seen);
+        let partitions = || rest.iter().map(|name| partition(name)).collect::<Vec<_>>();
+        match verb {
+            "subscribe" => consumer.subscribe_with(rest, seen.listener())?,
+            "subscribe-pattern" => consumer.subscribe_pattern(rest[0], seen.listener())?,
+            "unsubscribe" => consumer.unsubscribe()?,
+            "assign" => consumer.assign(&partitions())?,
+            "assignment" => seen.note(format!("has{}", list(&consumer.assignment()))),
+            "seek" => consumer.seek(&partition(rest[0]), rest[1].parse::<Offset>().unwrap())?,
+            "seek-to-beginning" => consumer.seek_to_beginning(&partitions())?,
+            "seek-to-end" => consumer.seek_to_end(&partitions())?,
+            "position" => {
+                for name in partitions() {
+                    seen.note_position(&name, consumer.position(&name)?);
+                }
+            }
+            "pause" => consumer.pause(&partitions())?,
+            "resume" => consumer.resume(&partitions())?,
+            "paused" => seen.note(format!("paused{}", list(&consumer.paused()))),
+            "commit" if rest.is_empty() => consumer.commit_sync()?,
+            "commit" => consumer.commit_sync_offsets(&given_offsets(rest))?,
+            "commit-async" => {
+                let seen = seen.clone();
+                let ack = match rest {
+                    [] => consumer.commit_async(),
+                    _ => consumer.commit_async_offsets(&given_offsets(rest)),
+                };
+                ack.on_complete(move |_, committed, outcome| seen.note_committed(committed, outcome));
+            }
+            "committed" => seen.note(format!("finds {}", offsets(consumer.committed(&partitions())?))),
+            "wakeup" => consumer.waker().wake(),
+            _ => panic!("a consumer has no step {verb}"),
+        }
+        Ok(())
+    }
+
+    /// Polls until `count` records have come; with 0 for a while, in which nothing should come.
+    fn poll(&mut self, count: usize) -> Result<()> {
+        let mut read: BTreeMap<TopicPartition, String> = BTreeMap::new();
+        let (mut found, mut patience) = (0, Patience::new());
+        let outcome = loop {
+            let records = match self.consumer.as_mut().unwrap().poll(POLL) {
+                Ok(records) => records,
+                Err(error) => break Err(error),
+            };
+            for record in records.iter() {
+                let value = String::from_utf8_lossy(record.value().unwrap());
+                *read.entry(record.topic_partition().clone()).or_default() += &format!(" {}:{value}", record.offset());
+            }
+            found += records.len();
+            let is_over = if count == 0 { patience.is_quiet(0) } else { count <= found };
+            if is_over || patience.has_ended() {
+                break Ok(());
+            }
+        };
+        for (partition, values) in read {
+            self.seen.note(format!("reads {partition}{values}"));
+        }
+        outcome
+    }
+
+    /// Polls until it has seen such an event.
+    fn wait_for(&mut self, event: &str) {
+        let patience = Patience::new();
+        while !self.seen.has(event) && !patience.has_ended() {
+            self.poll_and_give_back();
+        }
+    }
+
+    /// Polls until the group waits for its other members, which it does when a poll has returned.
+    fn join(&mut self) {
+        let mut patience = Patience::new();
+        while !patience.is_quiet(0) {
+            self.poll_and_give_back();
+        }
+    }
+
+    /// A poll after which every position is where it was.
+    pub(crate) fn poll_and_give_back(&mut self) {
+        let consumer = self.consumer.as_mut().unwrap();
+        match consumer.poll(POLL) {
+            Ok(records) => give_back(consumer, &records),
+            Err(error) => self.seen.note_error(&error),
+        }
+    }
+}
+
+fn give_back(consumer: &mut Consumer, records: &ConsumerRecords) {
+    for (partition, records) in records.partitions() {
+        consumer.seek(partition, records.iter().next().unwrap().offset()).unwrap();
+    }
+}
+
+/// `t-0=2 t-1=3:metadata`.
+fn given_offsets(words: &[&str]) -> Vec<(TopicPartition, OffsetAndMetadata)> {
+    let offset = |word: &&str| {
+        let (name, offset) = word.split_once('=').unwrap();
+        let (offset, metadata) = offset.split_once(':').unwrap_or((offset, ""));
+        (partition(name), OffsetAndMetadata::new(offset.parse().unwrap()).with_metadata(metadata))
+    };
+    words.iter().map(offset).collect()
+}

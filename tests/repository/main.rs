@@ -1,0 +1,7 @@
+//! Consistency checks of the repository: module layering, links in the manual, and the tests that the manual names.
+
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
+
+mod layering;
+mod manual;
+mod promises;
