@@ -14,7 +14,7 @@ use thalweg::{
     TopicConfig,
 };
 
-use crate::shares;
+use crate::share::delivery;
 use crate::support::{Simulated, Store, Wakes, eventually, fast, open, open_read_only, ready, send_each, tp};
 
 const LONG: Duration = Duration::from_secs(30);
@@ -122,7 +122,7 @@ fn a_marker_wakes_who_waits_for_more_bytes_than_it_has() {
     let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
     write(&producer, 0, &"x".repeat(1000));
     let options = FetchOptions::new().isolation_level(ReadCommitted).min_bytes(1000).max_wait(LONG);
-    let jobs = shares::jobs(&broker, shares::config().share_isolation_level(ReadCommitted));
+    let jobs = delivery::jobs(&broker, delivery::config().share_isolation_level(ReadCommitted));
     let (mut fetch, mut take) = (partition.fetch_async(0, &options), Box::pin(jobs.take_async()));
     let (fetcher, taker) = (Wakes::new(), Wakes::new());
     assert!(fetcher.poll(&mut fetch).is_pending() && taker.poll(&mut take).is_pending());

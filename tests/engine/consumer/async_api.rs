@@ -1,4 +1,4 @@
-//! Consumers in asynchronous code, under a runtime and under none.
+//! The async API of consumers, with and without a runtime.
 
 use std::future::Future;
 use std::pin::pin;
@@ -17,7 +17,7 @@ use tokio::runtime::Builder;
 
 use crate::support::{HOUR, Store, Wakes, block_on, consumer, fast, ready, send_each, tp};
 
-/// Runs `test` by a plain `block_on` and by two kinds of runtimes, each in a store of its own.
+/// Runs `test` under a plain `block_on` and under both tokio runtimes, each time with a new broker.
 fn everywhere<F: Future<Output = ()> + Send + 'static>(partitions: i32, test: fn(Broker) -> F) {
     let with_store = |run: &dyn Fn(F)| {
         let store = Store::new();
@@ -39,7 +39,7 @@ fn values(records: &ConsumerRecords) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn records_are_polled_and_committed_and_the_consumer_closed() {
+fn async_poll_commit_and_close_work_on_every_executor() {
     everywhere(1, |broker| async move {
         let mut member = consumer(&broker, "g");
         member.subscribe(&["t"]).unwrap();
@@ -56,7 +56,7 @@ fn records_are_polled_and_committed_and_the_consumer_closed() {
 }
 
 #[test]
-fn a_poll_ends_when_its_time_is_up() {
+fn poll_async_returns_empty_after_timeout() {
     everywhere(1, |broker| async move {
         let mut member = consumer(&broker, "g");
         member.subscribe(&["t"]).unwrap();
@@ -65,7 +65,7 @@ fn a_poll_ends_when_its_time_is_up() {
 }
 
 #[test]
-fn closing_commits_what_was_returned_and_waits_for_it() {
+fn close_async_commits_returned_records() {
     everywhere(1, |broker| async move {
         send_each(&broker, ["a", "b", "c"]);
         let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
@@ -78,7 +78,7 @@ fn closing_commits_what_was_returned_and_waits_for_it() {
 }
 
 #[test]
-fn callbacks_of_commits_are_called_before_the_partitions_go() {
+fn close_async_runs_commit_callbacks_before_revoking_partitions() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a"]);
@@ -91,9 +91,9 @@ fn callbacks_of_commits_are_called_before_the_partitions_go() {
     assert_eq!(told.recv(), Ok(vec![tp(0)]));
 }
 
-/// Members whose tasks share one thread: none of them may wait for another with its thread blocked.
+/// The members run on one thread, so neither may block while it waits for the other.
 #[test]
-fn a_group_shares_out_among_tasks() {
+fn members_on_one_thread_rebalance_without_blocking() {
     everywhere(2, |broker| async move {
         let (mut one, mut other) = (consumer(&broker, "g"), consumer(&broker, "g"));
         one.subscribe(&["t"]).unwrap();
@@ -117,7 +117,7 @@ fn a_group_shares_out_among_tasks() {
 }
 
 #[test]
-fn a_wait_that_is_given_up_takes_nothing_and_the_thread_may_go_on() {
+fn cancelled_async_poll_loses_no_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut member = consumer(&broker, "g");
@@ -134,9 +134,10 @@ fn a_wait_that_is_given_up_takes_nothing_and_the_thread_may_go_on() {
     assert_eq!(values(&ready(wakes.poll(&mut member.next())).unwrap().unwrap()).concat(), b"c");
 }
 
-/// Between two polls of a stream nobody tells it that the first has been given up.
+/// Dropping a `next()` future does not notify the stream, so its pending wait must notice later changes to the
+/// consumer.
 #[test]
-fn a_stream_that_waits_notices_what_is_changed_meanwhile() {
+fn pending_stream_sees_seek_pause_and_subscription_changes() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     broker.create_topic("u", 1, fast()).unwrap();
@@ -146,7 +147,7 @@ fn a_stream_that_waits_notices_what_is_changed_meanwhile() {
     let wakes = Wakes::new();
     let next = |member: &mut Consumer| ready(wakes.poll(&mut member.next())).unwrap();
     let wait = |member: &mut Consumer| assert!(wakes.poll(&mut member.next()).is_pending());
-    // What the first group needs is made meanwhile.
+    // This call blocks, because the first group has to create the offsets topic.
     assert_eq!(values(&block_on(member.next()).unwrap().unwrap()), [b"a"]);
     wait(&mut member);
     member.seek(&tp(0), 0).unwrap();
@@ -174,9 +175,9 @@ fn a_stream_that_waits_notices_what_is_changed_meanwhile() {
     assert_eq!(values(&next(&mut member).unwrap()), [b"a"]);
 }
 
-/// A task that has ended takes memory as long as somebody keeps its waker.
+/// A retained waker would keep the memory of a finished task alive.
 #[test]
-fn a_consumer_that_is_gone_keeps_no_task() {
+fn dropped_consumer_releases_task_waker() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut member = consumer(&broker, "g");
@@ -188,7 +189,7 @@ fn a_consumer_that_is_gone_keeps_no_task() {
 }
 
 #[test]
-fn a_wake_up_is_an_item_and_the_close_of_the_broker_the_end() {
+fn stream_yields_wakeup_error_and_ends_on_broker_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut member = consumer(&broker, "g");
@@ -209,7 +210,7 @@ fn a_wake_up_is_an_item_and_the_close_of_the_broker_the_end() {
 }
 
 #[test]
-fn records_with_types_are_a_stream_too() {
+fn typed_consumer_is_a_stream() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a"]);
@@ -224,9 +225,9 @@ fn records_with_types_are_a_stream_too() {
     });
 }
 
-/// The test double: a poll with a time limit lets the time pass, the stream waits for whoever adds a record.
+/// With the mock, `poll_async` advances the simulated clock, while the stream waits until a record is added.
 #[test]
-fn a_mock_is_polled_the_same_way() {
+fn mock_consumer_supports_async_api() {
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let (mut consumer, mock) = MockConsumer::new(config).unwrap();
     consumer.subscribe(&["t"]).unwrap();
@@ -243,7 +244,7 @@ fn a_mock_is_polled_the_same_way() {
 }
 
 #[test]
-fn its_futures_go_to_any_thread() {
+fn consumer_futures_are_send() {
     fn is_send(_: &impl Send) {}
     fn is_stream(_: &impl Stream) {}
     let store = Store::new();

@@ -1,5 +1,5 @@
-//! Functions of the application that a consumer runs. One that panics or does not end harms its own consumer: the group goes on
-//! without it, at the latest after `max.poll.interval.ms`, and other groups notice nothing.
+//! Application callbacks that panic or block. They affect only their own consumer: its group continues without it after
+//! `max.poll.interval.ms` at the latest, and other groups are unaffected.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use thalweg::{
 use crate::groups::rebalance::{config, settle};
 use crate::support::{HOUR, Simulated, eventually, fast, poll_values, producer, tp};
 
-/// Where a consumer runs functions of the application.
+/// A point at which a consumer calls application code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Revoked,
@@ -43,17 +43,17 @@ const PLACES: [Place; 9] = [
     Place::Deserializer,
 ];
 
-/// What is wrong with the function at a place, once.
+/// A fault that fires once, in one callback.
 #[derive(Debug)]
 struct Trap {
     place: Place,
     is_set: AtomicBool,
     has_sprung: AtomicBool,
-    /// The function waits for it, or panics if there is none.
+    /// If present, the callback blocks on this mutex. Otherwise it panics.
     door: Option<Mutex<()>>,
 }
 
-/// All functions that an application can have, in one.
+/// Implements every callback trait, and fires the fault in the selected callback.
 #[derive(Clone, Debug)]
 struct Functions(Arc<Trap>);
 
@@ -68,7 +68,7 @@ impl Functions {
             trap.has_sprung.store(true, Ordering::SeqCst);
             match &trap.door {
                 Some(door) => drop(door.lock()),
-                None => panic!("the panic of this test"),
+                None => panic!("intentional panic in a test callback"),
             }
         }
     }
@@ -118,7 +118,7 @@ impl ConsumerInterceptor for Functions {
     }
 }
 
-/// A consumer that uses these functions wherever it can.
+/// Creates a subscribed consumer that uses `functions` as its listener, interceptor and deserializer.
 fn consumer(broker: &Broker, config: ConsumerConfig, functions: &Functions) -> typed::Consumer<[u8], usize> {
     let raw = broker.consumer(config.interceptor(functions.clone())).unwrap();
     let deserializer = functions.clone();
@@ -131,7 +131,7 @@ fn consumer(broker: &Broker, config: ConsumerConfig, functions: &Functions) -> t
     consumer
 }
 
-/// Polls and commits until something goes wrong, and returns what polls have failed with.
+/// Polls and commits until the fault has fired, and returns the errors of the polls.
 fn work(consumer: &mut typed::Consumer<[u8], usize>, functions: &Functions) -> Vec<ErrorKind> {
     let mut errors = Vec::new();
     while !functions.0.has_sprung.load(Ordering::SeqCst) {
@@ -143,26 +143,26 @@ fn work(consumer: &mut typed::Consumer<[u8], usize>, functions: &Functions) -> V
     errors
 }
 
-/// Has members poll until they have one partition each.
+/// Polls both members until each has one partition.
 fn share(mut members: [&mut Consumer; 2]) {
-    eventually("a partition for each", || {
+    eventually("one partition per member", || {
         members.iter_mut().for_each(|member| _ = member.poll(Duration::ZERO));
         members.iter().all(|member| member.assignment().len() == 1)
     });
 }
 
-/// A consumer with a trap, about to spring, and who might suffer from it.
+/// A consumer whose fault is armed, and two healthy consumers.
 struct World {
     simulated: Simulated,
     functions: Functions,
     troubled: typed::Consumer<[u8], usize>,
-    /// In the same group.
+    /// A member of the same group.
     neighbour: Consumer,
-    /// In another one.
+    /// A member of another group.
     stranger: Consumer,
 }
 
-/// Both protocols with all places where they run functions.
+/// Runs `test` for both group protocols, with every callback that the protocol uses.
 fn each_place(test: impl Fn(GroupProtocol, Place)) {
     for place in PLACES {
         test(GroupProtocol::Classic, place);
@@ -198,17 +198,17 @@ impl World {
         if place == Place::Lost {
             broker.remove_group_members("g", None).unwrap();
         }
-        neighbour.poll(Duration::ZERO).unwrap(); // joins, so that partitions are shared out anew
+        neighbour.poll(Duration::ZERO).unwrap(); // joins the group, which starts a rebalance
         functions.0.is_set.store(true, Ordering::SeqCst);
         World { simulated, functions, troubled, neighbour, stranger }
     }
 }
 
-/// When a function that does not end has its consumer put out.
+/// The time after which a consumer with a blocked callback is removed from its group.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_function_that_panics_harms_nobody_else_and_its_consumer_goes_on() {
+fn panicking_callback_affects_no_other_consumer_and_is_recoverable() {
     each_place(|protocol, place| {
         let World { functions, mut troubled, mut neighbour, mut stranger, simulated: _simulated } =
             World::new(protocol, place, None);
@@ -236,19 +236,19 @@ fn a_function_that_panics_harms_nobody_else_and_its_consumer_goes_on() {
 }
 
 #[test]
-fn a_function_that_does_not_end_puts_its_consumer_out_and_the_others_go_on() {
+fn blocked_callback_evicts_only_its_consumer() {
     each_place(|protocol, place| {
         let World { functions, mut troubled, mut neighbour, mut stranger, simulated } =
             World::new(protocol, place, Some(Mutex::new(())));
         thread::scope(|scope| {
             let held = functions.0.door.as_ref().unwrap().lock().unwrap();
             let working = scope.spawn(|| work(&mut troubled, &functions));
-            eventually("the function", || functions.0.has_sprung.load(Ordering::SeqCst));
+            eventually("the call of the faulty callback", || functions.0.has_sprung.load(Ordering::SeqCst));
             assert_eq!(poll_values(&mut stranger, 1).len(), 1, "{protocol:?}, {place:?}");
             (0..10).for_each(|_| _ = neighbour.poll(Duration::ZERO).unwrap());
             assert!(neighbour.assignment().len() < 2 || place == Place::Lost, "{protocol:?}, {place:?}");
             simulated.pass(MAX_POLL_INTERVAL);
-            eventually("all partitions", || {
+            eventually("the assignment of all partitions", || {
                 neighbour.poll(Duration::ZERO).unwrap();
                 neighbour.assignment() == [tp(0), tp(1)]
             });
@@ -259,7 +259,7 @@ fn a_function_that_does_not_end_puts_its_consumer_out_and_the_others_go_on() {
     });
 }
 
-/// Gives what it is told to.
+/// An assignor that returns a fixed result.
 #[derive(Debug)]
 struct Senseless(Vec<Vec<TopicPartition>>);
 
@@ -274,7 +274,7 @@ impl PartitionAssignor for Senseless {
 }
 
 #[test]
-fn an_assignor_that_makes_no_sense_is_told_of() {
+fn invalid_custom_assignment_fails_poll() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     for (assigned, reason) in [
         (vec![], "0 assignments for 1 members"),

@@ -1,5 +1,5 @@
-//! What every consumer does, whoever made it: one set of stories for the real engine, with its threads and the clock of the
-//! system, and for the [`MockConsumer`] that applications are tested with.
+//! The consumer contract. The same scenarios run against the real engine, with its threads and the system clock, and
+//! against the [`MockConsumer`] that applications use in their tests.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use thalweg::{
 use crate::groups::rebalance::{Told, config};
 use crate::support::{HOUR, Store, fast, producer, tp};
 
-/// What there is besides the consumer: topic `t` with two partitions.
+/// The environment of the consumer under test: topic `t` with two partitions.
 trait World {
     fn broker(&self) -> &Broker;
 
     fn add(&self, record: ProducerRecord<'_>) -> Offset;
 
-    /// Removes the records of a partition before an offset.
+    /// Deletes the records of `partition` below `offset`.
     fn begin_at(&self, partition: TopicPartition, offset: Offset);
 
-    /// Puts the consumer out of its group.
+    /// Removes the consumer from its group.
     fn evict(&self);
 }
 
@@ -63,60 +63,60 @@ impl World for MockConsumer {
 
 type Story = fn(&dyn World, Consumer);
 
-fn with_engine(config: ConsumerConfig, story: Story) {
+fn with_engine(config: ConsumerConfig, scenario: Story) {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().offsets_topic_num_partitions(1));
     broker.create_topic("t", 2, fast()).unwrap();
     let consumer = broker.consumer(config).unwrap();
-    story(&broker, consumer);
+    scenario(&broker, consumer);
 }
 
-fn with_mock(config: ConsumerConfig, story: Story) {
+fn with_mock(config: ConsumerConfig, scenario: Story) {
     let (consumer, mock) = MockConsumer::new(config).unwrap();
     mock.broker().create_topic("t", 2, fast()).unwrap();
-    story(&mock, consumer);
+    scenario(&mock, consumer);
 }
 
-macro_rules! stories {
-    ($($story:ident: $config:expr;)*) => {
+macro_rules! scenarios {
+    ($($scenario:ident: $config:expr;)*) => {
         mod engine {
             use super::*;
-            $(#[test] fn $story() { with_engine($config, super::$story) })*
+            $(#[test] fn $scenario() { with_engine($config, super::$scenario) })*
         }
 
         mod mock {
             use super::*;
-            $(#[test] fn $story() { with_mock($config, super::$story) })*
+            $(#[test] fn $scenario() { with_mock($config, super::$scenario) })*
         }
     };
 }
 
-stories! {
-    it_subscribes_or_is_assigned_partitions: config();
-    a_group_of_one_has_all_partitions_also_new_ones: config();
-    so_it_has_where_the_coordinator_shares_out: config_of_coordinator();
-    assigned_partitions_need_no_group: ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
-    records_come_with_all_that_they_have: config();
-    no_poll_returns_more_than_it_may: config().max_poll_records(2);
-    a_seek_moves_the_position: config();
-    a_paused_partition_loses_nothing: config();
-    a_group_goes_on_where_it_has_committed: config();
-    what_a_poll_returned_is_committed_by_a_later_one: config().enable_auto_commit(true).auto_commit_interval(Duration::ZERO);
-    closing_commits_and_leaves: config().enable_auto_commit(true);
-    it_begins_at_the_end_by_default: config().auto_offset_reset(AutoOffsetReset::Latest);
-    without_a_policy_it_does_not_guess: config().auto_offset_reset(AutoOffsetReset::None);
-    lookups_move_nothing: config();
-    listeners_are_told: config();
-    who_was_put_out_commits_nothing_and_joins_again: config();
-    so_it_does_where_the_coordinator_shares_out: config_of_coordinator();
-    a_wake_up_ends_one_call: config();
+scenarios! {
+    subscribe_and_assign_are_mutually_exclusive: config();
+    sole_member_gets_all_partitions_including_new_ones: config();
+    sole_member_gets_all_partitions_with_consumer_protocol: config_of_coordinator();
+    manual_assignment_needs_no_group: ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
+    records_carry_key_value_headers_and_timestamp: config();
+    poll_respects_max_poll_records: config().max_poll_records(2);
+    seek_moves_position: config();
+    paused_partition_loses_no_records: config();
+    group_resumes_at_committed_offset: config();
+    auto_commit_happens_in_next_poll: config().enable_auto_commit(true).auto_commit_interval(Duration::ZERO);
+    close_commits_and_leaves_group: config().enable_auto_commit(true);
+    latest_reset_starts_at_log_end: config().auto_offset_reset(AutoOffsetReset::Latest);
+    poll_fails_without_valid_offset_or_reset_policy: config().auto_offset_reset(AutoOffsetReset::None);
+    lookups_do_not_move_position: config();
+    listener_sees_assignments_and_revocations: config();
+    evicted_member_cannot_commit_and_rejoins: config();
+    evicted_member_rejoins_with_consumer_protocol: config_of_coordinator();
+    wakeup_interrupts_one_call: config();
 }
 
 fn config_of_coordinator() -> ConsumerConfig {
     config().group_protocol(GroupProtocol::Consumer)
 }
 
-/// Partition, offset and value of what one poll returns. There is something to return.
+/// Polls once, and returns the partition, offset and value of each record. Records must be available.
 #[track_caller]
 fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset, String)> {
     let records = consumer.poll(HOUR).unwrap();
@@ -138,7 +138,7 @@ fn committed(consumer: &Consumer) -> [Option<Offset>; 2] {
     [0, 1].map(|at| committed[at].1.as_ref().map(OffsetAndMetadata::offset))
 }
 
-fn it_subscribes_or_is_assigned_partitions(_: &dyn World, mut consumer: Consumer) {
+fn subscribe_and_assign_are_mutually_exclusive(_: &dyn World, mut consumer: Consumer) {
     let is_illegal = |outcome: thalweg::Result<()>| {
         assert!(matches!(outcome.unwrap_err().kind(), ErrorKind::IllegalState { .. }));
     };
@@ -153,7 +153,7 @@ fn it_subscribes_or_is_assigned_partitions(_: &dyn World, mut consumer: Consumer
     assert_nothing_comes(&mut consumer);
 }
 
-fn a_group_of_one_has_all_partitions_also_new_ones(world: &dyn World, mut consumer: Consumer) {
+fn sole_member_gets_all_partitions_including_new_ones(world: &dyn World, mut consumer: Consumer) {
     consumer.subscribe(&["t", "later"]).unwrap();
     assert_eq!(consumer.assignment(), []);
     assert_nothing_comes(&mut consumer);
@@ -165,11 +165,11 @@ fn a_group_of_one_has_all_partitions_also_new_ones(world: &dyn World, mut consum
     assert_eq!(consumer.assignment(), [TopicPartition::new("later", 0), tp(0), tp(1), tp(2)]);
 }
 
-fn so_it_has_where_the_coordinator_shares_out(world: &dyn World, consumer: Consumer) {
-    a_group_of_one_has_all_partitions_also_new_ones(world, consumer);
+fn sole_member_gets_all_partitions_with_consumer_protocol(world: &dyn World, consumer: Consumer) {
+    sole_member_gets_all_partitions_including_new_ones(world, consumer);
 }
 
-fn assigned_partitions_need_no_group(world: &dyn World, mut consumer: Consumer) {
+fn manual_assignment_needs_no_group(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a"]);
     add(world, 1, &["b", "c"]);
     assert_eq!(consumer.subscribe(&["t"]).unwrap_err().kind(), &ErrorKind::InvalidGroupId);
@@ -179,7 +179,7 @@ fn assigned_partitions_need_no_group(world: &dyn World, mut consumer: Consumer) 
     assert_nothing_comes(&mut consumer);
 }
 
-fn records_come_with_all_that_they_have(world: &dyn World, mut consumer: Consumer) {
+fn records_carry_key_value_headers_and_timestamp(world: &dyn World, mut consumer: Consumer) {
     let record = ProducerRecord::new("t", "v").key("k").header("h", Some("1")).header("h", None::<&str>);
     assert_eq!(world.add(record.partition(1).timestamp(1000)), 0);
     assert_eq!(world.add(ProducerRecord::tombstone("t", "k").partition(1).timestamp(2000)), 1);
@@ -192,13 +192,13 @@ fn records_come_with_all_that_they_have(world: &dyn World, mut consumer: Consume
     assert_eq!((tombstone.key(), tombstone.value(), tombstone.timestamp()), (Some(&b"k"[..]), None, 2000));
 }
 
-fn no_poll_returns_more_than_it_may(world: &dyn World, mut consumer: Consumer) {
+fn poll_respects_max_poll_records(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a", "b", "c"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!([poll(&mut consumer).len(), poll(&mut consumer).len()], [2, 1]);
 }
 
-fn a_seek_moves_the_position(world: &dyn World, mut consumer: Consumer) {
+fn seek_moves_position(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a", "b", "c"]);
     consumer.assign(&[tp(0)]).unwrap();
     assert_eq!((poll(&mut consumer).len(), consumer.position(&tp(0)).unwrap()), (3, 3));
@@ -209,11 +209,11 @@ fn a_seek_moves_the_position(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(consumer.position(&tp(0)).unwrap(), 1);
     consumer.seek_to_end(&[tp(0)]).unwrap();
     assert_nothing_comes(&mut consumer);
-    consumer.seek(&tp(0), 0).unwrap(); // gone: the policy says where to go on
+    consumer.seek(&tp(0), 0).unwrap(); // out of range, so `auto.offset.reset` applies
     assert_eq!(poll(&mut consumer)[0], (0, 1, "b".to_owned()));
 }
 
-fn a_paused_partition_loses_nothing(world: &dyn World, mut consumer: Consumer) {
+fn paused_partition_loses_no_records(world: &dyn World, mut consumer: Consumer) {
     consumer.subscribe(&["t"]).unwrap();
     assert_nothing_comes(&mut consumer);
     consumer.pause(&[tp(0)]).unwrap();
@@ -225,7 +225,7 @@ fn a_paused_partition_loses_nothing(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())]);
 }
 
-fn a_group_goes_on_where_it_has_committed(world: &dyn World, mut consumer: Consumer) {
+fn group_resumes_at_committed_offset(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a", "b", "c"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer).len(), 3);
@@ -240,7 +240,7 @@ fn a_group_goes_on_where_it_has_committed(world: &dyn World, mut consumer: Consu
     assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned()), (0, 2, "c".to_owned())]);
 }
 
-fn what_a_poll_returned_is_committed_by_a_later_one(world: &dyn World, mut consumer: Consumer) {
+fn auto_commit_happens_in_next_poll(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer).len(), 1);
@@ -249,7 +249,7 @@ fn what_a_poll_returned_is_committed_by_a_later_one(world: &dyn World, mut consu
     assert_eq!(committed(&consumer)[0], Some(1));
 }
 
-fn closing_commits_and_leaves(world: &dyn World, mut consumer: Consumer) {
+fn close_commits_and_leaves_group(world: &dyn World, mut consumer: Consumer) {
     let told = Told::default();
     add(world, 0, &["a"]);
     consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
@@ -263,7 +263,7 @@ fn closing_commits_and_leaves(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(told.take(), ["it assigned 01", "it revoked 01"]);
 }
 
-fn it_begins_at_the_end_by_default(world: &dyn World, mut consumer: Consumer) {
+fn latest_reset_starts_at_log_end(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
     assert_nothing_comes(&mut consumer);
@@ -271,7 +271,7 @@ fn it_begins_at_the_end_by_default(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(poll(&mut consumer), [(0, 1, "b".to_owned())]);
 }
 
-fn without_a_policy_it_does_not_guess(world: &dyn World, mut consumer: Consumer) {
+fn poll_fails_without_valid_offset_or_reset_policy(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a", "b"]);
     consumer.assign(&[tp(0)]).unwrap();
     let partitions = vec![tp(0)];
@@ -284,7 +284,7 @@ fn without_a_policy_it_does_not_guess(world: &dyn World, mut consumer: Consumer)
     assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, log_start: 1, .. }), "{error}");
 }
 
-fn lookups_move_nothing(world: &dyn World, mut consumer: Consumer) {
+fn lookups_do_not_move_position(world: &dyn World, mut consumer: Consumer) {
     for timestamp in [1000, 2000, 3000] {
         world.add(ProducerRecord::new("t", "v").partition(1).timestamp(timestamp));
     }
@@ -299,7 +299,7 @@ fn lookups_move_nothing(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(consumer.position(&tp(1)).unwrap(), 1);
 }
 
-fn listeners_are_told(world: &dyn World, mut consumer: Consumer) {
+fn listener_sees_assignments_and_revocations(world: &dyn World, mut consumer: Consumer) {
     let told = Told::default();
     consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
     assert_nothing_comes(&mut consumer);
@@ -311,7 +311,7 @@ fn listeners_are_told(world: &dyn World, mut consumer: Consumer) {
     assert_eq!(told.take(), ["it revoked 012"]);
 }
 
-fn who_was_put_out_commits_nothing_and_joins_again(world: &dyn World, mut consumer: Consumer) {
+fn evicted_member_cannot_commit_and_rejoins(world: &dyn World, mut consumer: Consumer) {
     let told = Told::default();
     add(world, 0, &["a"]);
     consumer.subscribe_with(&["t"], told.listener("it")).unwrap();
@@ -319,16 +319,16 @@ fn who_was_put_out_commits_nothing_and_joins_again(world: &dyn World, mut consum
     world.evict();
     let error = consumer.commit_sync().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::CommitFailed { group: "g".to_owned() });
-    assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())], "again, since it was not committed");
+    assert_eq!(poll(&mut consumer), [(0, 0, "a".to_owned())], "the uncommitted record should be redelivered");
     assert_eq!(told.take(), ["it assigned 01", "it lost 01", "it assigned 01"]);
     consumer.commit_sync().unwrap();
 }
 
-fn so_it_does_where_the_coordinator_shares_out(world: &dyn World, consumer: Consumer) {
-    who_was_put_out_commits_nothing_and_joins_again(world, consumer);
+fn evicted_member_rejoins_with_consumer_protocol(world: &dyn World, consumer: Consumer) {
+    evicted_member_cannot_commit_and_rejoins(world, consumer);
 }
 
-fn a_wake_up_ends_one_call(world: &dyn World, mut consumer: Consumer) {
+fn wakeup_interrupts_one_call(world: &dyn World, mut consumer: Consumer) {
     add(world, 0, &["a"]);
     consumer.subscribe(&["t"]).unwrap();
     consumer.waker().wake();

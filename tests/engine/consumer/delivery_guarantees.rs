@@ -1,4 +1,4 @@
-//! What comes twice, what is lost and what is not.
+//! Delivery guarantees: when records are redelivered, when they are lost, and when neither happens.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,21 +36,21 @@ fn committed(broker: &Broker) -> Option<Offset> {
     observer.committed(&[tp(0)]).unwrap()[0].1.as_ref().map(|committed| committed.offset())
 }
 
-/// Topic `t` with this many records.
+/// Returns a broker whose topic `t` has `count` records.
 fn with_records(count: usize) -> Simulated {
     let simulated = Simulated::with_topic(1, fast());
     send_each(&simulated.broker, (0..count).map(|number| number.to_string()));
     simulated
 }
 
-/// Lets a consumer be put out of its group, as if its machine had stopped.
+/// Stops the consumer's heartbeats and lets its session expire, as if its machine had crashed.
 fn evict(simulated: &Simulated, consumer: &Consumer) {
     Background::of(&simulated.broker).stop_heartbeats(consumer);
     simulated.pass(46 * SECOND);
 }
 
 #[test]
-fn s1_what_was_processed_after_the_last_commit_comes_twice() {
+fn records_after_last_commit_are_redelivered() {
     let simulated = with_records(12);
     let mut first = subscribed(&simulated.broker, manual());
     first.poll(Duration::ZERO).unwrap();
@@ -61,10 +61,10 @@ fn s1_what_was_processed_after_the_last_commit_comes_twice() {
 }
 
 #[test]
-fn s2_what_was_handed_to_a_worker_and_not_processed_is_lost_with_automatic_commits() {
+fn auto_commit_loses_records_passed_to_unfinished_worker() {
     let simulated = with_records(12);
     let mut first = subscribed(&simulated.broker, automatic());
-    assert_eq!(poll(&mut first).len(), 12); // handed to somebody else, who stops in the middle
+    assert_eq!(poll(&mut first).len(), 12); // passed to a worker that never finishes
     simulated.pass(5 * SECOND);
     assert!(poll(&mut first).is_empty());
     simulated.show();
@@ -75,7 +75,7 @@ fn s2_what_was_handed_to_a_worker_and_not_processed_is_lost_with_automatic_commi
 }
 
 #[test]
-fn s3_what_came_before_a_kill_and_the_next_automatic_commit_comes_twice() {
+fn records_since_last_auto_commit_are_redelivered_after_crash() {
     let simulated = with_records(3);
     let mut first = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut first).len(), 3);
@@ -86,11 +86,11 @@ fn s3_what_came_before_a_kill_and_the_next_automatic_commit_comes_twice() {
 }
 
 #[test]
-fn s4_an_orderly_rebalance_repeats_nothing() {
+fn clean_rebalance_redelivers_nothing() {
     let simulated = with_records(3);
     let mut first = subscribed(&simulated.broker, automatic().client_id("b"));
     assert_eq!(poll(&mut first).len(), 3);
-    let mut second = subscribed(&simulated.broker, automatic().client_id("a")); // comes first when partitions are shared out
+    let mut second = subscribed(&simulated.broker, automatic().client_id("a")); // sorts first, so it gets the partition
     let mut repeated = Vec::new();
     for _ in 0..5 {
         repeated.extend([poll(&mut first), poll(&mut second)].concat());
@@ -100,7 +100,7 @@ fn s4_an_orderly_rebalance_repeats_nothing() {
 }
 
 #[test]
-fn s5_closing_after_a_failure_commits_what_was_not_processed_unless_one_seeks_back() {
+fn close_commits_unprocessed_records_unless_consumer_seeks_back() {
     for seeks in [false, true] {
         let simulated = with_records(12);
         let mut consumer = subscribed(&simulated.broker, automatic());
@@ -116,7 +116,7 @@ fn s5_closing_after_a_failure_commits_what_was_not_processed_unless_one_seeks_ba
 }
 
 #[test]
-fn s6_results_that_are_stored_by_offset_absorb_what_comes_twice() {
+fn results_keyed_by_offset_deduplicate_redelivered_records() {
     let simulated = with_records(6);
     let mut stored = BTreeMap::new();
     let store = |consumer: &mut Consumer, stored: &mut BTreeMap<_, _>, count: usize| {
@@ -126,7 +126,7 @@ fn s6_results_that_are_stored_by_offset_absorb_what_comes_twice() {
         }
     };
     let mut first = subscribed(&simulated.broker, manual());
-    store(&mut first, &mut stored, 4); // and fails before the commit
+    store(&mut first, &mut stored, 4); // then fails before committing
     drop(first);
     let mut second = subscribed(&simulated.broker, manual());
     store(&mut second, &mut stored, 6);
@@ -136,17 +136,17 @@ fn s6_results_that_are_stored_by_offset_absorb_what_comes_twice() {
 }
 
 #[test]
-fn s7_what_is_committed_before_it_is_stored_can_be_lost() {
+fn commit_before_processing_can_lose_records() {
     let simulated = with_records(3);
     let mut first = subscribed(&simulated.broker, manual());
     assert_eq!(poll(&mut first).len(), 3);
     first.commit_sync().unwrap();
-    evict(&simulated, &first); // before anything was stored
+    evict(&simulated, &first); // before any record was processed
     assert!(poll(&mut subscribed(&simulated.broker, manual())).is_empty());
 }
 
 #[test]
-fn s8_two_consumers_with_assigned_partitions_and_one_group_overwrite_each_other() {
+fn manually_assigned_consumers_in_one_group_overwrite_commits() {
     let simulated = with_records(9);
     let assigned = |group: &str| {
         let mut consumer = simulated.broker.consumer(manual().group_id(group)).unwrap();
@@ -157,16 +157,16 @@ fn s8_two_consumers_with_assigned_partitions_and_one_group_overwrite_each_other(
     one.commit_sync_offsets(&[(tp(0), 7.into())]).unwrap();
     two.commit_sync_offsets(&[(tp(0), 2.into())]).unwrap();
     other.commit_sync_offsets(&[(tp(0), 5.into())]).unwrap();
-    assert_eq!(assigned("g").position(&tp(0)).unwrap(), 2, "the later one wins");
+    assert_eq!(assigned("g").position(&tp(0)).unwrap(), 2, "the later commit wins");
     assert_eq!(assigned("h").position(&tp(0)).unwrap(), 5);
 }
 
 #[test]
-fn s9_a_commit_that_is_tried_again_naively_goes_back() {
+fn naive_async_commit_retry_moves_offset_backwards() {
     let simulated = with_records(1);
-    let mut consumer = simulated.broker.consumer(manual()).unwrap(); // one that reads the topic knows the old from the new
+    let mut consumer = simulated.broker.consumer(manual()).unwrap(); // unassigned, or it would notice that the topic was recreated
     let old = vec![(tp(0), 2000.into())];
-    // Something that passes keeps the first from being written; its callback tries again when the second has come.
+    // A transient error fails the first commit. Its callback retries after the second commit has succeeded.
     simulated.broker.delete_topic("t").unwrap();
     let again = old.clone();
     consumer.commit_async_offsets(&old).on_complete(move |consumer, _, outcome| {
@@ -180,7 +180,7 @@ fn s9_a_commit_that_is_tried_again_naively_goes_back() {
 }
 
 #[test]
-fn s10_a_consumer_that_is_stuck_loses_its_partitions_and_comes_back() {
+fn stalled_consumer_loses_partitions_after_max_poll_interval() {
     #[derive(Clone, Default)]
     struct Lost(std::sync::Arc<std::sync::Mutex<usize>>);
     impl RebalanceListener for Lost {
@@ -204,7 +204,7 @@ fn s10_a_consumer_that_is_stuck_loses_its_partitions_and_comes_back() {
 }
 
 #[test]
-fn s11_a_commit_of_somebody_who_was_put_out_changes_nothing() {
+fn commit_of_evicted_member_is_rejected() {
     let simulated = with_records(3);
     let mut zombie = subscribed(&simulated.broker, manual());
     assert_eq!(poll(&mut zombie).len(), 3);
@@ -217,7 +217,7 @@ fn s11_a_commit_of_somebody_who_was_put_out_changes_nothing() {
 }
 
 #[test]
-fn s12_records_can_be_read_again_and_the_commit_stays() {
+fn seeking_back_rereads_records_and_keeps_committed_offset() {
     let simulated = with_records(3);
     let mut consumer = subscribed(&simulated.broker, manual());
     assert_eq!(poll(&mut consumer), [0, 1, 2]);
@@ -228,7 +228,7 @@ fn s12_records_can_be_read_again_and_the_commit_stays() {
 }
 
 #[test]
-fn s13_the_order_holds_within_a_partition() {
+fn records_are_ordered_within_each_partition() {
     for partitions in [1, 3] {
         let simulated = Simulated::with_topic(partitions, fast());
         let producer = producer(&simulated.broker);

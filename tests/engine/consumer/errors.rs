@@ -1,63 +1,63 @@
-//! What each call of a consumer fails with.
+//! The errors of each consumer method. A test checks that this table covers every documented error.
 //!
 //! | call | error | test |
 //! |---|---|---|
-//! | consumer | InvalidConfig, IllegalArgument, InvalidGroupId | consumer::errors::a_consumer_has_settings_that_fit_together |
-//! | poll | IllegalState | consumer::poll::the_ways_to_get_partitions_exclude_each_other |
-//! | poll | InvalidTopic | consumer::errors::a_topic_that_can_never_be_is_told_and_the_others_are_read |
-//! | poll | NoOffsetForPartition | consumer::errors::without_an_offset_and_a_policy_a_poll_says_which_partitions_have_none |
-//! | poll | OffsetOutOfRange | consumer::poll::a_position_outside_the_log_is_reset_or_an_error |
-//! | poll | LogTruncation | consumer::seek::without_a_policy_the_application_is_told_what_is_gone |
-//! | poll | CorruptRecord | consumer::poll::damage_comes_after_the_records_before_it_and_again_until_it_is_passed |
-//! | poll | UnknownTopicOrPartition | consumer::errors::an_assigned_partition_that_was_deleted_is_told_at_each_call_that_needs_it |
+//! | consumer | InvalidConfig, IllegalArgument, InvalidGroupId | consumer::errors::inconsistent_consumer_config_is_rejected |
+//! | poll | IllegalState | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
+//! | poll | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
+//! | poll | NoOffsetForPartition | consumer::errors::poll_lists_partitions_without_offset_or_reset_policy |
+//! | poll | OffsetOutOfRange | consumer::poll::out_of_range_position_is_reset_or_fails |
+//! | poll | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
+//! | poll | CorruptRecord | consumer::poll::corrupt_batch_fails_poll_after_preceding_records_until_skipped |
+//! | poll | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
 //! | poll | RecordDeserialization | typed::consumer::a_record_that_cannot_be_read_comes_after_those_before_it_and_again_until_it_is_passed |
-//! | poll | GroupMaxSizeReached | groups::membership::a_group_has_as_many_members_as_it_may |
-//! | poll | InconsistentGroupProtocol | consumer::errors::members_have_an_assignor_in_common, groups::consumer_protocol::the_protocols_do_not_mix_and_an_empty_group_changes_its_own |
-//! | poll | InvalidSessionTimeout | consumer::errors::a_session_lasts_as_long_as_the_broker_allows |
-//! | poll | UnsupportedAssignor | consumer::errors::an_assignor_of_the_coordinator_is_one_that_it_has |
-//! | poll | FencedInstanceId | groups::rebalance::the_older_of_two_with_one_instance_id_is_out_for_good |
-//! | poll | UnreleasedInstanceId | groups::membership::a_static_member_that_comes_back_in_time_finds_its_partitions |
-//! | poll | CallbackFailed | groups::rebalance::a_listener_that_fails_or_panics_is_told_of_once_and_the_assignment_stands, groups::consumer_protocol::a_listener_that_fails_is_told_again_and_can_commit_what_it_gives, consumer::callbacks::an_assignor_that_makes_no_sense_is_told_of |
-//! | poll | Wakeup | consumer::wakeup::a_poll_that_waits_is_ended_once |
-//! | poll | Closed | consumer::poll::closing_the_broker_ends_a_poll |
-//! | subscribe | IllegalState, IllegalArgument | consumer::poll::the_ways_to_get_partitions_exclude_each_other |
-//! | subscribe | InvalidGroupId | groups::commits::bad_commits_are_refused_and_change_nothing |
-//! | subscribe | InvalidTopic | consumer::errors::a_topic_that_can_never_be_is_told_and_the_others_are_read |
-//! | subscribe_pattern | IllegalArgument | consumer::errors::a_pattern_means_something |
-//! | subscribe_group_pattern | IllegalState, IllegalArgument | groups::consumer_protocol::the_group_compares_patterns_if_it_is_asked_to |
-//! | enforce_rebalance | IllegalState | groups::rebalance::a_rebalance_can_be_enforced_by_a_member_of_a_classic_group |
-//! | group_metadata | InvalidGroupId | groups::rebalance::a_member_can_show_who_it_is |
-//! | assign | IllegalState, UnknownTopicOrPartition | consumer::poll::the_ways_to_get_partitions_exclude_each_other |
-//! | unsubscribe, close | CallbackFailed | consumer::errors::a_listener_that_fails_at_the_end_is_told_of_and_the_group_is_left |
-//! | close | CommitFailed | consumer::errors::close_returns_what_failed_first |
-//! | commit_sync | CommitFailed | groups::membership::a_member_that_does_not_poll_leaves_though_its_heartbeats_run |
-//! | commit_sync | RebalanceInProgress | consumer::errors::who_waits_for_a_rebalance_commits_after_it |
-//! | commit_sync | FencedInstanceId | groups::rebalance::the_older_of_two_with_one_instance_id_is_out_for_good |
-//! | commit_sync | InvalidGroupId | groups::commits::bad_commits_are_refused_and_change_nothing |
-//! | commit_sync | UnknownTopicOrPartition | consumer::errors::an_assigned_partition_that_was_deleted_is_told_at_each_call_that_needs_it |
-//! | commit_sync | Wakeup | consumer::wakeup::a_commit_is_made_though_nobody_waits_for_it |
-//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::a_consumer_does_nothing_in_the_old_topic_and_goes_on_after_a_poll |
-//! | commit_sync, commit_async | Closed | consumer::errors::a_closed_broker_takes_no_commit |
+//! | poll | GroupMaxSizeReached | groups::membership::join_beyond_group_max_size_is_rejected |
+//! | poll | InconsistentGroupProtocol | consumer::errors::member_without_common_assignor_is_rejected, groups::consumer_protocol::group_protocol_can_change_only_while_group_is_empty |
+//! | poll | InvalidSessionTimeout | consumer::errors::session_timeout_outside_broker_range_is_rejected |
+//! | poll | UnsupportedAssignor | consumer::errors::unknown_server_side_assignor_is_rejected |
+//! | poll | FencedInstanceId | groups::rebalance::duplicate_instance_id_permanently_fences_older_member |
+//! | poll | UnreleasedInstanceId | groups::membership::static_member_rejoining_within_session_keeps_partitions |
+//! | poll | CallbackFailed | groups::rebalance::listener_error_or_panic_fails_one_poll_and_keeps_assignment, groups::consumer_protocol::failed_listener_is_called_again_and_can_commit_on_revocation, consumer::callbacks::invalid_custom_assignment_fails_poll |
+//! | poll | Wakeup | consumer::wakeup::wakeup_interrupts_blocked_poll_once |
+//! | poll | Closed | consumer::poll::broker_close_fails_blocked_poll |
+//! | subscribe | IllegalState, IllegalArgument | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
+//! | subscribe | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
+//! | subscribe | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
+//! | subscribe_pattern | IllegalArgument | consumer::errors::invalid_subscription_pattern_is_rejected |
+//! | subscribe_group_pattern | IllegalState, IllegalArgument | groups::consumer_protocol::subscribe_group_pattern_is_evaluated_by_coordinator |
+//! | enforce_rebalance | IllegalState | groups::rebalance::enforce_rebalance_takes_effect_only_in_classic_group |
+//! | group_metadata | InvalidGroupId | groups::rebalance::group_metadata_reports_member_id_and_generation |
+//! | assign | IllegalState, UnknownTopicOrPartition | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
+//! | unsubscribe, close | CallbackFailed | consumer::errors::listener_error_on_close_is_returned_and_member_leaves |
+//! | close | CommitFailed | consumer::errors::close_returns_first_error |
+//! | commit_sync | CommitFailed | groups::membership::member_exceeding_max_poll_interval_leaves_despite_heartbeats |
+//! | commit_sync | RebalanceInProgress | consumer::errors::commit_during_rebalance_fails_and_succeeds_afterwards |
+//! | commit_sync | FencedInstanceId | groups::rebalance::duplicate_instance_id_permanently_fences_older_member |
+//! | commit_sync | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
+//! | commit_sync | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
+//! | commit_sync | Wakeup | consumer::wakeup::commit_interrupted_by_wakeup_still_takes_effect |
+//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::calls_on_recreated_topic_fail_until_next_poll |
+//! | commit_sync, commit_async | Closed | consumer::errors::poll_and_commit_fail_after_broker_close |
 //! | subscribe | Closed | admin::after_shutdown::each_call_says_closed_or_goes_on |
 //! | close | Closed | admin::after_shutdown::a_consumer_that_closes_too_late_is_told_what_is_missing |
-//! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::offsets_are_committed_for_partitions_that_are_there_and_with_short_metadata |
-//! | commit_async | InvalidGroupId, CommitFailed, FencedInstanceId, RetriableCommitFailed, IllegalArgument, OffsetMetadataTooLarge | consumer::errors::what_a_commit_without_a_wait_is_refused_with_comes_by_its_callback |
-//! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_offsets_are_those_of_a_group_and_can_be_waited_for_in_vain |
-//! | seek | IllegalState, IllegalArgument | consumer::poll::seek_moves_the_position_and_drops_what_was_buffered |
-//! | seek_to_beginning, seek_to_end | IllegalState | consumer::seek::none_is_moved_if_one_is_not_assigned |
-//! | pause, resume | IllegalState | consumer::pause::nothing_changes_if_one_is_not_assigned |
-//! | current_lag | IllegalState | consumer::lookups::the_lag_is_known_once_the_position_is |
-//! | position | IllegalState | consumer::seek::a_position_behind_records_that_a_crash_took_goes_back_to_the_first_of_them |
-//! | position | NoOffsetForPartition | consumer::poll::the_reset_policy_decides_where_to_begin |
-//! | position | LogTruncation | consumer::seek::without_a_policy_the_application_is_told_what_is_gone |
-//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::it_ends_lookups_and_not_what_needs_none |
-//! | offsets_for_times | IllegalArgument | consumer::lookups::a_negative_time_and_a_partition_that_is_not_there_are_refused |
-//! | offsets_for_times, beginning_offsets, end_offsets | UnknownTopicOrPartition | consumer::lookups::a_negative_time_and_a_partition_that_is_not_there_are_refused |
-//! | offsets_for_times | CorruptRecord | consumer::errors::a_time_that_lies_in_a_damaged_batch_is_not_found |
-//! | offsets_for_times, beginning_offsets, partitions_for, list_topics | Closed | consumer::lookups::a_closed_broker_answers_nothing |
+//! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::commit_rejects_negative_offset_long_metadata_and_unknown_partition |
+//! | commit_async | InvalidGroupId, CommitFailed, FencedInstanceId, RetriableCommitFailed, IllegalArgument, OffsetMetadataTooLarge | consumer::errors::commit_async_reports_errors_through_callback |
+//! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_requires_group_id_and_honors_wakeup |
+//! | seek | IllegalState, IllegalArgument | consumer::poll::seek_moves_position_and_drops_buffered_records |
+//! | seek_to_beginning, seek_to_end | IllegalState | consumer::seek::seek_moves_nothing_if_any_partition_is_unassigned |
+//! | pause, resume | IllegalState | consumer::pause::pause_and_resume_change_nothing_if_any_partition_is_unassigned |
+//! | current_lag | IllegalState | consumer::lookups::current_lag_is_none_until_position_is_known |
+//! | position | IllegalState | consumer::seek::position_past_truncation_resets_to_divergence_offset |
+//! | position | NoOffsetForPartition | consumer::poll::auto_offset_reset_selects_initial_position |
+//! | position | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
+//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::wakeup_interrupts_only_calls_that_need_a_lookup |
+//! | offsets_for_times | IllegalArgument | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
+//! | offsets_for_times, beginning_offsets, end_offsets | UnknownTopicOrPartition | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
+//! | offsets_for_times | CorruptRecord | consumer::errors::offsets_for_times_fails_on_corrupt_batch |
+//! | offsets_for_times, beginning_offsets, partitions_for, list_topics | Closed | consumer::lookups::lookups_fail_after_broker_close |
 //!
-//! What Kafka has beside that needs another machine or another thread's leave: `Authentication`, `Authorization`, `Timeout`,
-//! `UnsupportedVersion` and `Interrupt`. A negative time limit, which is an `IllegalArgument` there, is no `Duration`.
+//! Kafka's other errors involve a network or thread interruption: `Authentication`, `Authorization`, `Timeout`,
+//! `UnsupportedVersion` and `Interrupt`. Kafka's `IllegalArgument` for a negative timeout cannot occur with `Duration`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -75,7 +75,7 @@ use crate::support::{Simulated, Store, fast, poll_values, producer, send_each, t
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
 
-/// The name of what a call failed with.
+/// Returns the name of the error's `ErrorKind` variant.
 #[track_caller]
 fn kind<T: std::fmt::Debug>(outcome: Result<T>) -> String {
     name(&outcome.unwrap_err())
@@ -93,7 +93,7 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
 }
 
 #[test]
-fn a_consumer_has_settings_that_fit_together() {
+fn inconsistent_consumer_config_is_rejected() {
     let store = Store::new();
     let broker = store.open();
     let of = |config: ConsumerConfig| kind(broker.consumer(config));
@@ -103,7 +103,7 @@ fn a_consumer_has_settings_that_fit_together() {
 }
 
 #[test]
-fn a_topic_that_can_never_be_is_told_and_the_others_are_read() {
+fn invalid_topic_name_is_reported_and_other_topics_are_read() {
     for protocol in PROTOCOLS {
         let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
         send_each(broker, ["x"]);
@@ -113,12 +113,12 @@ fn a_topic_that_can_never_be_is_told_and_the_others_are_read() {
         assert!(matches!(error.kind(), ErrorKind::InvalidTopic { topic, .. } if topic == "no topic"), "{error}");
         assert_eq!(poll_values(&mut consumer, 1).len(), 1);
         assert_eq!(kind(consumer.subscribe(&["no topic", "a/b"])), "InvalidTopic");
-        assert_eq!(consumer.assignment(), [tp(0)], "the subscription is what it was");
+        assert_eq!(consumer.assignment(), [tp(0)], "a failed subscribe must keep the subscription");
     }
 }
 
 #[test]
-fn without_an_offset_and_a_policy_a_poll_says_which_partitions_have_none() {
+fn poll_lists_partitions_without_offset_or_reset_policy() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let mut consumer = member(&broker, &config().auto_offset_reset(AutoOffsetReset::None));
@@ -131,7 +131,7 @@ fn without_an_offset_and_a_policy_a_poll_says_which_partitions_have_none() {
 }
 
 #[test]
-fn an_assigned_partition_that_was_deleted_is_told_at_each_call_that_needs_it() {
+fn deleted_assigned_partition_fails_every_poll_and_commit() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["x"]);
@@ -146,7 +146,7 @@ fn an_assigned_partition_that_was_deleted_is_told_at_each_call_that_needs_it() {
 }
 
 #[test]
-fn a_session_lasts_as_long_as_the_broker_allows() {
+fn session_timeout_outside_broker_range_is_rejected() {
     let config = BrokerConfig::new().group_min_session_timeout(5 * SECOND).group_max_session_timeout(7 * SECOND);
     let Simulated { broker, store: _store, .. } = Simulated::new(config);
     broker.create_topic("t", 1, fast()).unwrap();
@@ -159,7 +159,7 @@ fn a_session_lasts_as_long_as_the_broker_allows() {
 }
 
 #[test]
-fn members_have_an_assignor_in_common() {
+fn member_without_common_assignor_is_rejected() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let of = |strategy| member(broker, &config().partition_assignment_strategy([strategy]));
     let mut first = of(AssignmentStrategy::Range);
@@ -169,11 +169,11 @@ fn members_have_an_assignor_in_common() {
         assert_eq!(error.kind(), &ErrorKind::InconsistentGroupProtocol { group: "g".to_owned() });
     }
     settle(&mut [&mut first]);
-    assert_eq!(first.assignment(), [tp(0)], "it notices nothing");
+    assert_eq!(first.assignment(), [tp(0)], "the existing member must be unaffected");
 }
 
 #[test]
-fn an_assignor_of_the_coordinator_is_one_that_it_has() {
+fn unknown_server_side_assignor_is_rejected() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let config = config().group_protocol(GroupProtocol::Consumer).group_remote_assignor("sticky");
     let error = member(broker, &config).poll(Duration::ZERO).unwrap_err();
@@ -181,7 +181,7 @@ fn an_assignor_of_the_coordinator_is_one_that_it_has() {
 }
 
 #[test]
-fn a_pattern_means_something() {
+fn invalid_subscription_pattern_is_rejected() {
     let store = Store::new();
     let broker = store.open();
     let mut consumer = broker.consumer(config()).unwrap();
@@ -192,7 +192,7 @@ fn a_pattern_means_something() {
 }
 
 #[test]
-fn a_time_that_lies_in_a_damaged_batch_is_not_found() {
+fn offsets_for_times_fails_on_corrupt_batch() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
     let producer = producer(&broker);
@@ -214,7 +214,7 @@ fn a_time_that_lies_in_a_damaged_batch_is_not_found() {
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { offset: 2, .. }), "{error}");
 }
 
-/// Offsets that nobody can commit, and what that is called.
+/// Returns invalid commits, each with the name of the expected error.
 fn bad_offsets() -> [(Vec<(TopicPartition, OffsetAndMetadata)>, &'static str); 3] {
     let long = OffsetAndMetadata::new(0).with_metadata("x".repeat(5000));
     [
@@ -225,7 +225,7 @@ fn bad_offsets() -> [(Vec<(TopicPartition, OffsetAndMetadata)>, &'static str); 3
 }
 
 #[test]
-fn offsets_are_committed_for_partitions_that_are_there_and_with_short_metadata() {
+fn commit_rejects_negative_offset_long_metadata_and_unknown_partition() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = broker.consumer(config()).unwrap();
@@ -235,14 +235,14 @@ fn offsets_are_committed_for_partitions_that_are_there_and_with_short_metadata()
 }
 
 #[test]
-fn who_waits_for_a_rebalance_commits_after_it() {
+fn commit_during_rebalance_fails_and_succeeds_afterwards() {
     let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
     let [mut a, mut b] = [(); 2].map(|()| member(broker, &config));
     settle(&mut [&mut a, &mut b]);
     let mut c = member(broker, &config);
     c.poll(Duration::ZERO).unwrap();
-    a.poll(Duration::ZERO).unwrap(); // both wait for the other one
+    a.poll(Duration::ZERO).unwrap(); // `a` and `c` now wait for `b` to rejoin
     let error = a.commit_sync().unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::RebalanceInProgress { group: "g".to_owned() });
     assert!(error.is_retriable());
@@ -252,20 +252,20 @@ fn who_waits_for_a_rebalance_commits_after_it() {
 }
 
 #[test]
-fn what_a_commit_without_a_wait_is_refused_with_comes_by_its_callback() {
+fn commit_async_reports_errors_through_callback() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let (tell, told) = std::sync::mpsc::channel();
     let refused = |consumer: &mut Consumer, offsets: &[_]| {
         let tell = tell.clone();
         consumer.commit_async_offsets(offsets).on_complete(move |_, _, outcome| tell.send(outcome).unwrap());
-        let _ = consumer.commit_sync_offsets(&[]); // calls it
+        let _ = consumer.commit_sync_offsets(&[]); // runs the callback
         told.try_recv().unwrap().unwrap_err()
     };
     let mut consumer = broker.consumer(config()).unwrap();
     for (offsets, expected) in bad_offsets() {
         let error = refused(&mut consumer, &offsets);
         if expected == "UnknownTopicOrPartition" {
-            assert_eq!(error.kind(), &ErrorKind::RetriableCommitFailed, "somebody may create it");
+            assert_eq!(error.kind(), &ErrorKind::RetriableCommitFailed, "the partition may still be created");
             let source = std::error::Error::source(&error).unwrap().downcast_ref::<Error>().unwrap();
             assert_eq!(name(source), expected);
         } else {
@@ -287,7 +287,7 @@ fn what_a_commit_without_a_wait_is_refused_with_comes_by_its_callback() {
 }
 
 #[test]
-fn committed_offsets_are_those_of_a_group_and_can_be_waited_for_in_vain() {
+fn committed_requires_group_id_and_honors_wakeup() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     assert_eq!(kind(broker.consumer(ConsumerConfig::new()).unwrap().committed(&[tp(0)])), "InvalidGroupId");
@@ -298,7 +298,7 @@ fn committed_offsets_are_those_of_a_group_and_can_be_waited_for_in_vain() {
 }
 
 #[test]
-fn a_closed_broker_takes_no_commit() {
+fn poll_and_commit_fail_after_broker_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = broker.consumer(config()).unwrap();
@@ -310,7 +310,7 @@ fn a_closed_broker_takes_no_commit() {
     assert_eq!(kind(consumer.commit_async().wait()), "Closed");
 }
 
-/// Refuses to give anything up.
+/// A listener that fails every revocation.
 struct Unwilling;
 
 impl RebalanceListener for Unwilling {
@@ -320,7 +320,7 @@ impl RebalanceListener for Unwilling {
 }
 
 #[test]
-fn a_listener_that_fails_at_the_end_is_told_of_and_the_group_is_left() {
+fn listener_error_on_close_is_returned_and_member_leaves() {
     for protocol in PROTOCOLS {
         let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
         let ends: [fn(Consumer) -> Result<()>; 2] = [|mut consumer| consumer.unsubscribe(), Consumer::close];
@@ -336,7 +336,7 @@ fn a_listener_that_fails_at_the_end_is_told_of_and_the_group_is_left() {
 }
 
 #[test]
-fn close_returns_what_failed_first() {
+fn close_returns_first_error() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let mut consumer = broker.consumer(config().enable_auto_commit(true)).unwrap();
     consumer.subscribe_with(&["t"], Unwilling).unwrap();
@@ -345,11 +345,11 @@ fn close_returns_what_failed_first() {
     assert_eq!(kind(consumer.close()), "CommitFailed");
 }
 
-/// Calls with the kinds of errors that they are documented or tested to return.
+/// Pairs of a method name and an error kind.
 type Rows = BTreeSet<(String, String)>;
 
 #[test]
-fn every_error_that_a_call_documents_has_a_test() {
+fn every_documented_consumer_error_has_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut tested = Rows::new();
     for row in include_str!("errors.rs").lines().filter_map(|line| line.strip_prefix("//! | ")).skip(1) {
@@ -375,7 +375,7 @@ fn every_error_that_a_call_documents_has_a_test() {
     assert!(untested.is_empty(), "the table above lacks {untested:?}");
 }
 
-/// What the public functions of a consumer say about their errors.
+/// Returns the errors that the public consumer methods in `source` document.
 fn documented_errors(source: &str) -> Rows {
     let (mut rows, mut kinds, mut is_consumer) = (Rows::new(), None::<Vec<&str>>, false);
     for line in source.lines() {

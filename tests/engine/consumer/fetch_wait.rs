@@ -20,9 +20,9 @@ fn poll(consumer: &mut Consumer) -> usize {
     consumer.poll(Duration::ZERO).unwrap().len()
 }
 
-/// Too little is held back until there is enough, in all partitions together.
+/// The minimum applies to the sum over all partitions.
 #[test]
-fn records_are_held_back_until_there_are_enough_bytes() {
+fn poll_returns_nothing_until_fetch_min_bytes_are_available() {
     let simulated = Simulated::with_topic(2, fast());
     let mut consumer = assigned(&simulated.broker, 2, 3000, Duration::from_secs(3600));
     for partition in [0, 1] {
@@ -31,16 +31,16 @@ fn records_are_held_back_until_there_are_enough_bytes() {
     }
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(poll(&mut consumer), 30);
-    // And again, from the new positions.
+    // The count restarts from the new positions.
     send_batch(&simulated.broker, 1, 1000);
     assert_eq!(poll(&mut consumer), 0);
     send_batch(&simulated.broker, 1, 5000);
     assert_eq!(poll(&mut consumer), 20);
 }
 
-/// "counted from the first time that it finds too few, over several polls if need be": polls that do not wait count, too.
+/// The wait starts at the first poll that finds too few bytes, and continues across polls.
 #[test]
-fn polls_without_time_get_what_was_held_back_long_enough() {
+fn fetch_max_wait_expires_across_zero_timeout_polls() {
     let simulated = Simulated::with_topic(1, fast());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
@@ -50,7 +50,7 @@ fn polls_without_time_get_what_was_held_back_long_enough() {
     }
     simulated.pass(MAX_WAIT / 4);
     assert_eq!(poll(&mut consumer), 10);
-    // The next wait begins anew.
+    // The next wait starts from zero.
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(poll(&mut consumer), 0);
     simulated.pass(MAX_WAIT / 2);
@@ -59,9 +59,9 @@ fn polls_without_time_get_what_was_held_back_long_enough() {
     assert_eq!(poll(&mut consumer), 10);
 }
 
-/// The same with polls that wait for a part of the time each: on this clock every look takes time.
+/// Each poll waits for a fifth of `fetch.max.wait.ms`. Reading the simulated clock also advances it slightly.
 #[test]
-fn the_time_goes_on_over_several_polls() {
+fn fetch_max_wait_accumulates_across_short_polls() {
     let simulated = Simulated::with_topic(1, fast());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
@@ -69,9 +69,8 @@ fn the_time_goes_on_over_several_polls() {
     assert!(polls.is_some_and(|polls| (4..=6).contains(&polls)), "{polls:?}");
 }
 
-/// One poll that has the time comes back with what there is when the wait is over, and not later.
 #[test]
-fn a_long_poll_ends_with_the_wait() {
+fn long_poll_returns_when_fetch_max_wait_expires() {
     let simulated = Simulated::with_topic(1, fast());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     send_batch(&simulated.broker, 0, 1000);
@@ -81,9 +80,9 @@ fn a_long_poll_ends_with_the_wait() {
     assert!((490..520).contains(&took), "{took} ms");
 }
 
-/// What was fetched goes out at once, in as many polls as it takes: the minimum is of the fetch.
+/// The minimum applies to the fetch, not to each poll.
 #[test]
-fn what_was_fetched_is_not_held_back() {
+fn buffered_records_are_returned_regardless_of_fetch_min_bytes() {
     let simulated = Simulated::with_topic(1, fast());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(4);
     let config = config.fetch_min_bytes(1000).fetch_max_wait(Duration::from_secs(3600));
@@ -93,9 +92,9 @@ fn what_was_fetched_is_not_held_back() {
     assert_eq!((0..5).map(|_| poll(&mut consumer)).collect::<Vec<_>>(), [4, 4, 2, 0, 0]);
 }
 
-/// 0 never waits for bytes; `poll` still waits for a record.
+/// With a minimum of 0, `poll` still waits for a record.
 #[test]
-fn records_end_a_poll_whatever_the_minimum() {
+fn blocked_poll_returns_records_for_any_fetch_min_bytes() {
     for (min_bytes, max_wait) in [(0, MAX_WAIT), (1, MAX_WAIT), (2000, MAX_WAIT * 1000), (1000, Duration::ZERO)] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast());
@@ -116,17 +115,17 @@ fn records_end_a_poll_whatever_the_minimum() {
     }
 }
 
-/// The time that this thread was on a processor, in hundredths of a second.
+/// Returns the CPU time of this thread, in hundredths of a second.
 fn ticks() -> u64 {
     if cfg!(not(target_os = "linux")) {
-        return 0; // nobody tells
+        return 0; // not available on this platform
     }
     let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
     let fields: Vec<_> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }
 
-/// A poll that finds nothing, or too little, sleeps.
+/// Asserts that a poll that finds too few bytes uses almost no CPU time.
 fn assert_idle(min_bytes: usize, max_wait: Duration, batches: usize) {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
@@ -139,25 +138,25 @@ fn assert_idle(min_bytes: usize, max_wait: Duration, batches: usize) {
 }
 
 #[test]
-fn an_idle_poll_does_not_spin_with_a_minimum() {
+fn idle_poll_does_not_spin_with_fetch_min_bytes() {
     assert_idle(5000, Duration::from_secs(10), 0);
     assert_idle(5000, Duration::from_secs(10), 1);
     assert_idle(5000, Duration::from_millis(100), 0);
 }
 
 #[test]
-fn an_idle_poll_does_not_spin_with_a_minimum_of_nothing() {
+fn idle_poll_does_not_spin_with_zero_fetch_min_bytes() {
     assert_idle(0, MAX_WAIT, 0);
 }
 
 #[test]
-fn an_idle_poll_does_not_spin_where_nothing_is_held_back() {
+fn idle_poll_does_not_spin_with_zero_fetch_max_wait() {
     assert_idle(5000, Duration::ZERO, 0);
 }
 
-/// More than the most that a fetch takes counts as that: nothing.
+/// `fetch.min.bytes` is capped at `fetch.max.bytes`, which is zero here.
 #[test]
-fn an_idle_poll_does_not_spin_where_a_fetch_takes_one_batch() {
+fn idle_poll_does_not_spin_with_zero_fetch_max_bytes() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).fetch_max_bytes(0);
@@ -168,9 +167,8 @@ fn an_idle_poll_does_not_spin_where_a_fetch_takes_one_batch() {
     assert!(ticks() - before <= 5);
 }
 
-/// After an idle time longer than the wait, what comes is not held back for longer than that.
 #[test]
-fn what_comes_after_an_idle_time_is_held_back_no_longer_than_the_wait() {
+fn records_after_idle_period_wait_at_most_fetch_max_wait() {
     let simulated = Simulated::with_topic(1, fast());
     let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
     assert!(consumer.poll(MAX_WAIT * 10).unwrap().is_empty());
@@ -180,7 +178,7 @@ fn what_comes_after_an_idle_time_is_held_back_no_longer_than_the_wait() {
 }
 
 #[test]
-fn settings_out_of_range_are_refused() {
+fn out_of_range_fetch_settings_are_rejected() {
     let simulated = Simulated::with_topic(1, fast());
     let refused = [
         ConsumerConfig::new().fetch_min_bytes(1 << 31),

@@ -1,4 +1,4 @@
-//! What a consumer is asked about partitions, assigned or not.
+//! Offset and metadata lookups through a consumer, for assigned and unassigned partitions.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, ErrorKind, Prod
 
 use crate::support::{Simulated, Store, consumer, fast, is_unknown, producer, send_batch, tp};
 
-/// Topic `t` with records of the times 1000, 3000 and 2000 in the first partition and one of 1000 in the second.
+/// Creates topic `t` with timestamps 1000, 3000 and 2000 in partition 0, and 1000 in partition 1.
 fn with_times(store: &Store) -> Broker {
     let broker = store.open_with_topic(3, fast());
     let producer = producer(&broker);
@@ -21,7 +21,7 @@ fn unassigned(broker: &Broker) -> Consumer {
 }
 
 #[test]
-fn the_first_record_of_a_time_or_later_is_found_in_each_partition() {
+fn offsets_for_times_returns_first_record_at_or_after_timestamp() {
     let store = Store::new();
     let broker = with_times(&store);
     let times = [(tp(1), 1001), (tp(0), 1001), (tp(0), 0), (tp(2), 0), (tp(0), 3001)];
@@ -34,7 +34,7 @@ fn the_first_record_of_a_time_or_later_is_found_in_each_partition() {
 }
 
 #[test]
-fn a_negative_time_and_a_partition_that_is_not_there_are_refused() {
+fn lookups_reject_negative_timestamp_and_unknown_partition() {
     let store = Store::new();
     let broker = with_times(&store);
     let consumer = unassigned(&broker);
@@ -47,7 +47,7 @@ fn a_negative_time_and_a_partition_that_is_not_there_are_refused() {
 }
 
 #[test]
-fn the_ends_are_those_of_what_can_be_read_and_move_nothing() {
+fn beginning_and_end_offsets_report_readable_range_without_seeking() {
     let simulated = Simulated::with_topic(2, TopicConfig::new());
     send_batch(&simulated.broker, 0, 1000);
     simulated.show();
@@ -63,7 +63,7 @@ fn the_ends_are_those_of_what_can_be_read_and_move_nothing() {
 }
 
 #[test]
-fn the_lag_is_known_once_the_position_is() {
+fn current_lag_is_none_until_position_is_known() {
     let store = Store::new();
     let broker = with_times(&store);
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(1);
@@ -79,7 +79,7 @@ fn the_lag_is_known_once_the_position_is() {
 }
 
 #[test]
-fn topics_are_listed_with_internal_ones() {
+fn list_topics_includes_internal_topics() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let mut consumer = consumer(&broker, "g");
@@ -93,7 +93,7 @@ fn topics_are_listed_with_internal_ones() {
 }
 
 #[test]
-fn a_closed_broker_answers_nothing() {
+fn lookups_fail_after_broker_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let consumer = unassigned(&broker);

@@ -1,4 +1,4 @@
-//! What a consumer counts.
+//! `Consumer::metrics`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::groups::rebalance::{SECOND, Told, config, member, settle};
 use crate::support::{Simulated, fast, send_batch, tp};
 
 #[test]
-fn a_consumer_counts_what_it_has_fetched_and_returned() {
+fn metrics_count_fetched_and_returned_records() {
     let simulated = Simulated::with_topic(2, fast());
     send_batch(&simulated.broker, 0, 1000);
     send_batch(&simulated.broker, 0, 1000);
@@ -39,7 +39,7 @@ fn a_consumer_counts_what_it_has_fetched_and_returned() {
 }
 
 #[test]
-fn a_consumer_counts_the_time_between_polls() {
+fn metrics_measure_time_between_polls() {
     let simulated = Simulated::with_topic(1, fast());
     let mut consumer = simulated.broker.consumer(ConsumerConfig::new()).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
@@ -48,7 +48,7 @@ fn a_consumer_counts_the_time_between_polls() {
         simulated.pass(Duration::from_millis(millis));
     }
     let metrics = consumer.metrics();
-    // A look at this clock takes time.
+    // Reading the simulated clock advances it slightly.
     let is_about = |time: Duration, millis| (millis..millis + 5).contains(&time.as_millis());
     assert!(is_about(metrics.time_between_poll_avg, 150), "{metrics}");
     assert!(is_about(metrics.time_between_poll_max, 200), "{metrics}");
@@ -59,7 +59,7 @@ fn a_consumer_counts_the_time_between_polls() {
 }
 
 #[test]
-fn a_member_counts_commits_heartbeats_and_rebalances() {
+fn metrics_count_commits_heartbeats_and_rebalances() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let simulated = Simulated::with_topic(2, fast());
         let told = Told::default();
@@ -69,7 +69,7 @@ fn a_member_counts_commits_heartbeats_and_rebalances() {
         settle(&mut [&mut a]);
         let mut b = member(&simulated.broker, "b", &config, &told);
         settle(&mut [&mut a, &mut b]);
-        a.commit_sync().unwrap(); // positions are committed, read or not
+        a.commit_sync().unwrap(); // commits the positions, although nothing was read
         a.commit_async();
         simulated.pass(6 * SECOND);
         let group = a.metrics().group;
@@ -96,12 +96,12 @@ fn a_member_counts_commits_heartbeats_and_rebalances() {
 }
 
 #[test]
-fn a_rebalance_that_was_left_is_not_part_of_the_next() {
+fn abandoned_rebalance_is_excluded_from_rebalance_latency() {
     let simulated = Simulated::with_topic(1, fast());
     let mut first = member(&simulated.broker, "first", &config(), &Told::default());
     settle(&mut [&mut first]);
     let mut other = member(&simulated.broker, "other", &config(), &Told::default());
-    other.poll(Duration::ZERO).unwrap(); // waits for the first to join anew
+    other.poll(Duration::ZERO).unwrap(); // waits for the first member to rejoin
     other.unsubscribe().unwrap();
     first.close().unwrap();
     simulated.pass(60 * SECOND);

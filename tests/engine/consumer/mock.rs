@@ -1,4 +1,4 @@
-//! What a test of an application can have happen to its consumer. What such a consumer does as any other is in `contract`.
+//! The controls of `MockConsumer`. The behaviour that it shares with real consumers is tested in `contract`.
 
 use std::sync::mpsc;
 use std::thread;
@@ -21,7 +21,7 @@ fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
 
 /// Kafka's `testSimpleMock`.
 #[test]
-fn records_are_read_and_committed() {
+fn mock_records_are_polled_and_committed() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer), []);
@@ -38,9 +38,9 @@ fn records_are_read_and_committed() {
 
 /// Kafka's `testRebalanceListener`.
 #[test]
-fn a_rebalance_gives_exactly_these_partitions() {
+fn mock_rebalance_assigns_exactly_the_given_partitions() {
     let eager = "revoked 012, assigned 01, revoked 01, assigned , revoked , assigned 0, revoked 0, assigned 1";
-    // Who gives partitions up joins once more, for others to get them.
+    // A cooperative member rejoins after revoking partitions, so that other members can get them.
     let cooperative = "revoked 2, assigned , assigned , revoked 01, assigned , assigned , assigned 0, revoked 0, \
                        assigned 1, assigned ";
     let by_coordinator = "revoked 2, assigned , revoked 01, assigned , assigned 0, revoked 0, assigned , assigned 1";
@@ -62,16 +62,16 @@ fn a_rebalance_gives_exactly_these_partitions() {
             assert_eq!(consumer.assignment(), partitions);
         }
         assert_eq!(told.take().join(",").trim_start(), expected);
-        // It stays so, whatever else the group shares out anew for.
+        // The assignment survives rebalances with other causes.
         mock.add_record(ProducerRecord::new("t", "v").partition(3)).unwrap();
         assert_eq!(poll(&mut consumer), []);
         assert_eq!(consumer.assignment(), [tp(1)]);
     }
 }
 
-/// As any assignor of an application may.
+/// A custom assignor can also return duplicates.
 #[test]
-fn a_partition_that_is_assigned_twice_is_read_once() {
+fn partition_assigned_twice_is_read_once() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     mock.add_record(ProducerRecord::new("t", "v")).unwrap();
@@ -81,16 +81,16 @@ fn a_partition_that_is_assigned_twice_is_read_once() {
 }
 
 #[test]
-fn what_is_shared_out_before_the_first_poll_counts() {
+fn mock_rebalance_before_first_poll_takes_effect() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     mock.rebalance(&[tp(1), TopicPartition::new("another", 0)]).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll(&mut consumer), []);
-    assert_eq!(consumer.assignment(), [tp(1)], "it has not subscribed to the other topic");
+    assert_eq!(consumer.assignment(), [tp(1)], "the consumer is not subscribed to the other topic");
 }
 
 #[test]
-fn partitions_begin_and_end_where_they_are_told_to() {
+fn mock_sets_beginning_and_end_offsets() {
     let (mut consumer, mock) = MockConsumer::new(config().auto_offset_reset(AutoOffsetReset::None)).unwrap();
     let add = || mock.add_record(ProducerRecord::new("t", "v").partition(0)).unwrap();
     assert_eq!([add(), add()], [0, 1]);
@@ -118,7 +118,7 @@ fn partitions_begin_and_end_where_they_are_told_to() {
 }
 
 #[test]
-fn each_poll_runs_one_task() {
+fn each_poll_runs_one_scheduled_task() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     consumer.subscribe(&["t"]).unwrap();
     let add = |mock: &MockConsumer| mock.add_record(ProducerRecord::new("t", "v")).map(drop);
@@ -130,7 +130,7 @@ fn each_poll_runs_one_task() {
         Ok(())
     });
     mock.schedule_poll_task(move |mock| {
-        mock.schedule_poll_task(add); // for the poll after this one
+        mock.schedule_poll_task(add); // runs in the next poll
         mock.rebalance(&[tp(0), tp(1)])
     });
     assert_eq!(poll(&mut consumer), []);
@@ -138,14 +138,14 @@ fn each_poll_runs_one_task() {
     let error = consumer.poll(Duration::ZERO).unwrap_err();
     assert_eq!((error.kind(), error.partition()), (&ErrorKind::StorageFull, Some(&tp(0))));
     assert_eq!(consumer.poll(Duration::ZERO).unwrap_err().kind(), &ErrorKind::Wakeup);
-    assert_eq!(poll(&mut consumer), [(0, 0)], "it was not committed before the partitions came anew");
+    assert_eq!(poll(&mut consumer), [(0, 0)], "the record was not committed before the rebalance");
     assert_eq!(consumer.assignment(), [tp(0), tp(1)]);
     assert_eq!(poll(&mut consumer).len(), 1);
     assert_eq!(poll(&mut consumer), []);
 }
 
 #[test]
-fn no_poll_waits_and_time_passes_all_the_same() {
+fn mock_poll_advances_simulated_clock_without_blocking() {
     const HOUR_MS: i64 = 3_600_000;
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     consumer.subscribe(&["t"]).unwrap();
@@ -155,7 +155,7 @@ fn no_poll_waits_and_time_passes_all_the_same() {
         let passed = mock.clock().timestamp() - before;
         assert!((expected..expected + 100).contains(&passed), "{timeout:?}: {passed} ms");
     }
-    // What waits for more to come waits by this clock, too.
+    // `fetch.max.wait.ms` uses the simulated clock too.
     let config = config().fetch_min_bytes(1000).fetch_max_wait(Duration::from_millis(500));
     let (mut consumer, mock) = MockConsumer::new(config).unwrap();
     mock.add_record(ProducerRecord::new("t", "v")).unwrap();
@@ -166,7 +166,7 @@ fn no_poll_waits_and_time_passes_all_the_same() {
 }
 
 #[test]
-fn who_takes_too_long_between_two_polls_is_put_out() {
+fn mock_consumer_is_evicted_after_max_poll_interval() {
     let (mut consumer, mock) = MockConsumer::new(config().max_poll_interval(Duration::from_secs(60))).unwrap();
     let told = Told::default();
     mock.add_record(ProducerRecord::new("t", "v")).unwrap();
@@ -180,7 +180,7 @@ fn who_takes_too_long_between_two_polls_is_put_out() {
 }
 
 #[test]
-fn it_can_be_of_types_and_in_another_thread() {
+fn mock_drives_typed_consumer_on_another_thread() {
     let (consumer, mock) = MockConsumer::new(config()).unwrap();
     let (values, received) = mpsc::channel();
     let application = thread::spawn(move || -> Result<()> {
@@ -207,7 +207,7 @@ fn it_can_be_of_types_and_in_another_thread() {
 }
 
 #[test]
-fn an_application_can_produce_where_it_consumes() {
+fn mock_broker_accepts_producers() {
     let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
     let producer = mock.broker().producer(ProducerConfig::new()).unwrap();
     mock.update_end_offsets(&[(TopicPartition::new("out", 0), 0)]).unwrap();
@@ -221,7 +221,7 @@ fn an_application_can_produce_where_it_consumes() {
 }
 
 #[test]
-fn without_a_group_there_is_nothing_to_share_out() {
+fn mock_group_controls_require_group_id() {
     let (_consumer, mock) = MockConsumer::new(ConsumerConfig::new()).unwrap();
     for outcome in [mock.rebalance(&[tp(0)]), mock.lose_partitions(), mock.committed(&tp(0)).map(drop)] {
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::InvalidGroupId);

@@ -1,4 +1,4 @@
-//! Partitions that return nothing for a while.
+//! Pausing and resuming partitions.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
 }
 
 #[test]
-fn what_was_fetched_of_a_paused_partition_is_kept_until_it_is_resumed() {
+fn paused_partition_keeps_buffered_records_until_resumed() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -27,7 +27,7 @@ fn what_was_fetched_of_a_paused_partition_is_kept_until_it_is_resumed() {
     consumer.pause(&[tp(0)]).unwrap();
     assert_eq!(consumer.paused(), [tp(0)]);
     assert!(poll(&mut consumer).is_empty());
-    // Nobody could fetch them again.
+    // Delete the records, so that they can only come from the buffer.
     broker.partition(&tp(0)).unwrap().delete_records(3).unwrap();
     consumer.resume(&[tp(0)]).unwrap();
     assert!(consumer.paused().is_empty());
@@ -35,7 +35,7 @@ fn what_was_fetched_of_a_paused_partition_is_kept_until_it_is_resumed() {
 }
 
 #[test]
-fn the_others_go_on() {
+fn pause_does_not_affect_other_partitions() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     (0..2).for_each(|partition| send_batch(&broker, partition, 1000));
@@ -49,7 +49,7 @@ fn the_others_go_on() {
 }
 
 #[test]
-fn a_seek_drops_what_was_kept_and_the_partition_stays_paused() {
+fn seek_on_paused_partition_drops_buffer_and_stays_paused() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -62,9 +62,9 @@ fn a_seek_drops_what_was_kept_and_the_partition_stays_paused() {
     assert_eq!(poll(&mut consumer), [(0, 2)]);
 }
 
-/// Memory stays bounded by one fetch, whatever is kept.
+/// This keeps the consumer's memory bounded by one fetch.
 #[test]
-fn what_is_kept_counts_against_the_next_fetch() {
+fn buffered_records_of_paused_partition_count_against_fetch_max_bytes() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     for _ in 0..5 {
@@ -75,15 +75,15 @@ fn what_is_kept_counts_against_the_next_fetch() {
     consumer.pause(&[tp(0)]).unwrap();
     assert_eq!(poll(&mut consumer), [(1, 0)]);
     let before = consumer.metrics();
-    assert_eq!((before.fetch_total, before.bytes_consumed_total), (2, 6000), "a whole batch comes in any case");
+    assert_eq!((before.fetch_total, before.bytes_consumed_total), (2, 6000), "a fetch returns at least one batch");
     consumer.seek(&tp(0), 1).unwrap();
     (1..10).for_each(|offset| assert_eq!(poll(&mut consumer), [(1, offset)]));
     assert_eq!(poll(&mut consumer), [(1, 10)]);
-    assert_eq!(consumer.metrics().bytes_consumed_total, 10_000, "nothing is kept any more");
+    assert_eq!(consumer.metrics().bytes_consumed_total, 10_000, "the seek should have freed the paused buffer");
 }
 
 #[test]
-fn nothing_changes_if_one_is_not_assigned() {
+fn pause_and_resume_change_nothing_if_any_partition_is_unassigned() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let mut consumer = assigned(&broker, ConsumerConfig::new());
@@ -96,7 +96,7 @@ fn nothing_changes_if_one_is_not_assigned() {
 }
 
 #[test]
-fn a_partition_that_was_lost_is_not_paused_any_more() {
+fn reassigned_partition_is_no_longer_paused() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let mut consumer = assigned(&broker, ConsumerConfig::new());
@@ -107,7 +107,7 @@ fn a_partition_that_was_lost_is_not_paused_any_more() {
 }
 
 #[test]
-fn a_member_that_pauses_everything_stays_in_its_group() {
+fn fully_paused_member_stays_in_group() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a"]);

@@ -1,4 +1,4 @@
-//! The consumer: assigning, polling, seeking.
+//! Basics of a consumer: assigning, polling and seeking.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -15,7 +15,7 @@ fn assigned(broker: &Broker, config: ConsumerConfig) -> Consumer {
 }
 
 #[test]
-fn records_come_in_order_and_max_poll_records_cuts_batches() {
+fn poll_returns_records_in_order_within_max_poll_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(4000));
     let producer = broker.producer(ProducerConfig::new().batch_size(700)).unwrap();
@@ -42,7 +42,7 @@ fn records_come_in_order_and_max_poll_records_cuts_batches() {
 }
 
 #[test]
-fn the_reset_policy_decides_where_to_begin() {
+fn auto_offset_reset_selects_initial_position() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -54,7 +54,7 @@ fn the_reset_policy_decides_where_to_begin() {
 }
 
 #[test]
-fn by_duration_begins_at_the_first_record_that_is_new_enough() {
+fn by_duration_reset_starts_at_first_recent_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let hour = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::ByDuration(Duration::from_secs(3600)));
@@ -64,7 +64,7 @@ fn by_duration_begins_at_the_first_record_that_is_new_enough() {
     let position = || assigned(&broker, hour.clone()).position(&tp(0)).unwrap();
     assert_eq!(position(), 0);
     send(ProducerRecord::new("t", "of 1970").timestamp(1000));
-    assert_eq!(position(), 1, "no record is that new");
+    assert_eq!(position(), 1, "no record is recent enough");
     send(ProducerRecord::new("t", "new"));
     send(ProducerRecord::new("t", "of 1970, too").timestamp(1000));
     assert_eq!(position(), 1);
@@ -76,7 +76,7 @@ fn by_duration_begins_at_the_first_record_that_is_new_enough() {
 }
 
 #[test]
-fn a_position_outside_the_log_is_reset_or_an_error() {
+fn out_of_range_position_is_reset_or_fails() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);
@@ -94,11 +94,11 @@ fn a_position_outside_the_log_is_reset_or_an_error() {
         error.kind(),
         &ErrorKind::OffsetOutOfRange { requested: 99, log_start: 0, high_watermark: 2, log_end: 2 }
     );
-    assert_eq!(broker.stats().positions_above_log_end, 2, "those that were reset");
+    assert_eq!(broker.stats().positions_above_log_end, 2, "only the positions that were reset count");
 }
 
 #[test]
-fn seek_moves_the_position_and_drops_what_was_buffered() {
+fn seek_moves_position_and_drops_buffered_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..20u8).map(|value| [value]));
@@ -117,7 +117,7 @@ fn seek_moves_the_position_and_drops_what_was_buffered() {
 }
 
 #[test]
-fn the_ways_to_get_partitions_exclude_each_other() {
+fn subscribe_and_assign_are_mutually_exclusive() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "g");
@@ -139,7 +139,7 @@ fn the_ways_to_get_partitions_exclude_each_other() {
 }
 
 #[test]
-fn poll_waits_for_a_record_and_is_woken_by_it() {
+fn blocked_poll_is_woken_by_append() {
     let store = Store::new();
     let broker = store.open_with_topic(3, thalweg::TopicConfig::new());
     let mut consumer = consumer(&broker, "g");
@@ -160,7 +160,7 @@ fn poll_waits_for_a_record_and_is_woken_by_it() {
 }
 
 #[test]
-fn closing_the_broker_ends_a_poll() {
+fn broker_close_fails_blocked_poll() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "g");
@@ -174,7 +174,7 @@ fn closing_the_broker_ends_a_poll() {
 }
 
 #[test]
-fn a_busy_partition_does_not_starve_the_others() {
+fn busy_partition_does_not_starve_others() {
     let store = Store::new();
     let broker = store.open_with_topic(4, fast());
     let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
@@ -190,11 +190,11 @@ fn a_busy_partition_does_not_starve_the_others() {
     consumer.assign(&[tp(0), tp(1), tp(2), tp(3)]).unwrap();
     let mut seen: Vec<_> = (0..4).map(|_| poll_values(&mut consumer, 1)[0].0).collect();
     seen.sort_unstable();
-    assert_eq!(seen, [0, 1, 2, 3], "each is served within as many fetches as there are partitions");
+    assert_eq!(seen, [0, 1, 2, 3], "four fetches should serve all four partitions");
 }
 
 #[test]
-fn damage_comes_after_the_records_before_it_and_again_until_it_is_passed() {
+fn corrupt_batch_fails_poll_after_preceding_records_until_skipped() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
     send_each(&broker, (0..30u8).map(|value| [value; 40]));
@@ -216,7 +216,7 @@ fn damage_comes_after_the_records_before_it_and_again_until_it_is_passed() {
     assert_eq!(poll_values(&mut consumer, 27)[0], (0, 3, vec![3; 40]));
 }
 
-/// A store with topic `t` of three partitions, the first of which cannot be opened, and 20 records in each other one.
+/// Opens a broker whose topic `t` has three partitions. Partition 0 fails to load, and the others have 20 records each.
 fn with_damaged_partition(store: &Store) -> Broker {
     let broker = store.open_with_topic(3, fast());
     let producer = producer(&broker);
@@ -232,7 +232,7 @@ fn with_damaged_partition(store: &Store) -> Broker {
 }
 
 #[test]
-fn a_damaged_partition_does_not_stop_its_consumer_and_its_error_is_told() {
+fn corrupt_partition_reports_error_while_others_are_consumed() {
     let store = Store::new();
     let broker = with_damaged_partition(&store);
     let mut consumer = consumer(&broker, "g");
@@ -252,7 +252,7 @@ fn a_damaged_partition_does_not_stop_its_consumer_and_its_error_is_told() {
 }
 
 #[test]
-fn an_error_is_told_beside_busy_partitions() {
+fn partition_error_is_not_starved_by_busy_partitions() {
     let store = Store::new();
     let broker = with_damaged_partition(&store);
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(1);
@@ -263,7 +263,7 @@ fn an_error_is_told_beside_busy_partitions() {
 }
 
 #[test]
-fn order_is_that_of_a_partition_and_total_with_one() {
+fn order_is_per_partition_and_total_with_one_partition() {
     for partitions in [3, 1] {
         let store = Store::new();
         let broker = store.open_with_topic(partitions, fast());
@@ -283,7 +283,7 @@ fn order_is_that_of_a_partition_and_total_with_one() {
     }
 }
 
-/// Makes the batches of these numbers those of a transaction's end, in a log whose batches have all the same size.
+/// Turns the batches `numbers` into control batches, in a log of `count` batches of equal size.
 fn make_control(store: &Store, numbers: std::ops::Range<usize>, count: usize) {
     let path = store.file("00000000000000000000.log");
     let mut log = std::fs::read(&path).unwrap();
@@ -296,9 +296,9 @@ fn make_control(store: &Store, numbers: std::ops::Range<usize>, count: usize) {
     std::fs::write(path, log).unwrap();
 }
 
-/// The position moves over what has no records for applications, which a caller has to know.
+/// The caller has to learn that the position moved past records that applications never see.
 #[test]
-fn a_poll_that_passes_over_markers_alone_returns_early_with_the_offset_behind_them() {
+fn poll_of_only_control_batches_returns_early_with_next_offset() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -322,12 +322,12 @@ fn a_poll_that_passes_over_markers_alone_returns_early_with_the_offset_behind_th
     assert_eq!(
         next_offset(&consumer.poll(Duration::ZERO).unwrap()),
         (1, vec![(tp(0), 3)]),
-        "they go with the record before"
+        "the markers are skipped together with the preceding record"
     );
 }
 
 #[test]
-fn flush_ignores_partitions_that_were_not_sent_to() {
+fn flush_ignores_failed_partitions_that_producer_did_not_use() {
     let store = Store::new();
     let broker = with_damaged_partition(&store);
     let producer = producer(&broker);
@@ -340,7 +340,7 @@ fn flush_ignores_partitions_that_were_not_sent_to() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn an_idle_poll_waits_and_does_not_spin() {
+fn idle_poll_does_not_spin() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "g");
@@ -356,9 +356,9 @@ fn an_idle_poll_waits_and_does_not_spin() {
     assert!(ticks() - before <= 5, "half a second is 50 ticks");
 }
 
-/// Each of them has the whole store behind it, which is megabytes.
+/// Each client references the whole broker, whose state would print as megabytes.
 #[test]
-fn clients_show_themselves_and_not_the_store() {
+fn client_debug_output_omits_broker_state() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let consumer = assigned(&broker, ConsumerConfig::new().client_id("till"));

@@ -1,4 +1,4 @@
-//! A topic that is deleted and made anew is another one, whatever its name; and what is deleted is nobody's lag.
+//! Consumers of deleted data. A recreated topic is a different topic despite its name, and deleted records are not lag.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn make_anew(broker: &Broker, records: usize) {
     send_each(broker, vec!["new"; records]);
 }
 
-/// The offsets of the first `count` records that the group gets.
+/// Returns the offsets of the first `count` records that a new member of `group` receives.
 fn offsets(broker: &Broker, group: &str, count: usize) -> Vec<Offset> {
     let mut consumer = consumer(broker, group);
     consumer.subscribe(&["t"]).unwrap();
@@ -23,7 +23,7 @@ fn offsets(broker: &Broker, group: &str, count: usize) -> Vec<Offset> {
 }
 
 #[test]
-fn offsets_of_the_old_topic_are_refused_for_the_new_one() {
+fn offsets_of_old_topic_are_rejected_for_recreated_topic() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["old"; 10]);
@@ -43,7 +43,7 @@ fn offsets_of_the_old_topic_are_refused_for_the_new_one() {
     is_refused(consumer.commit_sync_offsets(&found));
     is_refused(consumer.commit_async_offsets(&found).wait());
     assert_eq!(poll_values(&mut consumer, 20).first().map(|record| record.1), Some(0));
-    is_refused(consumer.commit_sync_offsets(&found)); // also when the new one is read already
+    is_refused(consumer.commit_sync_offsets(&found)); // still rejected after reading the new topic
     is_refused(consumer.seek(&tp(0), found[0].1.clone()));
     consumer.close().unwrap();
     assert_eq!(offsets(&broker, "g", 20), (0..20).collect::<Vec<_>>());
@@ -53,7 +53,7 @@ fn other() -> TopicPartition {
     TopicPartition::new("other", 0)
 }
 
-/// A member of group `g` that has read three records of `t` and one of `other`, of which `t` is made anew.
+/// Returns a member of group `g` that has read three records of `t` and one of `other`. Then `t` is recreated.
 fn with_old_topic(broker: &Broker, config: ConsumerConfig, listener: impl RebalanceListener + 'static) -> Consumer {
     broker.create_topic("other", 1, fast()).unwrap();
     send_each(broker, ["old"; 3]);
@@ -71,9 +71,9 @@ fn committed(broker: &Broker) -> [Option<Offset>; 2] {
     [0, 1].map(|number| committed[number].1.as_ref().map(OffsetAndMetadata::offset))
 }
 
-/// The next poll would forget it.
+/// A seek or a pause that was accepted here would be discarded by the next poll.
 #[test]
-fn a_consumer_does_nothing_in_the_old_topic_and_goes_on_after_a_poll() {
+fn calls_on_recreated_topic_fail_until_next_poll() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
         let config = ConsumerConfig::new().enable_auto_commit(false).group_protocol(protocol);
@@ -105,7 +105,7 @@ fn a_consumer_does_nothing_in_the_old_topic_and_goes_on_after_a_poll() {
     }
 }
 
-/// Commits when its partitions go.
+/// A listener that commits when partitions are revoked.
 struct Last;
 
 impl RebalanceListener for Last {
@@ -115,7 +115,7 @@ impl RebalanceListener for Last {
 }
 
 #[test]
-fn a_topic_that_was_made_anew_keeps_no_consumer_from_committing_the_others_when_it_closes() {
+fn close_commits_other_topics_when_one_was_recreated() {
     for is_automatic in [true, false] {
         let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
         let config = ConsumerConfig::new().enable_auto_commit(is_automatic);
@@ -125,12 +125,12 @@ fn a_topic_that_was_made_anew_keeps_no_consumer_from_committing_the_others_when_
             with_old_topic(broker, config, Last).close()
         };
         assert_eq!(committed(broker), [None, Some(1)]);
-        assert_eq!(closed.is_ok(), is_automatic, "the listener is told what it could not commit: {closed:?}");
+        assert_eq!(closed.is_ok(), is_automatic, "only the listener's commit should report an error: {closed:?}");
     }
 }
 
 #[test]
-fn an_offset_does_not_outlive_a_topic_whose_files_somebody_has_removed() {
+fn committed_offset_is_dropped_when_topic_files_are_removed() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["old"; 3]);
@@ -148,7 +148,7 @@ fn an_offset_does_not_outlive_a_topic_whose_files_somebody_has_removed() {
 }
 
 #[test]
-fn partitions_that_are_assigned_again_go_on_where_they_were_left() {
+fn manually_reassigned_partition_resumes_at_previous_position() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
@@ -163,7 +163,7 @@ fn partitions_that_are_assigned_again_go_on_where_they_were_left() {
 }
 
 #[test]
-fn what_is_deleted_is_no_lag_and_is_counted_for_those_who_had_not_read_it() {
+fn deleted_records_count_as_deleted_unread_not_lag() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
     send_each(&broker, ["v"; 6]);
@@ -190,7 +190,7 @@ fn what_is_deleted_is_no_lag_and_is_counted_for_those_who_had_not_read_it() {
 }
 
 #[test]
-fn what_a_consumer_has_read_and_not_committed_was_not_lost() {
+fn consumed_but_uncommitted_records_do_not_count_as_deleted_unread() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast());
@@ -206,7 +206,10 @@ fn what_a_consumer_has_read_and_not_committed_was_not_lost() {
             send_each(&broker, vec!["v"; unread]);
             let end = broker.partition(&tp(0)).unwrap().log_end().unwrap();
             broker.partition(&tp(0)).unwrap().delete_records(end).unwrap();
-            assert!(consumer.poll(Duration::ZERO).unwrap().is_empty(), "it goes on behind them before anybody counts");
+            assert!(
+                consumer.poll(Duration::ZERO).unwrap().is_empty(),
+                "the consumer should skip the deleted records before they are counted"
+            );
             broker.enforce_retention().unwrap();
             consumer.commit_sync().unwrap();
             expected += unread as u64;

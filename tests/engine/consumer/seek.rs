@@ -1,4 +1,4 @@
-//! Where a consumer begins, and moving it.
+//! The initial position of a consumer, seeking, and log truncation.
 
 use std::fs;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn offsets(consumer: &mut Consumer) -> Vec<Offset> {
 }
 
 #[test]
-fn all_records_come_again_after_a_seek_to_the_beginning_and_the_commit_stays() {
+fn seek_to_beginning_rereads_records_and_keeps_committed_offset() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let producer = producer(&broker);
@@ -42,13 +42,13 @@ fn all_records_come_again_after_a_seek_to_the_beginning_and_the_commit_stays() {
     let committed = |consumer: &Consumer| consumer.committed(&[tp(0)]).unwrap()[0].1.as_ref().unwrap().offset();
     consumer.seek_to_beginning(&[tp(0)]).unwrap();
     assert_eq!(consumer.position(&tp(0)).unwrap(), 0);
-    assert_eq!(committed(&consumer), 5, "until the next commit");
+    assert_eq!(committed(&consumer), 5, "a seek must not change the committed offset");
     consumer.commit_sync().unwrap();
     assert_eq!(committed(&consumer), 0);
 }
 
 #[test]
-fn the_end_is_that_of_the_time_when_the_position_is_needed() {
+fn seek_to_end_is_evaluated_lazily() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a"]);
@@ -66,7 +66,7 @@ fn the_end_is_that_of_the_time_when_the_position_is_needed() {
 }
 
 #[test]
-fn none_is_moved_if_one_is_not_assigned() {
+fn seek_moves_nothing_if_any_partition_is_unassigned() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["a", "b"]);
@@ -78,9 +78,8 @@ fn none_is_moved_if_one_is_not_assigned() {
     assert_eq!(offsets(&mut consumer), [1]);
 }
 
-/// A seek wins over what was committed, and that over the policy.
 #[test]
-fn a_seek_comes_before_the_commit_and_the_commit_before_the_policy() {
+fn seek_overrides_committed_offset_which_overrides_reset_policy() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let producer = producer(&broker);
@@ -98,7 +97,7 @@ fn a_seek_comes_before_the_commit_and_the_commit_before_the_policy() {
 }
 
 #[test]
-fn an_error_that_was_held_back_is_over_after_the_seek_that_it_asks_for() {
+fn seek_clears_deferred_missing_offset_error() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let producer = producer(&broker);
@@ -108,37 +107,37 @@ fn an_error_that_was_held_back_is_over_after_the_seek_that_it_asks_for() {
     let mut consumer = broker.consumer(ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::None)).unwrap();
     consumer.assign(&[tp(0), tp(1)]).unwrap();
     consumer.seek(&tp(0), 0).unwrap();
-    assert_eq!(offsets(&mut consumer), [0], "the records come first");
+    assert_eq!(offsets(&mut consumer), [0], "records are returned before the error");
     consumer.seek(&tp(1), 0).unwrap();
     assert_eq!(offsets(&mut consumer), [0]);
 }
 
 #[test]
-fn by_duration_begins_with_the_first_record_that_is_young_enough() {
+fn by_duration_reset_is_relative_to_time_of_lookup() {
     let simulated = Simulated::with_topic(1, fast());
     let send = || send_each(&simulated.broker, ["v"])[0];
     let position = |seconds| {
         let policy = AutoOffsetReset::ByDuration(Duration::from_secs(seconds));
         assigned(&simulated.broker, policy).position(&tp(0)).unwrap()
     };
-    assert_eq!(position(60), 0, "an empty log");
+    assert_eq!(position(60), 0, "the log is empty");
     for _ in 0..5 {
         send();
         simulated.pass(Duration::from_secs(100));
     }
     assert_eq!([50, 150, 350, 10_000].map(position), [5, 4, 2, 0]);
-    // The age counts from when the position is needed.
+    // The age is measured when the position is first needed.
     let mut consumer = assigned(&simulated.broker, AutoOffsetReset::ByDuration(Duration::from_secs(150)));
     simulated.pass(Duration::from_secs(100));
     assert_eq!(consumer.position(&tp(0)).unwrap(), 5);
-    // The same policy holds for a position that is not there any more.
+    // The same policy applies to a position that is out of range.
     consumer.seek(&tp(0), 0).unwrap();
     simulated.broker.partition(&tp(0)).unwrap().delete_records(1).unwrap();
     send();
     assert_eq!(poll_values(&mut consumer, 1)[0].1, 5);
 }
 
-/// A consumer has read five records and remembers where to go on. Then a crash takes the last one, and others are sent.
+/// Reads five records and saves the next offset. Then a crash loses the last record, and three new records are sent.
 fn with_lost_record() -> (Store, Broker, (TopicPartition, OffsetAndMetadata)) {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().on_corruption(OnCorruption::Truncate));
@@ -158,19 +157,19 @@ fn with_lost_record() -> (Store, Broker, (TopicPartition, OffsetAndMetadata)) {
     (store, broker, next)
 }
 
-/// KIP-320: the offset alone would pass over a record.
+/// KIP-320: without the leader epoch, the saved offset would skip a record.
 #[test]
-fn a_position_behind_records_that_a_crash_took_goes_back_to_the_first_of_them() {
+fn position_past_truncation_resets_to_divergence_offset() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::Latest);
     consumer.seek(&partition, next.offset()).unwrap();
     assert_eq!(poll_values(&mut consumer, 2)[0].2, b"g");
     consumer.seek(&partition, next.clone()).unwrap();
     assert_eq!(poll_values(&mut consumer, 3)[0], (0, 4, b"f".to_vec()));
-    // What was read since holds.
+    // An offset from the current epoch is valid.
     consumer.seek(&partition, OffsetAndMetadata::new(5).with_leader_epoch(1)).unwrap();
     assert_eq!(offsets(&mut consumer), [5, 6]);
-    // The same with what the group has committed.
+    // The same applies to a committed offset.
     let mut member = crate::support::consumer(&broker, "g");
     member.commit_sync_offsets(&[(partition.clone(), next)]).unwrap();
     member.subscribe(&["t"]).unwrap();
@@ -179,7 +178,7 @@ fn a_position_behind_records_that_a_crash_took_goes_back_to_the_first_of_them() 
 }
 
 #[test]
-fn without_a_policy_the_application_is_told_what_is_gone() {
+fn truncation_without_reset_policy_returns_log_truncation() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::None);
     consumer.seek(&partition, next).unwrap();
@@ -193,7 +192,7 @@ fn without_a_policy_the_application_is_told_what_is_gone() {
 }
 
 #[test]
-fn an_epoch_of_another_log_is_as_if_there_were_no_position() {
+fn unknown_leader_epoch_is_treated_as_missing_position() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);

@@ -1,4 +1,4 @@
-//! Ending a call from another thread.
+//! Interrupting a consumer's call from another thread.
 
 use std::thread;
 use std::time::Duration;
@@ -13,7 +13,7 @@ fn assert_woken<T: std::fmt::Debug>(outcome: Result<T>) {
 }
 
 #[test]
-fn a_poll_that_waits_is_ended_once() {
+fn wakeup_interrupts_blocked_poll_once() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "g");
@@ -28,9 +28,9 @@ fn a_poll_that_waits_is_ended_once() {
     assert!(consumer.poll(Duration::ZERO).unwrap().is_empty());
 }
 
-/// Woken twice while nothing waits: the next call ends once, and nothing has moved.
+/// Two wake-ups with no call in progress interrupt only the next call.
 #[test]
-fn a_wake_up_waits_for_the_next_call_and_takes_no_records() {
+fn pending_wakeup_interrupts_next_poll_without_losing_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);
@@ -42,7 +42,7 @@ fn a_wake_up_waits_for_the_next_call_and_takes_no_records() {
 }
 
 #[test]
-fn it_ends_lookups_and_not_what_needs_none() {
+fn wakeup_interrupts_only_calls_that_need_a_lookup() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
@@ -62,15 +62,15 @@ fn it_ends_lookups_and_not_what_needs_none() {
         lookup(&mut consumer).unwrap();
     }
     consumer.waker().wake();
-    assert_eq!(consumer.position(&tp(0)).unwrap(), 0, "it is known by now");
+    assert_eq!(consumer.position(&tp(0)).unwrap(), 0, "a known position needs no lookup");
     consumer.seek(&tp(0), 0).unwrap();
     consumer.pause(&[tp(0)]).unwrap();
     assert_woken(consumer.poll(Duration::ZERO));
 }
 
-/// Kafka's consumers send the commit before they look whether somebody wants them to end.
+/// Kafka's consumers also send the commit before they check for a wake-up.
 #[test]
-fn a_commit_is_made_though_nobody_waits_for_it() {
+fn commit_interrupted_by_wakeup_still_takes_effect() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);
@@ -88,9 +88,9 @@ fn a_commit_is_made_though_nobody_waits_for_it() {
     assert_eq!(committed(&broker, "alone"), Some(1));
 }
 
-/// Who stops by a wake-up would take what was refused for committed.
+/// If the commit returned `Wakeup`, an application that is shutting down would assume that it took effect.
 #[test]
-fn a_commit_that_is_refused_says_so_and_the_next_call_is_ended() {
+fn commit_error_takes_precedence_over_wakeup() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut member = consumer(&broker, "g");
@@ -104,7 +104,7 @@ fn a_commit_that_is_refused_says_so_and_the_next_call_is_ended() {
 }
 
 #[test]
-fn it_does_not_end_a_close() {
+fn wakeup_does_not_interrupt_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);

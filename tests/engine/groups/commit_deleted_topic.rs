@@ -12,7 +12,7 @@ fn names() -> [TopicPartition; 2] {
 }
 
 #[test]
-fn every_commit_path_keeps_the_topic_that_still_exists() {
+fn every_commit_method_commits_topics_that_still_exist() {
     type Commit = fn(Consumer) -> Result<()>;
     let explicit = |mut it: Consumer| it.commit_sync_offsets(&names().map(|name| (name, 1.into())));
     let explicit_async = |mut it: Consumer| it.commit_async_offsets(&names().map(|name| (name, 1.into()))).wait();
@@ -21,7 +21,7 @@ fn every_commit_path_keeps_the_topic_that_still_exists() {
         assert_eq!(it.commit_sync().unwrap_err().kind(), &ErrorKind::Wakeup);
         it.close()
     };
-    // The path, whether commits are automatic, and whether the call reports the topic.
+    // The commit method, whether auto-commit is on, and whether the method reports the deleted topic.
     let paths: [(Commit, bool, bool); 6] = [
         (|mut it| it.commit_sync(), false, true),
         (|mut it| it.commit_async().wait(), false, true),

@@ -1,5 +1,4 @@
-//! What becomes of commits when something is in their way: why they are refused, what is tried again, and what a consumer that
-//! ends still commits.
+//! Commits that fail: their errors, their retries, and the final commit of a closing consumer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +13,7 @@ use thalweg::{
 use crate::groups::rebalance::{SECOND, Told, config, member, settle};
 use crate::support::{Simulated, Wakes, block_on, consumer, fast, producer, ready, send_each, tp};
 
-/// A lack of memory, which passes.
+/// A transient error.
 const ENOMEM: i32 = 12;
 
 fn send_to_each(broker: &Broker, partitions: i32) {
@@ -33,8 +32,8 @@ fn polled(consumer: &mut Consumer) -> usize {
 }
 
 #[test]
-fn who_closes_in_a_rebalance_commits_what_it_keeps() {
-    // The group waits for its members, or for the one that shares out.
+fn close_during_rebalance_commits_retained_partitions() {
+    // The group waits either for members to join or for the leader's assignment.
     for is_complete in [false, true] {
         let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
         let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
@@ -49,7 +48,7 @@ fn who_closes_in_a_rebalance_commits_what_it_keeps() {
         send_to_each(broker, 4);
         assert_eq!(polled(&mut other), 2);
         if is_complete {
-            leader.poll(Duration::ZERO).unwrap(); // joins, and shares out at its next poll or at once
+            leader.poll(Duration::ZERO).unwrap(); // rejoins, and assigns now or in its next poll
         }
         assert!(
             is_complete || matches!(other.commit_sync().unwrap_err().kind(), ErrorKind::RebalanceInProgress { .. })
@@ -60,7 +59,7 @@ fn who_closes_in_a_rebalance_commits_what_it_keeps() {
 }
 
 #[test]
-fn a_leader_that_closes_before_it_has_shared_out_commits_what_it_keeps() {
+fn leader_closing_before_assignment_commits_retained_partitions() {
     let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
     let (config, told) = (config.enable_auto_commit(true), Told::default());
@@ -73,13 +72,13 @@ fn a_leader_that_closes_before_it_has_shared_out_commits_what_it_keeps() {
     let kept = leader.assignment();
     send_to_each(broker, 4);
     assert_eq!(polled(&mut leader), 2);
-    other.poll(Duration::ZERO).unwrap(); // the last to join: now the group waits for its leader
+    other.poll(Duration::ZERO).unwrap(); // the last to rejoin, so the group now waits for its leader
     leader.close().unwrap();
     assert_eq!(committed(broker, &kept), [Some(1), Some(1)]);
 }
 
 #[test]
-fn nobody_is_told_to_poll_a_closed_consumer() {
+fn commit_error_after_close_is_not_retriable() {
     let ends: [fn(Consumer); 3] =
         [|consumer| consumer.close().unwrap(), |consumer| block_on(consumer.close_async()).unwrap(), drop];
     for end in ends {
@@ -90,12 +89,12 @@ fn nobody_is_told_to_poll_a_closed_consumer() {
         let mut consumer = member(broker, "b", &config, &told);
         settle(&mut [&mut late, &mut consumer]);
         let mut new = member(broker, "c", &config, &told);
-        assert_eq!((polled(&mut new), polled(&mut consumer)), (0, 0)); // the group waits for the other one
+        assert_eq!((polled(&mut new), polled(&mut consumer)), (0, 0)); // the group waits for `late`
         let [waited_for, awaited, called] = [(); 3].map(|()| consumer.commit_async());
         let refusal = waited_for.try_wait().unwrap().unwrap_err();
         assert_eq!(refusal.kind(), &ErrorKind::RetriableCommitFailed);
         assert!(refusal.to_string().contains("poll, then commit again"), "{refusal}");
-        polled(&mut consumer); // by which they would have been told
+        polled(&mut consumer); // the commits still cannot complete in this poll
         let (sender, outcomes) = std::sync::mpsc::channel();
         called.on_complete(move |_, _, outcome| sender.send(outcome).unwrap());
         end(consumer);
@@ -107,7 +106,7 @@ fn nobody_is_told_to_poll_a_closed_consumer() {
     }
 }
 
-/// Commits what goes, also what is gone.
+/// A listener that commits both revoked and lost partitions, and records the outcomes.
 struct Commits(Arc<std::sync::Mutex<Vec<String>>>);
 
 impl RebalanceListener for Commits {
@@ -122,7 +121,7 @@ impl RebalanceListener for Commits {
 }
 
 #[test]
-fn a_commit_of_lost_partitions_is_refused() {
+fn commit_of_lost_partitions_is_rejected() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     send_each(broker, ["a"]);
     let told = Arc::default();
@@ -130,7 +129,7 @@ fn a_commit_of_lost_partitions_is_refused() {
     consumer.subscribe_with(&["t"], Commits(Arc::clone(&told))).unwrap();
     assert_eq!(polled(&mut consumer), 1);
     broker.remove_group_members("g", None).unwrap();
-    assert_eq!(polled(&mut consumer), 1, "it is a member again");
+    assert_eq!(polled(&mut consumer), 1, "the consumer should have rejoined");
     let lost = "group g rejected the offset commit: the partitions are lost, and others may have them";
     assert_eq!(std::mem::take(&mut *told.lock().unwrap()), [lost; 2]);
     assert_eq!(committed(broker, &[tp(0)]), [None]);
@@ -139,7 +138,7 @@ fn a_commit_of_lost_partitions_is_refused() {
 }
 
 #[test]
-fn a_refusal_says_what_is_true() {
+fn commit_failed_message_states_its_cause() {
     let simulated = Simulated::with_topic(1, fast());
     let broker = &simulated.broker;
     let why = |consumer: &mut Consumer| {
@@ -162,7 +161,7 @@ fn a_refusal_says_what_is_true() {
 }
 
 #[test]
-fn a_commit_after_a_seek_is_about_the_new_position() {
+fn commit_after_seek_commits_new_position() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     send_each(broker, ["a", "b"]);
     let mut consumer = consumer(broker, "g");
@@ -177,7 +176,7 @@ fn a_commit_after_a_seek_is_about_the_new_position() {
     assert_eq!(committed(broker, &[tp(0)]), [Some(2)]);
 }
 
-/// A member that has read one record, on a disk that is about to refuse a write.
+/// Returns a group member that has polled one record.
 fn reader(simulated: &Simulated, config: ConsumerConfig) -> Consumer {
     let mut consumer = simulated.broker.consumer(config).unwrap();
     consumer.subscribe(&["t"]).unwrap();
@@ -186,7 +185,7 @@ fn reader(simulated: &Simulated, config: ConsumerConfig) -> Consumer {
 }
 
 #[test]
-fn a_commit_that_is_waited_for_is_tried_again_when_the_failure_can_pass() {
+fn sync_commit_and_close_retry_transient_errors() {
     let ends: [fn(&Simulated, Consumer); 3] = [
         |_, mut consumer| consumer.commit_sync().unwrap(),
         |_, consumer| consumer.close().unwrap(),
@@ -194,7 +193,7 @@ fn a_commit_that_is_waited_for_is_tried_again_when_the_failure_can_pass() {
             let (task, mut closing) = (Wakes::new(), Box::pin(consumer.close_async()));
             assert!(task.poll(&mut closing).is_pending());
             simulated.pass(SECOND);
-            assert!(task.poll(&mut closing).is_pending(), "the disk has it, and has not synced");
+            assert!(task.poll(&mut closing).is_pending(), "the commit is written but not synced");
             simulated.show();
             ready(task.poll(&mut closing)).unwrap();
         },
@@ -210,7 +209,7 @@ fn a_commit_that_is_waited_for_is_tried_again_when_the_failure_can_pass() {
 }
 
 #[test]
-fn a_commit_gives_up_when_its_time_is_over() {
+fn commit_sync_stops_retrying_after_default_api_timeout() {
     let simulated = Simulated::with_topic(1, fast());
     send_each(&simulated.broker, ["a"]);
     let mut consumer = reader(&simulated, config().default_api_timeout(3 * SECOND));
@@ -223,7 +222,7 @@ fn a_commit_gives_up_when_its_time_is_over() {
     consumer.commit_sync().unwrap();
 }
 
-/// Commits again whenever that fails, as people write it.
+/// Commits, and retries from the callback on every failure, as applications often do.
 fn commit(consumer: &mut Consumer, tries: Arc<AtomicUsize>) {
     if tries.fetch_add(1, Ordering::SeqCst) < 1000 {
         consumer.commit_async().on_complete(move |consumer, _, outcome| {
@@ -235,7 +234,7 @@ fn commit(consumer: &mut Consumer, tries: Arc<AtomicUsize>) {
 }
 
 #[test]
-fn a_callback_that_commits_again_does_not_keep_the_poll_from_its_end() {
+fn commit_retry_from_callback_does_not_block_poll() {
     let simulated = Simulated::with_topic(1, fast());
     send_each(&simulated.broker, ["a"]);
     let mut consumer = reader(&simulated, config());
@@ -248,7 +247,7 @@ fn a_callback_that_commits_again_does_not_keep_the_poll_from_its_end() {
     let tries = tries.map(|tries| tries.load(Ordering::SeqCst));
     assert!(tries.iter().all(|tries| (5..=9).contains(tries)), "{tries:?}");
     simulated.disk.heal();
-    polled(&mut consumer); // the last failures
+    polled(&mut consumer); // delivers the last failures
     polled(&mut consumer);
     assert_eq!(committed(&simulated.broker, &[tp(0)]), [Some(1)]);
 }

@@ -1,4 +1,4 @@
-//! Groups: subscribing, committing, going on after a restart.
+//! Subscribing to topics, committing offsets, and resuming after a restart.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ fn committed(broker: &Broker, group: &str) -> Option<Offset> {
 }
 
 #[test]
-fn a_group_goes_on_where_it_committed_across_restarts() {
+fn group_resumes_at_committed_offsets_after_restart() {
     let store = Store::new();
     let broker = store.open_with_topic(4, fast());
     let send = |broker: &Broker, from: u32, to: u32| {
@@ -54,7 +54,7 @@ fn a_group_goes_on_where_it_committed_across_restarts() {
 }
 
 #[test]
-fn commits_are_explicit_or_what_was_returned_and_carry_metadata() {
+fn commit_stores_positions_or_explicit_offsets_with_metadata() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -68,7 +68,7 @@ fn commits_are_explicit_or_what_was_returned_and_carry_metadata() {
     assert_eq!(offset_of(&consumer, 1).unwrap().offset(), 0);
     let offset = OffsetAndMetadata::new(1).with_metadata("file 7").with_leader_epoch(0);
     consumer.commit_sync_offsets(&[(tp(0), offset.clone())]).unwrap();
-    assert_eq!(offset_of(&consumer, 0), Some(offset.clone()), "a commit may go back");
+    assert_eq!(offset_of(&consumer, 0), Some(offset.clone()), "a commit may move the offset backwards");
     drop(consumer);
     broker.close().unwrap();
     let broker = store.open_after_kill();
@@ -76,7 +76,7 @@ fn commits_are_explicit_or_what_was_returned_and_carry_metadata() {
 }
 
 #[test]
-fn offsets_are_in_kafkas_partition_in_kafkas_bytes() {
+fn offset_commit_uses_kafka_partition_and_record_format() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "my-group"); // partition 12 of 50
@@ -90,7 +90,7 @@ fn offsets_are_in_kafkas_partition_in_kafkas_bytes() {
 }
 
 #[test]
-fn a_consumer_whose_thread_panics_leaves_and_commits_nothing() {
+fn consumer_dropped_during_panic_leaves_without_committing() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a"]);
@@ -111,7 +111,7 @@ fn a_consumer_whose_thread_panics_leaves_and_commits_nothing() {
 }
 
 #[test]
-fn a_commit_without_membership_is_refused_while_there_is_a_member() {
+fn non_member_commit_is_rejected_while_group_has_members() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut member = consumer(&broker, "g");
@@ -126,7 +126,7 @@ fn a_commit_without_membership_is_refused_while_there_is_a_member() {
 }
 
 #[test]
-fn bad_commits_are_refused_and_change_nothing() {
+fn invalid_commit_is_rejected_and_changes_nothing() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = consumer(&broker, "g");
@@ -144,7 +144,7 @@ fn bad_commits_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn automatic_commits_are_of_what_earlier_polls_returned() {
+fn auto_commit_covers_only_records_of_earlier_polls() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -152,9 +152,9 @@ fn automatic_commits_are_of_what_earlier_polls_returned() {
     let mut eager = broker.consumer(config.clone().auto_commit_interval(Duration::ZERO).max_poll_records(1)).unwrap();
     eager.subscribe(&["t"]).unwrap();
     eager.poll(Duration::ZERO).unwrap();
-    assert_eq!(committed(&broker, "g"), None, "before anything was returned");
+    assert_eq!(committed(&broker, "g"), None, "no earlier poll has returned records");
     eager.poll(Duration::ZERO).unwrap();
-    eventually("the commit of what the first poll returned", || committed(&broker, "g") == Some(1));
+    eventually("the commit of the first poll's record", || committed(&broker, "g") == Some(1));
     eager.close().unwrap();
     assert_eq!(committed(&broker, "g"), Some(2), "close commits everything");
 
@@ -168,7 +168,7 @@ fn automatic_commits_are_of_what_earlier_polls_returned() {
 
 /// Defends D7.
 #[test]
-fn a_committed_offset_behind_a_lost_tail_is_set_back_to_the_end() {
+fn committed_offset_past_lost_tail_is_clamped_to_log_end() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b", "c"]);
@@ -176,7 +176,7 @@ fn a_committed_offset_behind_a_lost_tail_is_set_back_to_the_end() {
     consumer.commit_sync_offsets(&[(tp(0), 3.into())]).unwrap();
     drop(consumer);
     broker.close().unwrap();
-    // What a power cut can leave of a topic in mode os: the tail never reached the disk, nor did the checkpoint.
+    // Simulate a power cut in mode `os`: neither the tail nor the checkpoint reached the disk.
     let log = store.file("00000000000000000000.log");
     let content = fs::read(&log).unwrap();
     fs::write(&log, &content[..content.len() / 3]).unwrap();
@@ -191,17 +191,17 @@ fn a_committed_offset_behind_a_lost_tail_is_set_back_to_the_end() {
     let mut consumer = self::consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     let values: Vec<_> = poll_values(&mut consumer, 3).into_iter().map(|(_, _, value)| value).collect();
-    assert_eq!(values, [b"x", b"y", b"z"], "nothing is passed over");
+    assert_eq!(values, [b"x", b"y", b"z"], "no new record may be skipped");
 }
 
 #[test]
-fn topics_are_subscribed_to_together_also_before_they_are_there() {
+fn subscription_covers_several_topics_including_missing_ones() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     broker.create_topic("u", 1, fast()).unwrap();
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t", "u", "t"]).unwrap();
-    assert!(consumer.assignment().is_empty(), "it takes effect at the next poll");
+    assert!(consumer.assignment().is_empty(), "a subscription takes effect at the next poll");
     consumer.poll(Duration::ZERO).unwrap();
     assert_eq!(consumer.assignment().iter().map(ToString::to_string).collect::<Vec<_>>(), ["t-0", "t-1", "u-0"]);
     consumer.subscribe(&["u"]).unwrap();
@@ -209,11 +209,11 @@ fn topics_are_subscribed_to_together_also_before_they_are_there() {
     assert_eq!(consumer.assignment().len(), 1, "a subscription replaces the former one");
     consumer.subscribe(&["none"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
-    assert!(consumer.assignment().is_empty(), "somebody may create it");
+    assert!(consumer.assignment().is_empty(), "a missing topic is not an error");
 }
 
 #[test]
-fn automatic_commits_come_before_a_change_of_the_assignment() {
+fn auto_commit_precedes_assignment_change() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     broker.create_topic("u", 1, fast()).unwrap();
@@ -227,9 +227,8 @@ fn automatic_commits_come_before_a_change_of_the_assignment() {
     assert_eq!(committed(&broker, "g"), Some(2));
 }
 
-/// The topics that have nothing to do with it work on.
 #[test]
-fn settings_of_the_offsets_topic_that_cannot_be_read_are_told_to_groups_only() {
+fn corrupt_offsets_topic_file_fails_only_group_operations() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["x"]);
@@ -256,9 +255,9 @@ fn settings_of_the_offsets_topic_that_cannot_be_read_are_told_to_groups_only() {
     assert_eq!(committed(&broker, "g"), Some(1));
 }
 
-/// Appends would hide which committed offsets lie behind what a crash has left.
+/// Otherwise new appends would hide committed offsets that lie past a log end truncated by a crash.
 #[test]
-fn an_offsets_topic_that_the_system_keeps_from_being_read_keeps_the_broker_closed() {
+fn io_error_loading_offsets_topic_fails_open() {
     let simulated = Simulated::with_topic(1, fast());
     Background::of(&simulated.broker).create_offsets_topic(1).unwrap();
     consumer(&simulated.broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
@@ -281,9 +280,9 @@ fn an_offsets_topic_that_the_system_keeps_from_being_read_keeps_the_broker_close
     assert!(0 < refused && 0 < opened, "{refused} {opened}");
 }
 
-/// Kafka's consumers begin at their ends, and lose what came before they were assigned.
+/// Kafka's consumers would start at the end of such partitions, and miss the records sent before the assignment.
 #[test]
-fn partitions_that_come_after_the_subscription_are_read_from_their_beginning() {
+fn partitions_created_after_subscription_are_read_from_start() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
         send_each(broker, ["old"]);
@@ -313,14 +312,14 @@ fn partitions_that_come_after_the_subscription_are_read_from_their_beginning() {
         let (mut later, mut stranger) = (member("g"), member("h"));
         assert_eq!(read(&mut [&mut first, &mut later]), ["t-1", "t2-0"], "{protocol:?}");
         first.close().unwrap();
-        let again = read(&mut [&mut later]); // nothing was committed: the group knows that they were new
+        let again = read(&mut [&mut later]); // nothing was committed, but the group remembers that they were new
         assert!(!again.is_empty() && !again.contains(&"t-0".to_owned()), "{again:?}");
-        assert_eq!(read(&mut [&mut stranger]), [""; 0], "it has subscribed afterwards");
+        assert_eq!(read(&mut [&mut stranger]), [""; 0], "this group subscribed after the partitions were created");
     }
 }
 
 #[test]
-fn what_is_accepted_can_be_recorded() {
+fn longest_allowed_group_id_and_metadata_can_be_stored() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().offset_metadata_max_bytes(i32::MAX as usize));
     broker.create_topic("t", 1, fast()).unwrap();

@@ -1,4 +1,4 @@
-//! What only those groups do whose coordinator shares out the partitions (`group.protocol=consumer`).
+//! Behaviour specific to groups with server-side assignment (`group.protocol=consumer`, KIP-848).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn config() -> ConsumerConfig {
 }
 
 #[test]
-fn members_may_read_different_topics_by_name_and_by_pattern() {
+fn assignment_balances_name_and_pattern_subscriptions() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
     one.subscribe(&["t"]).unwrap();
@@ -24,14 +24,14 @@ fn members_may_read_different_topics_by_name_and_by_pattern() {
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
     broker.create_topic("tt", 2, fast()).unwrap();
     settle(&mut [&mut one, &mut all]);
-    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "as many for each");
+    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "both members should have two partitions");
     one.subscribe(&["u"]).unwrap();
     settle(&mut [&mut one, &mut all]);
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (0, 4));
 }
 
 #[test]
-fn the_group_compares_patterns_if_it_is_asked_to() {
+fn subscribe_group_pattern_is_evaluated_by_coordinator() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
     one.subscribe(&["t"]).unwrap();
@@ -46,7 +46,7 @@ fn the_group_compares_patterns_if_it_is_asked_to() {
     assert_eq!((assigned(&one).len(), assigned(&all).len()), (1, 1));
     broker.create_topic("tt", 2, fast()).unwrap();
     settle(&mut [&mut one, &mut all]);
-    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "as many for each");
+    assert_eq!((assigned(&one), assigned(&all)), ("01".into(), "01".into()), "both members should have two partitions");
     all.subscribe_group_pattern("tt|none", ()).unwrap();
     broker.create_topic("ttt", 1, fast()).unwrap();
     settle(&mut [&mut one, &mut all]);
@@ -61,7 +61,7 @@ fn the_group_compares_patterns_if_it_is_asked_to() {
 }
 
 #[test]
-fn a_member_that_an_administrator_removes_learns_of_it_and_joins_anew() {
+fn member_removed_by_admin_loses_partitions_and_rejoins() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let told = Told::default();
     let mut a = member(broker, "a", &config(), &told);
@@ -73,7 +73,7 @@ fn a_member_that_an_administrator_removes_learns_of_it_and_joins_anew() {
 }
 
 #[test]
-fn the_protocols_do_not_mix_and_an_empty_group_changes_its_own() {
+fn group_protocol_can_change_only_while_group_is_empty() {
     let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
     let told = Told::default();
     let classic = crate::groups::rebalance::config();
@@ -87,10 +87,10 @@ fn the_protocols_do_not_mix_and_an_empty_group_changes_its_own() {
         a.close().unwrap();
         settle(&mut [&mut b]);
         assert_eq!(assigned(&b), "0");
-        assert!(b.committed(&[tp(0)]).unwrap()[0].1.is_some(), "offsets stay");
+        assert!(b.committed(&[tp(0)]).unwrap()[0].1.is_some(), "offsets must survive the protocol change");
         b.close().unwrap();
     }
-    // What is read again is what was there.
+    // A restart restores the same group.
     let before = broker.group("g").unwrap();
     broker.close().unwrap();
     let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
@@ -100,7 +100,7 @@ fn the_protocols_do_not_mix_and_an_empty_group_changes_its_own() {
 }
 
 #[test]
-fn a_group_is_described_with_its_members() {
+fn consumer_protocol_group_description_lists_members() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let mut a = member(broker, "a", &config().group_remote_assignor("range"), &Told::default());
     settle(&mut [&mut a]);
@@ -113,7 +113,7 @@ fn a_group_is_described_with_its_members() {
     assert!(matches!(broker.delete_group("g").unwrap_err().kind(), ErrorKind::NonEmptyGroup { .. }));
 }
 
-/// Commits what it gives, and fails the first time that it gets something.
+/// A listener that fails on its first assignment, and commits on revocation.
 #[derive(Default)]
 struct Reluctant {
     has_failed: bool,
@@ -122,9 +122,9 @@ struct Reluctant {
 impl RebalanceListener for Reluctant {
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         if !std::mem::replace(&mut self.has_failed, true) {
-            return Err("no room".into());
+            return Err("intentional failure".into());
         }
-        assert!(partitions.is_empty(), "they are here already");
+        assert!(partitions.is_empty(), "the first call already assigned the partitions");
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl RebalanceListener for Reluctant {
 }
 
 #[test]
-fn a_listener_that_fails_is_told_again_and_can_commit_what_it_gives() {
+fn failed_listener_is_called_again_and_can_commit_on_revocation() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     send_each(broker, ["x"]);
     let mut a = broker.consumer(config().client_id("a")).unwrap();

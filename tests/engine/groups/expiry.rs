@@ -1,4 +1,4 @@
-//! What groups have committed does not stay for ever: it expires, and groups are deleted.
+//! Expiry of committed offsets, deletion of groups, and the size of the offsets topic.
 
 use std::fs;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::support::{Simulated, Store, consumer, eventually, fast, send_each, tp
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Keeps offsets for ten days.
+/// Returns a configuration that retains offsets for ten days.
 fn config() -> BrokerConfig {
     BrokerConfig::new().offsets_retention(10 * DAY).read_mode(read_mode())
 }
 
-/// With topic `t`, and one partition for all groups.
+/// Returns a broker with topic `t` and a single-partition offsets topic.
 fn simulated() -> Simulated {
     let simulated = Simulated::new(config());
     Background::of(&simulated.broker).create_offsets_topic(1).unwrap();
@@ -37,14 +37,14 @@ fn committed(broker: &Broker, group: &str) -> [Option<Offset>; 2] {
     [0, 1].map(|number| committed[number].1.as_ref().map(OffsetAndMetadata::offset))
 }
 
-/// Lets time pass and the offsets expire that are over then.
+/// Advances the clock and runs offset expiry.
 fn pass(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
     disk.clock().advance(time);
     Background::of(broker).expire_offsets().unwrap();
 }
 
 #[test]
-fn an_offset_that_nobody_uses_expires_and_stays_gone() {
+fn unused_offset_expires_and_stays_deleted_after_restart() {
     let Simulated { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     commit(&broker, "old", &[(0, 0), (1, 0)]);
@@ -70,7 +70,7 @@ fn an_offset_that_nobody_uses_expires_and_stays_gone() {
 
 /// Defends D7.
 #[test]
-fn a_member_keeps_the_place_of_its_group_also_for_the_next_process() {
+fn offset_retention_counts_from_last_member_across_restarts() {
     [GroupProtocol::Classic, GroupProtocol::Consumer].into_iter().for_each(member_keeps_the_place);
 }
 
@@ -88,10 +88,10 @@ fn member_keeps_the_place(protocol: GroupProtocol) {
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
     member.close().unwrap();
     pass(&disk, &broker, 9 * DAY);
-    assert_eq!(committed(&broker, "g"), [Some(0), None], "time counts from the last member");
+    assert_eq!(committed(&broker, "g"), [Some(0), None], "retention counts from when the last member left");
     disk.kill_broker(broker);
 
-    // It knows the commits only, and that they were in use.
+    // After the restart there are no members, but the broker knows when the offsets were last in use.
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
     Background::of(&broker).expire_offsets().unwrap();
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
@@ -101,7 +101,7 @@ fn member_keeps_the_place(protocol: GroupProtocol) {
 
 /// Defends D7.
 #[test]
-fn a_clock_that_is_set_makes_nothing_old_for_a_day_and_commits_count_from_then_on() {
+fn clock_jump_suspends_expiry_for_a_day_and_restarts_offset_retention() {
     let Simulated { broker, disk, store } = simulated();
     send_each(&broker, ["v"; 3]);
     commit(&broker, "g", &[(0, 1)]);
@@ -114,7 +114,7 @@ fn a_clock_that_is_set_makes_nothing_old_for_a_day_and_commits_count_from_then_o
         assert_eq!((committed(&broker, "g"), committed(&broker, "other")), ([Some(1), None], [None, Some(0)]));
     }
     pass(&disk, &broker, Duration::from_secs(2 * 60));
-    assert!(broker.enforce_retention().unwrap() > 0, "the records are old by a clock that is believed");
+    assert!(broker.enforce_retention().unwrap() > 0, "the new time is now trusted, so the records expire");
     disk.kill_broker(broker);
 
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
@@ -126,7 +126,7 @@ fn a_clock_that_is_set_makes_nothing_old_for_a_day_and_commits_count_from_then_o
 
 /// Defends D7.
 #[test]
-fn a_clock_that_is_set_makes_nothing_old_for_the_next_process_either() {
+fn clock_jump_suspends_expiry_across_restarts_and_backups() {
     let years = i64::try_from((50 * 365 * DAY).as_millis()).unwrap();
     for (is_noticed, is_killed) in [(false, false), (false, true), (true, false), (true, true)] {
         let Simulated { broker, disk, store } = simulated();
@@ -154,13 +154,13 @@ fn a_clock_that_is_set_makes_nothing_old_for_the_next_process_either() {
         }
         let broker = disk.open_broker(store.dir.path(), config()).unwrap();
         pass(&disk, &broker, Duration::from_secs(2 * 60));
-        assert!(broker.enforce_retention().unwrap() > 0, "the new time has stood for a day");
+        assert!(broker.enforce_retention().unwrap() > 0, "the new time has held for a day");
     }
 }
 
 /// Defends D7.
 #[test]
-fn a_commit_while_the_one_before_expires_survives() {
+fn commit_racing_with_expiry_survives() {
     for expires_first in [false, true] {
         let Simulated { broker, disk, store } = simulated();
         commit(&broker, "g", &[(0, 0)]);
@@ -176,7 +176,7 @@ fn a_commit_while_the_one_before_expires_survives() {
             let end = log.log_end().unwrap();
             let second = if expires_first { commit() } else { expire() };
             let has_decided = || second.is_finished() || end < log.log_end().unwrap();
-            eventually("what the second one has to write, if anything", has_decided);
+            eventually("the second operation's write or completion", has_decided);
             drop(held);
         });
         assert_eq!(committed(&broker, "g"), [Some(0), Some(0)], "{expires_first}");
@@ -187,7 +187,7 @@ fn a_commit_while_the_one_before_expires_survives() {
 }
 
 #[test]
-fn a_group_is_deleted_for_good_and_others_stay() {
+fn delete_group_is_durable_and_spares_other_groups() {
     let Simulated { broker, disk, store } = simulated();
     let not_found = |broker: &Broker| {
         let error = broker.delete_group("g").unwrap_err();
@@ -214,12 +214,12 @@ fn a_group_is_deleted_for_good_and_others_stay() {
     not_found(&broker);
     assert_eq!(committed(&broker, "other"), [Some(0), None]);
     commit(&broker, "g", &[(0, 0)]);
-    assert_eq!(committed(&broker, "g"), [Some(0), None], "the name is free");
+    assert_eq!(committed(&broker, "g"), [Some(0), None], "the group id should be reusable");
     broker.close().unwrap();
 }
 
 #[test]
-fn what_is_committed_stays_while_an_assigned_consumer_waits_for_records() {
+fn offset_of_idle_manually_assigned_consumer_does_not_expire() {
     let Simulated { broker, disk, store: _store } = simulated();
     let mut waiting = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
     waiting.assign(&[tp(0)]).unwrap();
@@ -227,12 +227,12 @@ fn what_is_committed_stays_while_an_assigned_consumer_waits_for_records() {
         waiting.poll(Duration::ZERO).unwrap();
         pass(&disk, &broker, DAY);
     }
-    waiting.commit_sync_offsets(&[]).unwrap(); // waits for the commits before
+    waiting.commit_sync_offsets(&[]).unwrap(); // waits for earlier commits
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
 }
 
 #[test]
-fn who_joins_a_group_after_its_deletion_stays_in_it() {
+fn deleted_group_can_be_joined_again() {
     let Simulated { broker, store: _store, .. } = simulated();
     for _ in 0..2 {
         let mut consumer = consumer(&broker, "g");
@@ -246,7 +246,7 @@ fn who_joins_a_group_after_its_deletion_stays_in_it() {
 }
 
 #[test]
-fn a_group_with_the_longest_name_and_many_offsets_is_deleted() {
+fn group_with_longest_id_and_many_offsets_can_be_deleted() {
     const PARTITIONS: i32 = 100;
     let Simulated { broker, store: _store, .. } = simulated();
     broker.create_topic("many", PARTITIONS, fast()).unwrap();
@@ -261,7 +261,7 @@ fn a_group_with_the_longest_name_and_many_offsets_is_deleted() {
 }
 
 #[test]
-fn the_log_of_all_commits_stays_below_twice_what_is_committed_and_a_segment() {
+fn offsets_topic_stays_below_twice_live_size_plus_one_segment() {
     const SEGMENT: u64 = 1 << 20;
     const GROUPS: i64 = 100;
     const METADATA: u64 = 4000;
@@ -285,20 +285,20 @@ fn the_log_of_all_commits_stays_below_twice_what_is_committed_and_a_segment() {
     }
 }
 
-/// Bytes in the segments of the partition that all groups share.
+/// Returns the total size of the segments in `__consumer_offsets-0`.
 fn bytes_of_logs(store: &Store) -> u64 {
     let files = fs::read_dir(store.dir.path().join("__consumer_offsets-0")).unwrap().map(|entry| entry.unwrap());
     let logs = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"));
     logs.map(|log| log.metadata().unwrap().len()).sum()
 }
 
-/// The settings of the topic that has the offsets.
+/// Returns the configuration of `__consumer_offsets`.
 fn offsets_topic(broker: &Broker) -> TopicConfig {
     broker.topic("__consumer_offsets").unwrap().config().clone()
 }
 
 #[test]
-fn the_topic_of_an_older_directory_gets_small_segments_once_there_is_room() {
+fn legacy_offsets_topic_gets_small_segments_when_disk_has_space() {
     let Simulated { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     let settings = offsets_topic(&broker);
@@ -310,7 +310,7 @@ fn the_topic_of_an_older_directory_gets_small_segments_once_there_is_room() {
 
     disk.set_capacity(Some(0));
     let broker = disk.open_broker(store.dir.path(), config()).unwrap();
-    assert_eq!(offsets_topic(&broker), older, "a full disk keeps nobody from opening");
+    assert_eq!(offsets_topic(&broker), older, "a full disk must not prevent opening");
     assert_eq!(committed(&broker, "g"), [Some(0), None]);
     drop(broker);
     disk.set_capacity(None);
@@ -324,7 +324,7 @@ fn the_topic_of_an_older_directory_gets_small_segments_once_there_is_room() {
     assert_eq!(fs::metadata(&file).unwrap().modified().unwrap(), before, "once");
 }
 
-/// Has the file of the topic say what earlier versions wrote.
+/// Rewrites the topic file of `__consumer_offsets` with the segment size of earlier releases.
 fn make_older(store: &Store) {
     let path = store.dir.path().join("__consumer_offsets.topic");
     let text = fs::read_to_string(&path).unwrap();

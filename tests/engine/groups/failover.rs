@@ -1,7 +1,7 @@
-//! How long the partitions of a consumer that is gone stand still, by the clock on the wall. One that is silent
-//! and may come back has its session: that is in `real_clock`.
+//! How quickly the partitions of a departed consumer are reassigned, on the system clock. `timeouts` covers members
+//! that merely stop sending heartbeats.
 
-#![expect(clippy::disallowed_methods, reason = "what is promised is a time")]
+#![expect(clippy::disallowed_methods, reason = "these tests measure real time")]
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -14,10 +14,10 @@ use thalweg::{Broker, Consumer, ConsumerConfig, GroupProtocol};
 use crate::groups::rebalance::config;
 use crate::support::{Store, fast, poll_values, send_each, tp};
 
-/// What a session lasts if nobody says otherwise.
+/// The default session timeout.
 const SESSION: Duration = Duration::from_secs(45);
 
-/// Much longer than it takes to hand over, and much shorter than a session.
+/// Much longer than a reassignment takes, and much shorter than the session timeout.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
@@ -28,19 +28,19 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
     consumer
 }
 
-/// Ways in which a consumer goes while its process goes on.
+/// Ways for a consumer to leave while its process keeps running.
 const ENDS: [fn(Consumer); 3] = [|consumer| consumer.close().unwrap(), drop, panic_with];
 
 fn panic_with(consumer: Consumer) {
     let thread = thread::spawn(move || {
         let _consumer = consumer;
-        panic!("the panic of this test");
+        panic!("intentional panic in a test thread");
     });
     thread.join().unwrap_err();
 }
 
 #[test]
-fn whoever_leaves_hands_over_at_once() {
+fn partitions_of_departed_member_are_reassigned_immediately() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     for protocol in PROTOCOLS {
@@ -61,13 +61,13 @@ fn whoever_leaves_hands_over_at_once() {
     }
 }
 
-/// Says which directory the process is to work in.
+/// The environment variable that gives the child process its data directory.
 const CHILD: &str = "THALWEG_TEST_TAKEOVER_DIRECTORY";
 
-/// Kafka, whose members die one by one, waits for the end of their sessions. Here they die with the broker, which knows at the
-/// next open that they are gone.
+/// Kafka has to wait for the sessions of dead members to expire. Here members die with the broker, so the next open
+/// knows that they are gone.
 #[test]
-fn who_was_killed_with_the_process_is_not_waited_for_after_the_next_open() {
+fn members_of_killed_process_do_not_delay_next_assignment() {
     if let Some(directory) = std::env::var_os(CHILD) {
         return consume_until_killed(Path::new(&directory));
     }
@@ -76,11 +76,7 @@ fn who_was_killed_with_the_process_is_not_waited_for_after_the_next_open() {
     send_each(&broker, ["a", "b", "c"]);
     broker.close().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "groups::failover::who_was_killed_with_the_process_is_not_waited_for_after_the_next_open",
-            "--nocapture",
-        ])
+        .args(["--exact", "groups::failover::members_of_killed_process_do_not_delay_next_assignment", "--nocapture"])
         .env(CHILD, store.dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -100,8 +96,8 @@ fn who_was_killed_with_the_process_is_not_waited_for_after_the_next_open() {
     assert!(began.elapsed() < SESSION / 2, "after {:?}", began.elapsed());
 }
 
-/// One member in a group of each protocol, who have committed two of three records.
-#[expect(clippy::print_stdout, reason = "it tells the parent")]
+/// Joins one group of each protocol, commits two of the three records, and waits to be killed.
+#[expect(clippy::print_stdout, reason = "the child process reports to its parent on stdout")]
 fn consume_until_killed(directory: &Path) {
     let broker = crate::support::open(directory).unwrap();
     let _members = PROTOCOLS.map(|protocol| {
@@ -111,5 +107,5 @@ fn consume_until_killed(directory: &Path) {
         consumer
     });
     println!("consumed;");
-    let _ = std::io::stdin().read_line(&mut String::new()); // which ends with the parent, if that does not kill this process
+    let _ = std::io::stdin().read_line(&mut String::new()); // returns if the parent exits without killing this process
 }

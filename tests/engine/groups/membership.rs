@@ -1,5 +1,4 @@
-//! What members of a group meet, whichever protocol it has. `rebalance` has what only classic groups do, `consumer_protocol`
-//! the rest.
+//! Group membership under both protocols. `rebalance` and `consumer_protocol` cover what is specific to one of them.
 
 use std::time::Duration;
 
@@ -11,20 +10,20 @@ use thalweg::{
 use crate::groups::rebalance::{SECOND, Told, assigned, cooperative, member, settle};
 use crate::support::{Simulated, fast, poll_values, send_each, tp};
 
-/// A member of each protocol, and how long its session lasts.
+/// Returns a consumer configuration for each protocol, with its session timeout in seconds.
 fn configs() -> [(ConsumerConfig, u32); 2] {
     let config = crate::groups::rebalance::config();
     let classic = config.clone().session_timeout(10 * SECOND).heartbeat_interval(3 * SECOND);
     [(classic, 10), (config.group_protocol(GroupProtocol::Consumer), 45)]
 }
 
-/// A classic member with these settings, and one whose coordinator shares out. The flag says which is the classic one.
+/// Returns `classic` and a configuration for the consumer protocol, each with a flag that is true for the classic one.
 fn beside(classic: ConsumerConfig) -> [(ConsumerConfig, bool); 2] {
     [(classic, true), (crate::groups::rebalance::config().group_protocol(GroupProtocol::Consumer), false)]
 }
 
 #[test]
-fn cooperative_members_give_up_what_goes_and_keep_the_rest() {
+fn cooperative_rebalance_revokes_only_moved_partitions() {
     for (config, is_classic) in beside(cooperative()) {
         let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
         let told = Told::default();
@@ -38,7 +37,8 @@ fn cooperative_members_give_up_what_goes_and_keep_the_rest() {
         assert_eq!((assigned(&a), assigned(&b)), ("01".to_owned(), "23".to_owned()), "{both:?}");
         assert_eq!(both.last().map(String::as_str), Some("b assigned 23"), "{both:?}");
         if !is_classic {
-            // The newcomer hears that there is nothing for it yet, and gets its share when the other one has given it up.
+            // The new member first gets an empty assignment, and gets its partitions after the other member has revoked
+            // them.
             assert_eq!(both, ["b assigned ", "a revoked 23", "a assigned ", "b assigned 23"]);
         }
         b.close().unwrap();
@@ -48,31 +48,31 @@ fn cooperative_members_give_up_what_goes_and_keep_the_rest() {
 }
 
 #[test]
-fn partitions_that_stay_go_on_during_a_cooperative_rebalance() {
+fn retained_partitions_are_consumed_during_cooperative_rebalance() {
     for (config, is_classic) in beside(cooperative()) {
         let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
         let told = Told::default();
         let mut a = member(broker, "a", &config, &told);
         settle(&mut [&mut a]);
         let mut b = member(broker, "b", &config, &told);
-        b.poll(Duration::ZERO).unwrap(); // waits for the other one
+        b.poll(Duration::ZERO).unwrap(); // waits for `a`
         if !is_classic {
             assert_eq!(broker.group("g").unwrap().listing.state, GroupState::Reconciling);
         }
         send_each(broker, ["x"]);
-        assert_eq!(a.poll(Duration::ZERO).unwrap().len(), 1, "in the middle of it");
+        assert_eq!(a.poll(Duration::ZERO).unwrap().len(), 1, "records should arrive during the rebalance");
         settle(&mut [&mut a, &mut b]);
         assert_eq!((assigned(&a), assigned(&b)), ("0".into(), "1".into()));
     }
 }
 
 #[test]
-fn more_members_than_partitions_leave_some_idle_until_an_owner_leaves() {
+fn surplus_member_is_idle_until_an_owner_leaves() {
     for (config, is_classic) in beside(crate::groups::rebalance::config()) {
         let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
         let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| member(broker, name, &config, &Told::default()));
         if !is_classic {
-            // Each joins before the next: the coordinator leaves a partition with who has it.
+            // Join one at a time, because the coordinator's assignment is sticky.
             settle(&mut [&mut a]);
             settle(&mut [&mut a, &mut b]);
         }
@@ -85,7 +85,7 @@ fn more_members_than_partitions_leave_some_idle_until_an_owner_leaves() {
 }
 
 #[test]
-fn partitions_that_are_added_and_topics_that_come_and_go_are_shared_out() {
+fn partition_and_topic_changes_trigger_rebalance() {
     for (config, is_classic) in beside(crate::groups::rebalance::config()) {
         let Simulated { broker, .. } = &Simulated::new(BrokerConfig::new());
         let told = Told::default();
@@ -98,7 +98,7 @@ fn partitions_that_are_added_and_topics_that_come_and_go_are_shared_out() {
         }
         broker.create_topic("t", 1, fast()).unwrap();
         settle(&mut [&mut a, &mut b]);
-        // What is over goes to the first member of a classic group, and to the last one of the other.
+        // The classic protocol gives a leftover partition to the first member, and the consumer protocol to the last.
         assert_eq!([&a, &b].map(assigned), if is_classic { ["0", ""] } else { ["", "0"] });
         broker.create_partitions("t", 4).unwrap();
         settle(&mut [&mut a, &mut b]);
@@ -118,7 +118,7 @@ fn partitions_that_are_added_and_topics_that_come_and_go_are_shared_out() {
 }
 
 #[test]
-fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
+fn static_member_rejoining_within_session_keeps_partitions() {
     for (config, is_classic) in beside(crate::groups::rebalance::config()) {
         let simulated = &Simulated::with_topic(2, fast());
         let (broker, told) = (&simulated.broker, Told::default());
@@ -129,7 +129,7 @@ fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
         assert_eq!([&one, &two].map(assigned), ["0", "1"]);
         let mut again = member(broker, "c", &named("one"), &told);
         if !is_classic {
-            // Nobody else can have its name meanwhile. In a classic group the newer one would take its place.
+            // The instance id is still in use. A classic group would fence the older member instead.
             let error = again.poll(Duration::ZERO).unwrap_err();
             assert_eq!(error.kind(), &ErrorKind::UnreleasedInstanceId { group: "g".to_owned() });
         }
@@ -138,7 +138,7 @@ fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
         settle(&mut [&mut two]);
         settle(&mut [&mut again, &mut two]);
         assert_eq!(told.take(), ["a revoked 0", "c assigned 0"], "the other one notices nothing");
-        // Outside of its session it is like anybody else.
+        // After its session timeout, a static member is removed like any other.
         again.close().unwrap();
         simulated.pass(if is_classic { 46 } else { 45 } * SECOND);
         settle(&mut [&mut two]);
@@ -147,7 +147,7 @@ fn a_static_member_that_comes_back_in_time_finds_its_partitions() {
 }
 
 #[test]
-fn whether_the_group_is_left_can_be_chosen() {
+fn close_options_control_whether_member_leaves_group() {
     for (config, _) in beside(crate::groups::rebalance::config()) {
         let named = config.clone().group_instance_id("one");
         for (closing, operation, stays) in [
@@ -162,13 +162,17 @@ fn whether_the_group_is_left_can_be_chosen() {
             assert_eq!(broker.group("g").unwrap().members.len(), usize::from(stays), "{operation:?}");
             let mut next = member(broker, "b", &config, &Told::default());
             next.poll(Duration::ZERO).unwrap();
-            assert_eq!(next.assignment().is_empty(), stays, "it waits for the end of a session: {operation:?}");
+            assert_eq!(
+                next.assignment().is_empty(),
+                stays,
+                "a remaining member holds its partition until its session expires: {operation:?}"
+            );
         }
     }
 }
 
 #[test]
-fn a_member_that_stops_beating_is_replaced_when_its_session_ends_and_not_before() {
+fn member_without_heartbeats_is_evicted_exactly_at_session_timeout() {
     for (config, session) in configs() {
         let simulated = &Simulated::with_topic(2, fast());
         let told = Told::default();
@@ -186,7 +190,7 @@ fn a_member_that_stops_beating_is_replaced_when_its_session_ends_and_not_before(
         settle(&mut [&mut b]);
         assert_eq!(assigned(&b), "01");
         told.take();
-        // It wakes up, finds out, and comes back.
+        // The evicted member's commit fails, and it rejoins.
         let error = dead.commit_sync_offsets(&[(tp(0), 5.into())]).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CommitFailed { .. }), "{error}");
         settle(&mut [&mut dead, &mut b]);
@@ -196,7 +200,7 @@ fn a_member_that_stops_beating_is_replaced_when_its_session_ends_and_not_before(
 }
 
 #[test]
-fn a_member_that_does_not_poll_leaves_though_its_heartbeats_run() {
+fn member_exceeding_max_poll_interval_leaves_despite_heartbeats() {
     for (config, _) in configs() {
         let simulated = &Simulated::with_topic(2, fast());
         let told = Told::default();
@@ -219,21 +223,21 @@ fn a_member_that_does_not_poll_leaves_though_its_heartbeats_run() {
 }
 
 #[test]
-fn a_pause_of_the_whole_process_puts_nobody_out() {
+fn process_pause_evicts_no_member() {
     for (config, _) in configs() {
         let simulated = &Simulated::with_topic(2, fast());
         let told = Told::default();
         let [mut a, mut b] = ["a", "b"].map(|name| member(&simulated.broker, name, &config, &told));
         settle(&mut [&mut a, &mut b]);
         told.take();
-        simulated.pass(200 * SECOND); // more than a session, less than max.poll.interval.ms
+        simulated.pass(200 * SECOND); // longer than the session timeout, shorter than max.poll.interval.ms
         settle(&mut [&mut a, &mut b]);
         assert!(told.take().is_empty());
     }
 }
 
 #[test]
-fn a_group_goes_on_after_a_restart_without_waiting_for_those_who_died() {
+fn group_resumes_after_crash_without_waiting_for_dead_members() {
     for (config, _) in configs() {
         let Simulated { broker, disk, store } = Simulated::with_topic(2, fast());
         let told = Told::default();
@@ -252,7 +256,7 @@ fn a_group_goes_on_after_a_restart_without_waiting_for_those_who_died() {
 }
 
 #[test]
-fn a_group_has_as_many_members_as_it_may() {
+fn join_beyond_group_max_size_is_rejected() {
     for (config, _) in configs() {
         let simulated = Simulated::new(BrokerConfig::new().group_max_size(1).group_consumer_max_size(1));
         simulated.broker.create_topic("t", 1, fast()).unwrap();

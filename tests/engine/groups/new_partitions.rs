@@ -1,4 +1,4 @@
-//! Partitions that come after a group has subscribed are read from their beginning, also by the next process.
+//! Partitions that are created after a group subscribed are read from their start, even after a restart.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn send(broker: &Broker, topic: &str, partition: i32) {
     producer.send(ProducerRecord::new(topic, "v").partition(partition)).unwrap().wait().unwrap();
 }
 
-/// With the default of `auto.offset.reset`, which is the end.
+/// Creates a member with the default `auto.offset.reset`, which is `latest`.
 fn member(broker: &Broker, protocol: GroupProtocol, subscribe: Subscribe) -> Consumer {
     let config = ConsumerConfig::new().group_id("g").group_protocol(protocol);
     let mut consumer = broker.consumer(config).unwrap();
@@ -21,7 +21,7 @@ fn member(broker: &Broker, protocol: GroupProtocol, subscribe: Subscribe) -> Con
     consumer
 }
 
-/// Where the records are from that come within a few polls.
+/// Polls five times, and returns the partition of each record received, sorted.
 fn polled(consumer: &mut Consumer) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..5 {
@@ -35,7 +35,7 @@ fn polled(consumer: &mut Consumer) -> Vec<String> {
 const BOTH: &[GroupProtocol] = &[GroupProtocol::Classic, GroupProtocol::Consumer];
 
 #[test]
-fn what_came_while_nobody_polled_is_read_by_the_next_process() {
+fn partitions_created_between_polls_are_read_from_start_after_restart() {
     let ways: [(&[GroupProtocol], Subscribe); 3] = [
         (BOTH, |consumer| consumer.subscribe(&["t", "later"]).unwrap()),
         (BOTH, |consumer| consumer.subscribe_pattern("t|lat.*", ()).unwrap()),
@@ -48,7 +48,7 @@ fn what_came_while_nobody_polled_is_read_by_the_next_process() {
         let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
         send(&broker, "t", 0);
         let mut consumer = member(&broker, protocol, subscribe);
-        assert!(polled(&mut consumer).is_empty(), "it was there before");
+        assert!(polled(&mut consumer).is_empty(), "the record predates the subscription");
         broker.create_partitions("t", 2).unwrap();
         for topic in ["later", "other"] {
             broker.create_topic(topic, 1, fast()).unwrap();
@@ -67,9 +67,8 @@ fn what_came_while_nobody_polled_is_read_by_the_next_process() {
     }
 }
 
-/// What the broker remembers of that is no commit of the application.
 #[test]
-fn nobody_sees_a_commit_that_he_has_not_made() {
+fn start_offset_of_new_partition_is_not_reported_as_commit() {
     let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
     for policy in [AutoOffsetReset::Latest, AutoOffsetReset::None] {
         let there = broker.topic("t").unwrap().partitions();
@@ -82,15 +81,15 @@ fn nobody_sees_a_commit_that_he_has_not_made() {
         broker.create_partitions("t", there + 1).unwrap();
         assert_eq!(member.committed(&[tp(there)]).unwrap()[0].1, None);
         let outcome = (0..5).try_for_each(|_| member.poll(Duration::ZERO).map(drop));
-        assert_eq!(outcome.is_err(), policy == AutoOffsetReset::None, "the application decides");
+        assert_eq!(outcome.is_err(), policy == AutoOffsetReset::None, "only auto.offset.reset=none should fail");
         member.close().unwrap();
         broker.delete_group("g").unwrap();
     }
 }
 
-/// A topic that is not there yet changes no assignment, and the group knows all the same who wants it.
+/// Subscribing to a missing topic changes no assignment, but the group must still record the subscription.
 #[test]
-fn what_was_added_to_a_subscription_counts_and_what_was_left_out_does_not() {
+fn only_currently_subscribed_new_topics_are_read_from_start() {
     for protocol in BOTH {
         let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
         let mut consumer = member(&broker, *protocol, |consumer| consumer.subscribe(&["t", "given-up"]).unwrap());
@@ -112,7 +111,7 @@ fn what_was_added_to_a_subscription_counts_and_what_was_left_out_does_not() {
 }
 
 #[test]
-fn a_rebalance_does_not_return_what_came_later_again() {
+fn rebalance_does_not_redeliver_records_of_new_partition() {
     let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
     let config = ConsumerConfig::new().group_id("g").enable_auto_commit(false);
     let mut consumer = broker.consumer(config).unwrap();

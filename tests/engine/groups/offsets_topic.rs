@@ -1,4 +1,4 @@
-//! The partitions of `__consumer_offsets` are made when a group first needs them.
+//! Lazy creation of the partitions of `__consumer_offsets`: each is created when a group first needs it.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::support::{Simulated, Store, consumer, eventually, fast, open_read_onl
 
 const INTERNAL: &str = "__consumer_offsets";
 
-/// Partition of group "g": 103, its hash in Java, modulo 50.
+/// The partition of group "g": its Java hash code, 103, modulo 50.
 const OF_G: i32 = 3;
 
 fn commit(broker: &Broker, group: &str) {
@@ -23,7 +23,7 @@ fn committed(broker: &Broker, group: &str) -> thalweg::Result<Option<i64>> {
     Ok(found[0].1.as_ref().map(thalweg::OffsetAndMetadata::offset))
 }
 
-/// Numbers of the directories that are there.
+/// Returns the sorted numbers of the partitions whose directories exist.
 fn made(dir: &Path) -> Vec<i32> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let numbers = names.filter_map(|name| name.strip_prefix(INTERNAL)?.strip_prefix('-')?.parse().ok());
@@ -37,7 +37,7 @@ fn count_files(dir: &Path) -> usize {
     entries.map(|path| if path.is_dir() { count_files(&path) } else { 1 }).sum()
 }
 
-/// Every partition can be read, whether it has been made or not.
+/// Asserts that every partition can be read, whether or not it has been created.
 fn assert_readable(broker: &Broker, dir: &Path) {
     let reader = open_read_only(dir).unwrap();
     for topic in [broker.topic(INTERNAL).unwrap(), reader.topic(INTERNAL).unwrap()] {
@@ -46,7 +46,7 @@ fn assert_readable(broker: &Broker, dir: &Path) {
     for number in 0..50 {
         let name = TopicPartition::new(INTERNAL, number);
         for partition in [broker.partition(&name).unwrap(), reader.partition(&name).unwrap()] {
-            eventually("all that was written can be read", || {
+            eventually("the high watermark to reach the log end", || {
                 partition.high_watermark().unwrap() == partition.log_end().unwrap()
             });
             let has_records = partition.high_watermark().unwrap() > 0;
@@ -61,13 +61,13 @@ fn assert_readable(broker: &Broker, dir: &Path) {
 }
 
 #[test]
-fn a_partition_is_made_for_its_first_group() {
+fn offsets_partition_is_created_for_its_first_group() {
     let store = Store::new();
     let dir = store.dir.path();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);
     assert_eq!(committed(&broker, "g").unwrap(), None);
-    assert!(broker.topic(INTERNAL).is_err(), "who only asks needs none");
+    assert!(broker.topic(INTERNAL).is_err(), "reading offsets must not create the topic");
     let mut first = consumer(&broker, "g");
     first.subscribe(&["t"]).unwrap();
     assert_eq!(poll_values(&mut first, 2).len(), 2);
@@ -103,7 +103,7 @@ fn a_partition_is_made_for_its_first_group() {
 }
 
 #[test]
-fn one_that_was_made_and_is_missing_is_a_loss() {
+fn missing_directory_of_created_offsets_partition_is_data_loss() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     commit(&broker, "g");
@@ -119,7 +119,7 @@ fn one_that_was_made_and_is_missing_is_a_loss() {
 }
 
 #[test]
-fn what_lies_where_one_is_to_be_made_is_never_overwritten() {
+fn offsets_partition_creation_never_overwrites_existing_directory() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     commit(&broker, "h");
@@ -141,32 +141,32 @@ fn what_lies_where_one_is_to_be_made_is_never_overwritten() {
     assert_eq!(committed(&broker, "g").unwrap(), Some(1));
 }
 
-/// As after a return to the first release, which knows no partitions that have not been made, and has them missing.
+/// This happens after a downgrade to the first release, which has no lazy partitions and treats them as missing.
 #[test]
-fn one_that_somebody_has_made_counts() {
+fn offsets_partition_created_by_another_release_is_adopted() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     commit(&broker, "g");
     let path = |number: i32| store.dir.path().join(format!("{INTERNAL}-{number}"));
-    let other = Store::new(); // with the same topic
+    let other = Store::new(); // a copy with the same topic id
     broker.checkpoint(other.dir.path()).unwrap();
     broker.close().unwrap();
     let broker = other.open();
     commit(&broker, "h");
     broker.close().unwrap();
     fs::rename(other.dir.path().join(format!("{INTERNAL}-{}", OF_G + 1)), path(OF_G + 1)).unwrap();
-    fs::create_dir(path(7)).unwrap(); // as an attempt to make it leaves it
+    fs::create_dir(path(7)).unwrap(); // as an interrupted creation leaves it
     let broker = store.open();
     assert_eq!(broker.recovery().removed, [format!("{INTERNAL}-7")]);
     assert_eq!((committed(&broker, "g").unwrap(), committed(&broker, "h").unwrap()), (Some(1), Some(1)));
     broker.close().unwrap();
     fs::remove_dir_all(path(OF_G + 1)).unwrap();
-    assert_eq!(store.open().recovery().failed.len(), 1, "from then on it would be missed");
+    assert_eq!(store.open().recovery().failed.len(), 1, "the adopted partition should now count as missing");
 }
 
-/// Where a group is follows from the number of partitions, which the directories do not tell.
+/// A group's partition depends on the partition count, which cannot be derived from the directories.
 #[test]
-fn groups_stay_where_they_are_when_the_file_of_their_topic_is_gone() {
+fn groups_keep_their_partition_when_offsets_topic_file_is_lost() {
     for keeps_copy in [true, false] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast());
@@ -190,7 +190,7 @@ fn groups_stay_where_they_are_when_the_file_of_their_topic_is_gone() {
 }
 
 #[test]
-fn the_first_poll_of_the_first_group_waits_for_few_syncs_and_can_be_cut_anywhere() {
+fn first_group_join_needs_eight_syncs_and_survives_any_power_cut() {
     let Simulated { broker, disk, store } = Simulated::with_topic(1, fast());
     let syncs = |disk: &SimulatedDisk| SyncPoint::ALL.iter().map(|point| disk.count(*point)).sum::<usize>();
     let (before, first) = (syncs(&disk), disk.operations());
@@ -198,8 +198,8 @@ fn the_first_poll_of_the_first_group_waits_for_few_syncs_and_can_be_cut_anywhere
     consumer.subscribe(&["t"]).unwrap();
     consumer.poll(Duration::ZERO).unwrap();
     assert_eq!(consumer.assignment(), [tp(0)]);
-    // Two files of the partition at once, its checkpoint, their names, its own name, the topic's file and its name; the group's
-    // record.
+    // The syncs: two files of the partition together, its checkpoint, their directory entries, the partition's own
+    // entry, the topic file and its entry, and the group's record.
     assert_eq!(syncs(&disk) - before, 8);
     consumer.commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
 

@@ -1,4 +1,4 @@
-//! Groups of a directory that somebody else has open.
+//! Describing groups and queues through a `ReadOnlyBroker`, while another broker has the directory open.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::support::{Store, consumer, fast, open_read_only, overwrite, poll_valu
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// All groups in one partition.
+/// Returns a configuration that stores all groups in one partition.
 fn together() -> BrokerConfig {
     BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1)
 }
@@ -23,7 +23,7 @@ fn commit(broker: &Broker, group: &str, offset: Offset) {
     consumer(broker, group).commit_sync_offsets(&[(tp(0), offset.into())]).unwrap();
 }
 
-/// The directory as its process would leave it that is killed now.
+/// Copies the directory as a killed process would leave it.
 fn killed(from: &Path) -> tempfile::TempDir {
     fn copy(from: &Path, to: &Path) {
         for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
@@ -41,7 +41,7 @@ fn killed(from: &Path) -> tempfile::TempDir {
     dir
 }
 
-/// Every file with its length and its time of change.
+/// Returns the path, length and modification time of every file.
 fn files(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
     let mut found = Vec::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -54,7 +54,7 @@ fn files(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
 }
 
 #[test]
-fn a_reader_says_what_the_owner_does() {
+fn read_only_group_descriptions_match_owner() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -93,9 +93,9 @@ fn a_reader_says_what_the_owner_does() {
     let after_kill = open_read_only(copy.path()).unwrap();
     for group in ["classic", "modern", "simple"] {
         let recorded = after_kill.group(group).unwrap();
-        assert_eq!(recorded, broker.group(group).unwrap(), "members are there as long as nobody says else");
+        assert_eq!(recorded, broker.group(group).unwrap(), "recorded members stay listed until a record removes them");
     }
-    assert_eq!(files(copy.path()), before, "nothing is changed");
+    assert_eq!(files(copy.path()), before, "the read-only broker must not modify any file");
 
     drop(members);
     let known = ["classic", "modern", "simple"].map(|group| broker.group(group).unwrap());
@@ -106,7 +106,7 @@ fn a_reader_says_what_the_owner_does() {
 }
 
 #[test]
-fn damage_is_an_error_with_its_place() {
+fn corrupt_offsets_topic_error_names_partition_and_offset() {
     let store = Store::new();
     let broker = store.open_with(together());
     broker.create_topic("t", 1, fast()).unwrap();
@@ -138,9 +138,9 @@ fn damage_is_an_error_with_its_place() {
     }
 }
 
-/// While all that is known is written anew, rolled over and compacted, a group is never missing, and never goes back.
+/// While the offsets are rewritten, rolled and compacted, the group is never missing and its offsets never decrease.
 #[test]
-fn groups_are_whole_while_their_topic_is_compacted() {
+fn read_only_group_is_consistent_during_compaction() {
     let store = Store::new();
     let broker = store.open_with(together());
     broker.create_topic("t", 200, fast()).unwrap();
@@ -153,7 +153,7 @@ fn groups_are_whole_while_their_topic_is_compacted() {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // Small pieces, so that much happens between two of them.
+            // Small fetches let more changes happen in the middle of a read.
             let config = BrokerConfig::new().fetch_max_bytes(20_000);
             let reader = ReadOnlyBroker::open_with(store.dir.path(), config).unwrap();
             let mut last = 0;
@@ -176,14 +176,14 @@ fn groups_are_whole_while_their_topic_is_compacted() {
     });
 }
 
-/// What does not change while nothing happens, without what only the owner counts.
+/// Returns the persisted fields of a description, without the counters that only the owning broker has.
 fn recorded(partition: &SharePartitionDescription) -> (TopicPartition, [Offset; 4], Option<i64>) {
     let SharePartitionDescription { partition, start, end, backlog, in_hand, waiting, .. } = partition.clone();
     (partition, [start, end, in_hand, waiting], backlog)
 }
 
 #[test]
-fn queues_are_read_from_their_topic() {
+fn read_only_share_group_description_matches_owner() {
     let store = Store::new();
     let broker = store.open_with(together());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -195,7 +195,7 @@ fn queues_are_read_from_their_topic() {
     take().postpone(3600 * SECOND).wait().unwrap();
     take().reject("no such address").wait().unwrap();
     take().accept().wait().unwrap();
-    // A rejected record leaves the queue a moment after it is a dead letter.
+    // A rejected record leaves the backlog shortly after its dead letter is written.
     let backlog = || broker.share_group("mails").unwrap().partitions[0].backlog;
     while broker.dead_letters("mails").unwrap().is_empty() || backlog() != Some(7) {
         std::thread::yield_now();
@@ -228,7 +228,7 @@ fn queues_are_read_from_their_topic() {
 }
 
 #[test]
-fn a_share_group_without_state_has_no_partitions() {
+fn share_group_without_state_has_no_partitions() {
     let store = Store::new();
     let broker = store.open();
     drop(broker.share_consumer(ShareConsumerConfig::new().group_id("mail")).unwrap());
@@ -237,7 +237,7 @@ fn a_share_group_without_state_has_no_partitions() {
 }
 
 #[test]
-fn what_a_queue_has_still_to_do_is_seen_from_outside() {
+fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
     let store = Store::new();
     let broker = store.open_with(together());
     let queue = broker.queue_with("mails", QueueConfig::new().tries(1)).unwrap();
@@ -256,7 +256,7 @@ fn what_a_queue_has_still_to_do_is_seen_from_outside() {
         match number {
             1 => job.accept().wait().unwrap(),
             3 => job.reject("no such address").wait().unwrap(),
-            _ => std::mem::forget(job), // in somebody's hands
+            _ => std::mem::forget(job), // stays acquired
         }
     }
     let dead = |reader: &ReadOnlyBroker| {
@@ -265,7 +265,7 @@ fn what_a_queue_has_still_to_do_is_seen_from_outside() {
     };
     crate::support::eventually("the dead letter", || !dead(&reader).is_empty());
     assert_eq!(dead(&reader), [(3, "no such address".to_owned())]);
-    crate::support::eventually("the end of the job", || left(9) == ["0", "2", "4", "5"]);
+    crate::support::eventually("removal of the rejected job", || left(9) == ["0", "2", "4", "5"]);
     assert_eq!(broker.redrive("mails", |_| true, None).unwrap().sent, 1);
     assert_eq!(dead(&reader), []);
     assert_eq!(left(9).len(), 5);
@@ -278,7 +278,7 @@ fn what_a_queue_has_still_to_do_is_seen_from_outside() {
         ["mails", "photos", "redrive.dlq.mails"].map(|group| reader.share_group(group).unwrap()).into();
     assert_eq!(reader.describe_share_groups().unwrap(), shares);
     assert_eq!(reader.describe_groups().unwrap(), [reader.group("g").unwrap()]);
-    assert_eq!(reader.dead_letters("photos").unwrap(), [], "its own topic has no dead letters");
+    assert_eq!(reader.dead_letters("photos").unwrap(), [], "this queue's dead-letter topic should be empty");
 }
 
 fn commit_somewhere(broker: &Broker) {

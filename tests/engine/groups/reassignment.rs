@@ -1,4 +1,4 @@
-//! Consumers that give partitions up and have them again: nothing that came meanwhile is passed over.
+//! Consumers that lose partitions and get them back skip none of the records that arrived in between.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Co
 
 type Call = fn(&mut Consumer) -> Result<()>;
 
-/// Begins at the end, which is the default.
+/// Returns a configuration with the default `auto.offset.reset`, which is `latest`.
 fn latest(group: Option<&str>) -> ConsumerConfig {
     let config = ConsumerConfig::new();
     if let Some(group) = group { config.group_id(group).enable_auto_commit(false) } else { config }
@@ -26,7 +26,7 @@ fn polled_by_task(consumer: &mut Consumer) -> Vec<Offset> {
     records.iter().map(|record| record.offset()).collect()
 }
 
-/// Has partition `t-0`, and has read the records that are in there by now, which are `a`, `b` and `c`.
+/// Returns a consumer that is assigned `t-0` and has read its three records, `a`, `b` and `c`.
 fn reader(broker: &Broker, config: ConsumerConfig) -> Consumer {
     let mut consumer = broker.consumer(config).unwrap();
     consumer.assign(&[tp(0)]).unwrap();
@@ -37,7 +37,7 @@ fn reader(broker: &Broker, config: ConsumerConfig) -> Consumer {
 }
 
 #[test]
-fn who_assigns_a_partition_again_goes_on_where_it_was() {
+fn reassigned_partition_resumes_at_previous_position() {
     for group in [None, Some("g")] {
         for poll in [polled, polled_by_task] {
             let Simulated { broker, .. } = &Simulated::with_topic(3, fast());
@@ -46,7 +46,7 @@ fn who_assigns_a_partition_again_goes_on_where_it_was() {
             assert_eq!(poll(&mut consumer), [0_i64; 0]);
             send_each(broker, ["d"]);
             consumer.assign(&[tp(0), tp(1)]).unwrap();
-            consumer.assign(&[tp(2)]).unwrap(); // it has not polled in between
+            consumer.assign(&[tp(2)]).unwrap(); // without a poll in between
             send_each(broker, ["e"]);
             consumer.assign(&[tp(0), tp(1)]).unwrap();
             assert_eq!(poll(&mut consumer), [3, 4]);
@@ -59,7 +59,7 @@ fn who_assigns_a_partition_again_goes_on_where_it_was() {
 }
 
 #[test]
-fn who_has_moved_and_not_polled_goes_on_there() {
+fn seek_without_poll_survives_reassignment() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let mut consumer = reader(broker, latest(None));
     let seeks: [(Call, Offset); 3] = [
@@ -79,9 +79,9 @@ fn who_has_moved_and_not_polled_goes_on_there() {
     assert_eq!(polled(&mut consumer), [3]);
 }
 
-/// A reader that goes through partitions one by one, again and again, finds all of each.
+/// With `earliest`, a consumer that cycles through partitions reads each of them in full every time.
 #[test]
-fn what_is_committed_and_a_policy_that_passes_nothing_over_count_first() {
+fn committed_offset_and_non_latest_policy_override_previous_position() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let come_back = |consumer: &mut Consumer| {
         consumer.assign(&[tp(1)]).unwrap();
@@ -95,7 +95,7 @@ fn what_is_committed_and_a_policy_that_passes_nothing_over_count_first() {
     committing.assign(&[tp(0)]).unwrap();
     committing.seek(&tp(0), 0).unwrap();
     assert_eq!(polled(&mut committing), [0, 1, 2]);
-    committing.commit_sync_offsets(&[(tp(0), 2.into())]).unwrap(); // the last one was not processed
+    committing.commit_sync_offsets(&[(tp(0), 2.into())]).unwrap(); // the last record was not processed
     come_back(&mut committing);
     assert_eq!(polled(&mut committing), [2]);
 
@@ -108,7 +108,7 @@ fn what_is_committed_and_a_policy_that_passes_nothing_over_count_first() {
 }
 
 #[test]
-fn a_topic_that_was_made_anew_is_another_one() {
+fn previous_position_is_forgotten_when_topic_is_recreated() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let mut consumer = reader(broker, latest(None));
     consumer.assign(&[tp(1)]).unwrap();
@@ -120,7 +120,7 @@ fn a_topic_that_was_made_anew_is_another_one() {
 }
 
 #[test]
-fn a_member_that_gets_a_partition_back_goes_on_where_it_was() {
+fn member_regaining_partition_resumes_at_previous_position() {
     for protocol in PROTOCOLS {
         let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
         broker.create_topic("u", 1, fast()).unwrap();
@@ -134,7 +134,7 @@ fn a_member_that_gets_a_partition_back_goes_on_where_it_was() {
         consumer.subscribe(&["t"]).unwrap();
         assert_eq!(polled(&mut consumer), [0], "{protocol:?}");
     }
-    // An eager rebalance takes everything for a while.
+    // An eager rebalance temporarily revokes all partitions.
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let (config, told) = (latest(Some("g")), Told::default());
     let mut a = member(broker, "a", &config, &told);
@@ -150,7 +150,7 @@ fn a_member_that_gets_a_partition_back_goes_on_where_it_was() {
 }
 
 #[test]
-fn who_unsubscribes_commits_nothing_and_goes_on_where_it_was() {
+fn unsubscribe_commits_nothing_and_remembers_position() {
     let by_name: Call = |consumer| consumer.subscribe(&["t"]);
     let by_pattern: Call = |consumer| consumer.subscribe_pattern("t", ());
     let by_group_pattern: Call = |consumer| consumer.subscribe_group_pattern("t", ());
@@ -159,7 +159,7 @@ fn who_unsubscribes_commits_nothing_and_goes_on_where_it_was() {
     for (protocol, ways) in PROTOCOLS.into_iter().zip([&ways[..3], &ways]) {
         for (from, to) in ways.iter().flat_map(|from| ways.iter().map(move |to| (from, to))) {
             let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
-            let config = ConsumerConfig::new().group_id("g").group_protocol(protocol); // it commits by itself, after a while
+            let config = ConsumerConfig::new().group_id("g").group_protocol(protocol); // auto-commit is on, but not yet due
             let mut consumer = broker.consumer(config).unwrap();
             from(&mut consumer).unwrap();
             assert_eq!(polled(&mut consumer), [0_i64; 0]);

@@ -1,4 +1,4 @@
-//! Groups of several members: who gets which partitions, when, and who is told.
+//! Rebalances of groups with several members: assignments, their timing, and listener calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,12 +16,12 @@ use crate::support::{Simulated, Store, fast, poll_values, send_each, tp};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// What listeners were told, by name.
+/// A log of rebalance listener calls, such as `a revoked 01`.
 #[derive(Clone, Default)]
 pub(crate) struct Told(Arc<Mutex<Vec<String>>>);
 
 impl Told {
-    /// A listener that writes down what it is told.
+    /// Returns a listener that logs its calls under `name`.
     pub(crate) fn listener(&self, name: &'static str) -> Listener {
         Listener { name, told: self.clone() }
     }
@@ -30,7 +30,7 @@ impl Told {
         self.0.lock().unwrap().push(format!("{name} {event} {}", numbers(partitions)));
     }
 
-    /// What was told since this was asked last.
+    /// Returns the calls logged so far, and clears the log.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
@@ -70,14 +70,14 @@ pub(crate) fn cooperative() -> ConsumerConfig {
     config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky])
 }
 
-/// A consumer whose member id begins with `name`, which orders the members, and which has subscribed to `t`.
+/// Creates a consumer that is subscribed to `t`. Its member id starts with `name`, which determines the members' order.
 pub(crate) fn member(broker: &Broker, name: &'static str, config: &ConsumerConfig, told: &Told) -> Consumer {
     let mut consumer = broker.consumer(config.clone().client_id(name)).unwrap();
     consumer.subscribe_with(&["t"], told.listener(name)).unwrap();
     consumer
 }
 
-/// Has everybody poll in turn until nobody's partitions change any more.
+/// Polls the members in turn until their assignments stop changing.
 pub(crate) fn settle(members: &mut [&mut Consumer]) {
     let assignments = |members: &[&mut Consumer]| members.iter().map(|member| member.assignment()).collect::<Vec<_>>();
     let mut quiet = 0;
@@ -93,7 +93,7 @@ pub(crate) fn assigned(consumer: &Consumer) -> String {
 }
 
 #[test]
-fn eager_members_give_up_everything_and_get_their_share() {
+fn eager_rebalance_revokes_all_partitions_before_assigning() {
     let Simulated { broker, .. } = &Simulated::with_topic(4, fast());
     let told = Told::default();
     let mut a = member(broker, "a", &config(), &told);
@@ -108,7 +108,7 @@ fn eager_members_give_up_everything_and_get_their_share() {
 }
 
 #[test]
-fn a_member_whose_time_is_shorter_than_a_heartbeat_leaves_in_time() {
+fn max_poll_interval_shorter_than_heartbeat_is_enforced() {
     const TIME: Duration = Duration::from_millis(300);
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let simulated = Simulated::with_topic(1, fast());
@@ -128,7 +128,7 @@ fn a_member_whose_time_is_shorter_than_a_heartbeat_leaves_in_time() {
 }
 
 #[test]
-fn commits_alone_keep_a_session_alive() {
+fn commits_keep_session_alive_without_heartbeats() {
     let simulated = &Simulated::with_topic(2, fast());
     let told = Told::default();
     let config = config().session_timeout(10 * SECOND);
@@ -144,7 +144,7 @@ fn commits_alone_keep_a_session_alive() {
 }
 
 #[test]
-fn two_groups_see_everything() {
+fn each_group_receives_every_record() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     send_each(broker, ["x", "y"]);
     for group in ["g", "h"] {
@@ -155,7 +155,7 @@ fn two_groups_see_everything() {
 }
 
 #[test]
-fn the_older_of_two_with_one_instance_id_is_out_for_good() {
+fn duplicate_instance_id_permanently_fences_older_member() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     let told = Told::default();
     let config = config().group_instance_id("one");
@@ -173,7 +173,7 @@ fn the_older_of_two_with_one_instance_id_is_out_for_good() {
 }
 
 #[test]
-fn members_may_read_different_topics() {
+fn members_can_subscribe_to_different_topics() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     broker.create_topic("u", 2, fast()).unwrap();
     let subscribed = |topics: &[&str]| {
@@ -191,7 +191,7 @@ fn members_may_read_different_topics() {
     assert!(names(&one).iter().all(|name| name.starts_with("t-")), "{:?}", names(&one));
 }
 
-/// A listener that fails as it is told to.
+/// A listener whose `on_partitions_assigned` calls the given function.
 struct Failing(fn() -> ListenerResult);
 
 impl RebalanceListener for Failing {
@@ -201,12 +201,12 @@ impl RebalanceListener for Failing {
 }
 
 #[test]
-fn a_listener_that_fails_or_panics_is_told_of_once_and_the_assignment_stands() {
+fn listener_error_or_panic_fails_one_poll_and_keeps_assignment() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     send_each(broker, ["x"]);
-    let refuses = Failing(|| Err("no room".into()));
-    let panics = Failing(|| panic!("the panic of this test"));
-    for (listener, reason) in [(refuses, "no room"), (panics, "panicked")] {
+    let refuses = Failing(|| Err("intentional failure".into()));
+    let panics = Failing(|| panic!("intentional panic in a test listener"));
+    for (listener, reason) in [(refuses, "intentional failure"), (panics, "panicked")] {
         let mut consumer = broker.consumer(config()).unwrap();
         consumer.subscribe_with(&["t"], listener).unwrap();
         let error = consumer.poll(Duration::ZERO).unwrap_err();
@@ -216,7 +216,7 @@ fn a_listener_that_fails_or_panics_is_told_of_once_and_the_assignment_stands() {
     }
 }
 
-/// Stores offsets with its results, and goes on from there.
+/// A listener that seeks to an externally stored offset on assignment, and commits on revocation.
 struct Seeking;
 
 impl RebalanceListener for Seeking {
@@ -236,7 +236,7 @@ impl RebalanceListener for Seeking {
 }
 
 #[test]
-fn a_listener_can_seek_what_it_gets_and_commit_what_it_gives() {
+fn listener_can_seek_on_assignment_and_commit_on_revocation() {
     let Simulated { broker, .. } = &Simulated::with_topic(1, fast());
     send_each(broker, ["x", "y", "z"]);
     let mut consumer = broker.consumer(config()).unwrap();
@@ -247,7 +247,7 @@ fn a_listener_can_seek_what_it_gets_and_commit_what_it_gives() {
 }
 
 #[test]
-fn a_consumer_without_partitions_may_commit_at_any_time() {
+fn member_without_partitions_can_always_commit() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let told = Told::default();
     let mut first = member(broker, "a", &config(), &told);
@@ -255,20 +255,20 @@ fn a_consumer_without_partitions_may_commit_at_any_time() {
     first.poll(Duration::ZERO).unwrap();
     let mut second = member(broker, "b", &config(), &told);
     second.poll(Duration::ZERO).unwrap();
-    assert!(second.assignment().is_empty(), "it waits for the first");
+    assert!(second.assignment().is_empty(), "the second member should wait for the first to rejoin");
     second.commit_sync().unwrap();
     second.commit_async().wait().unwrap();
 }
 
 #[test]
-fn a_member_that_is_busy_with_records_while_the_others_join_stays_in() {
+fn busy_member_is_not_evicted_during_cooperative_rebalance() {
     let simulated = &Simulated::with_topic(2, fast());
     let told = Told::default();
     let config = cooperative().session_timeout(10 * SECOND);
     let [mut busy, mut b] = ["a", "b"].map(|name| member(&simulated.broker, name, &config, &told));
     settle(&mut [&mut busy]);
     b.poll(Duration::ZERO).unwrap();
-    busy.poll(Duration::ZERO).unwrap(); // gives one partition up, and joins again
+    busy.poll(Duration::ZERO).unwrap(); // revokes one partition and rejoins
     for _ in 0..30 {
         simulated.pass(SECOND);
         b.poll(Duration::ZERO).unwrap();
@@ -279,7 +279,7 @@ fn a_member_that_is_busy_with_records_while_the_others_join_stays_in() {
     assert!(!told.iter().any(|told| told.contains("lost")), "{told:?}");
 }
 
-/// Shares out as `cooperative-sticky`, and wakes a consumer in the middle of it.
+/// An assignor that behaves like `cooperative-sticky`, and calls a consumer's waker while it assigns.
 #[derive(Clone, Debug, Default)]
 struct Waking(Arc<Mutex<Option<Waker>>>);
 
@@ -301,7 +301,7 @@ impl PartitionAssignor for Waking {
 }
 
 #[test]
-fn a_wake_up_in_a_rebalance_keeps_nothing_from_being_committed_and_is_not_lost() {
+fn wakeup_during_rebalance_is_kept_and_does_not_skip_auto_commit() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let (told, waking) = (Told::default(), Waking::default());
     let config =
@@ -316,11 +316,11 @@ fn a_wake_up_in_a_rebalance_keeps_nothing_from_being_committed_and_is_not_lost()
     b.poll(Duration::ZERO).unwrap();
     let woken = (0..3).filter_map(|_| a.poll(Duration::ZERO).err()).any(|error| *error.kind() == ErrorKind::Wakeup);
     assert!(woken, "the wake-up was lost");
-    assert!(b.committed(&[tp(1)]).unwrap()[0].1.is_some(), "what was given up is committed");
+    assert!(b.committed(&[tp(1)]).unwrap()[0].1.is_some(), "the revoked partition should be committed");
 }
 
 #[test]
-fn a_rebalance_can_be_enforced_by_a_member_of_a_classic_group() {
+fn enforce_rebalance_takes_effect_only_in_classic_group() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let told = Told::default();
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
@@ -342,7 +342,7 @@ fn a_rebalance_can_be_enforced_by_a_member_of_a_classic_group() {
 }
 
 #[test]
-fn a_member_can_show_who_it_is() {
+fn group_metadata_reports_member_id_and_generation() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let without = broker.consumer(ConsumerConfig::new()).unwrap().group_metadata().unwrap_err();
     assert_eq!(without.kind(), &ErrorKind::InvalidGroupId);
@@ -362,9 +362,9 @@ fn a_member_can_show_who_it_is() {
     }
 }
 
-/// The leader notices by its next poll, whenever that comes.
+/// The leader does not poll, so it has not noticed the deletion yet.
 #[test]
-fn a_deleted_topic_keeps_no_member_from_committing_the_others() {
+fn deleted_topic_does_not_block_commit_of_other_topics() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     broker.create_topic("u", 2, fast()).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -382,7 +382,7 @@ fn a_deleted_topic_keeps_no_member_from_committing_the_others() {
 }
 
 #[test]
-fn what_is_paused_stays_so_through_a_rebalance_that_leaves_it_here() {
+fn pause_survives_rebalance_only_for_retained_partitions() {
     let Simulated { broker, .. } = &Simulated::with_topic(2, fast());
     let told = Told::default();
     for config in [config(), cooperative().group_id("h")] {
@@ -394,13 +394,17 @@ fn what_is_paused_stays_so_through_a_rebalance_that_leaves_it_here() {
         assert_eq!((a.paused(), b.paused()), (vec![tp(0)], vec![]));
         drop(b);
         settle(&mut [&mut a]);
-        assert_eq!((a.paused(), assigned(&a)), (vec![tp(0)], "01".into()), "what was away is read");
+        assert_eq!(
+            (a.paused(), assigned(&a)),
+            (vec![tp(0)], "01".into()),
+            "a partition that moved away and back is not paused"
+        );
     }
 }
 
-/// All members are recorded in one piece, here of two megabytes: the topic of the groups begins with settings for half of that.
+/// The group's metadata is one record, here of 2 MB. The offsets topic is initially configured for half that size.
 #[test]
-fn members_that_subscribe_to_much_are_recorded_and_found_again() {
+fn group_metadata_larger_than_default_limit_survives_restart() {
     let store = Store::new();
     let topics: Vec<_> = (0..2000).map(|number| format!("{number:0>240}")).chain(["t".to_owned()]).collect();
     let join = |broker: &Broker| {

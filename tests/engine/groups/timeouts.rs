@@ -1,10 +1,11 @@
-//! Every timer of groups and consumers by the clock on the wall, with the threads that look at it: what it is for happens, and
-//! not before its time is over. Whatever else follows from it is tested with clocks that tests move.
+//! The timers of groups and consumers, on the system clock and with real background threads. Each timer must fire, and
+//! must not fire early. Other tests cover the consequences on a simulated clock.
 //!
-//! These have none: `metadata.max.age.ms`, `request.timeout.ms` and `default.api.timeout.ms`, since nothing is asked of another
-//! machine, and `group.consumer.regex.refresh.interval.ms`, since consumers look at their patterns themselves.
+//! Some settings have no test here. `metadata.max.age.ms`, `request.timeout.ms` and `default.api.timeout.ms` concern
+//! network requests. `group.consumer.regex.refresh.interval.ms` does not apply because consumers evaluate their own
+//! patterns.
 
-#![expect(clippy::disallowed_methods, reason = "what is promised is a time")]
+#![expect(clippy::disallowed_methods, reason = "these tests measure real time")]
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,16 +18,16 @@ use thalweg::{
 
 use crate::support::{Store, consumer, fast, send_each, tp};
 
-/// What the timer in question is set to. The others are set to [`LONG`].
+/// The duration of the timer under test. The other timers are set to [`LONG`].
 const TIME: Duration = Duration::from_millis(200);
 
-/// Longer than any test takes, and not longer than a session may be.
+/// Longer than any test takes, but still a valid session timeout.
 const LONG: Duration = Duration::from_secs(20 * 60);
 
-/// After so long a timer has failed.
+/// The time after which a test fails because its timer has not fired.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs a test for both at the same time: most of it is waiting.
+/// Runs `test` for both protocols in parallel, since it mostly waits.
 fn with_each_protocol(test: impl Fn(GroupProtocol) + Sync) {
     thread::scope(|scope| {
         scope.spawn(|| test(GroupProtocol::Classic));
@@ -34,7 +35,7 @@ fn with_each_protocol(test: impl Fn(GroupProtocol) + Sync) {
     });
 }
 
-/// With topic `t` of two partitions, in whose groups a session can be as short as that.
+/// Opens a broker that allows very short sessions, and creates topic `t` with two partitions.
 fn open(store: &Store, session: Duration, config: BrokerConfig) -> Broker {
     let config = config.offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
     let config = config.group_min_session_timeout(TIME).group_consumer_min_session_timeout(TIME);
@@ -49,7 +50,7 @@ fn config(protocol: GroupProtocol, session: Duration) -> ConsumerConfig {
     let config = crate::groups::rebalance::config().group_protocol(protocol).max_poll_interval(LONG);
     match protocol {
         GroupProtocol::Classic => config.session_timeout(session).heartbeat_interval(TIME / 4),
-        _ => config, // the broker says so
+        _ => config, // the broker sets the session timeout
     }
 }
 
@@ -59,18 +60,18 @@ fn member(broker: &Broker, config: &ConsumerConfig) -> Consumer {
     consumer
 }
 
-/// Has members poll until they have so many partitions each, whatever else they are told.
+/// Polls the members, ignoring errors, until each has the number of partitions given in `shares`.
 #[track_caller]
 fn poll_until(members: &mut [&mut Consumer], shares: &[usize]) {
     let began = Instant::now();
     while !members.iter().map(|member| member.assignment().len()).eq(shares.iter().copied()) {
-        assert!(began.elapsed() < PATIENCE, "never came: {shares:?}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting for assignments of sizes {shares:?}");
         members.iter_mut().for_each(|member| _ = member.poll(Duration::from_millis(1)));
     }
 }
 
-/// Has an only member left wait for the partitions of one who is not there any more, which was heard of after `heard` for the
-/// last time.
+/// Polls the remaining member until it has both partitions, and asserts that this took at least [`TIME`] since `heard`.
+/// The departed member's last contact with the group must be later than `heard`.
 #[track_caller]
 fn assert_takes_over_in_time(heard: Instant, left: &mut Consumer) {
     assert_eq!(left.assignment().len(), 1);
@@ -78,7 +79,7 @@ fn assert_takes_over_in_time(heard: Instant, left: &mut Consumer) {
     assert_in_time(heard);
 }
 
-/// What has just happened did not happen before a timer was over that began after `began`.
+/// Asserts that at least [`TIME`] has passed since `start`.
 #[track_caller]
 fn assert_in_time(began: Instant) {
     let elapsed = began.elapsed();
@@ -86,7 +87,7 @@ fn assert_in_time(began: Instant) {
 }
 
 #[test]
-fn a_member_without_heartbeats_is_out_when_its_session_ends() {
+fn member_without_heartbeats_is_evicted_after_session_timeout() {
     with_each_protocol(|protocol| {
         let store = Store::new();
         let broker = open(&store, TIME, BrokerConfig::new());
@@ -102,7 +103,7 @@ fn a_member_without_heartbeats_is_out_when_its_session_ends() {
 }
 
 #[test]
-fn heartbeats_keep_a_member_in_beyond_its_session() {
+fn heartbeats_keep_busy_member_in_group() {
     with_each_protocol(|protocol| {
         let store = Store::new();
         let broker = open(&store, TIME, BrokerConfig::new());
@@ -119,7 +120,7 @@ fn heartbeats_keep_a_member_in_beyond_its_session() {
 }
 
 #[test]
-fn a_static_member_that_was_closed_is_out_when_its_session_ends() {
+fn closed_static_member_is_evicted_after_session_timeout() {
     with_each_protocol(|protocol| {
         let store = Store::new();
         let broker = open(&store, TIME, BrokerConfig::new());
@@ -135,7 +136,7 @@ fn a_static_member_that_was_closed_is_out_when_its_session_ends() {
 }
 
 #[test]
-fn a_member_that_does_not_poll_is_out_after_max_poll_interval() {
+fn non_polling_member_is_evicted_after_max_poll_interval() {
     with_each_protocol(|protocol| {
         let store = Store::new();
         let broker = open(&store, LONG, BrokerConfig::new());
@@ -151,7 +152,7 @@ fn a_member_that_does_not_poll_is_out_after_max_poll_interval() {
 }
 
 #[test]
-fn a_poll_that_waits_is_no_silence_however_long() {
+fn blocked_poll_does_not_count_against_max_poll_interval() {
     with_each_protocol(|protocol| {
         let store = Store::new();
         let broker = open(&store, LONG, BrokerConfig::new());
@@ -166,21 +167,21 @@ fn a_poll_that_waits_is_no_silence_however_long() {
 }
 
 #[test]
-fn who_does_not_join_the_next_generation_is_left_behind_after_the_rebalance_timeout() {
+fn member_that_does_not_rejoin_is_evicted_after_rebalance_timeout() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
     let began = Instant::now();
     let mut absent = member(&broker, &config);
     poll_until(&mut [&mut absent], &[2]);
-    Background::of(&broker).stop_heartbeats(&absent); // nor does anybody see that it does not poll
+    Background::of(&broker).stop_heartbeats(&absent); // also disables the max.poll.interval.ms check
     let mut next = member(&broker, &config);
     poll_until(&mut [&mut next], &[2]);
     assert_in_time(began);
 }
 
 #[test]
-fn who_does_not_ask_for_its_share_is_out_after_the_rebalance_timeout() {
+fn member_that_does_not_sync_is_evicted_after_rebalance_timeout() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Classic, LONG).max_poll_interval(TIME);
@@ -189,14 +190,14 @@ fn who_does_not_ask_for_its_share_is_out_after_the_rebalance_timeout() {
     let began = Instant::now();
     let mut absent = member(&broker, &config);
     absent.poll(Duration::ZERO).unwrap(); // joins
-    leader.poll(Duration::ZERO).unwrap(); // shares out
+    leader.poll(Duration::ZERO).unwrap(); // computes the assignment
     Background::of(&broker).stop_heartbeats(&absent);
     assert_ne!(leader.assignment().len(), 2);
     poll_until(&mut [&mut leader], &[2]);
     assert_in_time(began);
 }
 
-/// Keeps what it is to give up.
+/// A listener that fails every revocation, so that its member keeps the partitions.
 struct Reluctant;
 
 impl RebalanceListener for Reluctant {
@@ -206,7 +207,7 @@ impl RebalanceListener for Reluctant {
 }
 
 #[test]
-fn who_does_not_give_up_its_partitions_is_out_after_the_rebalance_timeout() {
+fn member_that_does_not_revoke_is_evicted_after_rebalance_timeout() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     let config = config(GroupProtocol::Consumer, LONG);
@@ -216,14 +217,14 @@ fn who_does_not_give_up_its_partitions_is_out_after_the_rebalance_timeout() {
     poll_until(&mut [&mut reluctant], &[2]);
     let mut next = member(&broker, &config);
     next.poll(Duration::ZERO).unwrap();
-    let _ = reluctant.poll(Duration::ZERO); // fails, and so do the next ones
-    Background::of(&broker).stop_heartbeats(&reluctant); // nor does anybody see that it does not poll
+    let _ = reluctant.poll(Duration::ZERO); // fails, as would later polls
+    Background::of(&broker).stop_heartbeats(&reluctant); // also disables the max.poll.interval.ms check
     poll_until(&mut [&mut next], &[2]);
     assert_in_time(began);
 }
 
 #[test]
-fn a_new_group_waits_for_more_members_for_as_long_as_it_is_told_to() {
+fn new_group_waits_for_initial_rebalance_delay() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new().group_initial_rebalance_delay(TIME));
     let config = config(GroupProtocol::Classic, LONG);
@@ -234,7 +235,7 @@ fn a_new_group_waits_for_more_members_for_as_long_as_it_is_told_to() {
 }
 
 #[test]
-fn a_coordinator_shares_out_no_more_often_than_its_interval_says() {
+fn coordinator_respects_assignment_interval() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new().group_consumer_assignment_interval(TIME));
     let config = config(GroupProtocol::Consumer, LONG);
@@ -247,7 +248,7 @@ fn a_coordinator_shares_out_no_more_often_than_its_interval_says() {
 }
 
 #[test]
-fn an_automatic_commit_comes_after_its_interval() {
+fn auto_commit_fires_after_its_interval() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     send_each(&broker, ["x"]);
@@ -263,7 +264,7 @@ fn an_automatic_commit_comes_after_its_interval() {
 }
 
 #[test]
-fn too_few_bytes_are_returned_after_fetch_max_wait() {
+fn poll_returns_below_fetch_min_bytes_after_fetch_max_wait() {
     let store = Store::new();
     let broker = open(&store, LONG, BrokerConfig::new());
     send_each(&broker, ["x"]);
@@ -275,9 +276,10 @@ fn too_few_bytes_are_returned_after_fetch_max_wait() {
     assert_in_time(began);
 }
 
-/// The shortest retention is a minute, so that what is over was committed by a clock that is years behind.
+/// The minimum retention is one minute, so the expired offset is committed on a simulated clock that is years in the
+/// past.
 #[test]
-fn committed_offsets_that_are_over_go_at_the_next_look() {
+fn expired_offsets_are_removed_after_retention_check_interval() {
     let (store, disk) = (Store::new(), SimulatedDisk::new());
     let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
     broker.create_topic("t", 1, fast()).unwrap();

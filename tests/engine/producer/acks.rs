@@ -1,4 +1,4 @@
-//! Acknowledgements: what each `acks` waits for, every way to wait, and whose failure it is.
+//! Acknowledgements: what each `acks` level waits for, the ways to wait, and which records a failure affects.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -22,14 +22,14 @@ fn in_mode(mode: Durability) -> TopicConfig {
     TopicConfig::new().durability(mode)
 }
 
-/// End of the log, and where consumers may read to.
+/// Returns the log end offset and the high watermark of `t-0`.
 fn ends(broker: &Broker) -> (i64, i64) {
     let partition = broker.partition(&tp(0)).unwrap();
     (partition.log_end().unwrap(), partition.high_watermark().unwrap())
 }
 
 #[test]
-fn acks_0_resolves_before_anything_is_written_and_knows_no_offset() {
+fn acks_0_completes_before_write_without_offset() {
     for mode in MODES {
         let simulated = Simulated::with_topic(1, in_mode(mode));
         let producer = with(&simulated.broker, Acks::None);
@@ -40,14 +40,14 @@ fn acks_0_resolves_before_anything_is_written_and_knows_no_offset() {
         assert_eq!(send().wait().unwrap().offset, -1);
         assert_eq!(send().wait_timeout(Duration::ZERO).unwrap().offset, -1);
         assert_eq!(block_on(send()).unwrap().offset, -1);
-        assert_eq!(ends(&simulated.broker), (0, 0), "{mode:?}: it lingers, whoever waits");
+        assert_eq!(ends(&simulated.broker), (0, 0), "{mode:?}: waiting must not end the linger");
         producer.flush().unwrap();
         assert_eq!(ends(&simulated.broker).0, 4);
     }
 }
 
 #[test]
-fn acks_0_counts_what_is_lost_and_tells_nobody() {
+fn acks_0_counts_write_failures_without_reporting_them() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = with(&simulated.broker, Acks::None);
     let acks: Vec<_> = (0..3).map(|_| producer.send(ProducerRecord::new("t", "v")).unwrap()).collect();
@@ -56,12 +56,12 @@ fn acks_0_counts_what_is_lost_and_tells_nobody() {
     assert!(acks.into_iter().all(|ack| ack.wait().is_ok()));
     let stats = producer.stats();
     assert_eq!((stats.record_send_total, stats.record_error_total), (0, 3));
-    // What is known when it is sent, it is told all the same.
+    // Errors that are known at send time are still reported.
     assert!(is_unknown(&producer.send(ProducerRecord::new("none", "v")).unwrap().wait().unwrap_err()));
 }
 
 #[test]
-fn acks_1_resolves_when_the_record_is_in_the_log() {
+fn acks_1_completes_after_write_before_sync() {
     for mode in MODES {
         let simulated = Simulated::with_topic(1, in_mode(mode));
         let producer = with(&simulated.broker, Acks::Leader);
@@ -71,12 +71,12 @@ fn acks_1_resolves_when_the_record_is_in_the_log() {
             assert!(sent.durability < Durability::Fsync, "{mode:?}: {:?}", sent.durability);
         }
         let shown = if mode == Durability::Fsync { 0 } else { 2 };
-        assert_eq!(ends(&simulated.broker), (2, shown), "{mode:?}: no sync was waited for");
+        assert_eq!(ends(&simulated.broker), (2, shown), "{mode:?}: acks=1 must not wait for a sync");
     }
 }
 
 #[test]
-fn acks_1_does_not_wait_for_a_sync_that_is_stuck() {
+fn acks_1_does_not_wait_for_blocked_sync() {
     let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
     let (all, leader) = (with(&simulated.broker, Acks::All), with(&simulated.broker, Acks::Leader));
     all.send(ProducerRecord::new("t", "the id of a producer is synced, too")).unwrap().wait().unwrap();
@@ -86,7 +86,7 @@ fn acks_1_does_not_wait_for_a_sync_that_is_stuck() {
         held.wait_for(1);
         let sent = leader.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
         assert_eq!((sent.offset, ends(&simulated.broker)), (2, (3, 1)));
-        assert!(!synced.is_finished(), "acks=all waits for it");
+        assert!(!synced.is_finished(), "acks=all must wait for the sync");
         drop(held);
         let synced = synced.join().unwrap();
         assert_eq!((synced.offset, synced.durability), (1, Durability::Fsync));
@@ -94,7 +94,7 @@ fn acks_1_does_not_wait_for_a_sync_that_is_stuck() {
 }
 
 #[test]
-fn acks_all_resolves_when_the_promise_of_the_topic_holds() {
+fn acks_all_completes_when_topic_durability_is_met() {
     for mode in MODES {
         let simulated = Simulated::with_topic(1, in_mode(mode));
         let producer = with(&simulated.broker, Acks::All);
@@ -105,18 +105,18 @@ fn acks_all_resolves_when_the_promise_of_the_topic_holds() {
     }
 }
 
-/// Of a future and of `wait_timeout` it is the background that syncs.
+/// `wait_timeout`, like `.await`, leaves the sync to the background thread.
 #[test]
-fn a_wait_that_timed_out_can_be_repeated() {
+fn wait_timeout_can_be_retried_after_timeout() {
     let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
     let producer = with(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     for _ in 0..2 {
         let error = ack.wait_timeout(Duration::from_secs(1)).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Timeout { .. }) && !is_unknown(&error), "{error}");
-        assert!(std::error::Error::source(&error).is_none(), "nothing failed");
+        assert!(std::error::Error::source(&error).is_none(), "a plain timeout has no cause");
     }
-    assert_eq!(ends(&simulated.broker), (1, 0), "it was written");
+    assert_eq!(ends(&simulated.broker), (1, 0), "the record should be written but not synced");
     assert!(ack.try_wait().is_none());
     simulated.show();
     for _ in 0..2 {
@@ -127,7 +127,7 @@ fn a_wait_that_timed_out_can_be_repeated() {
 }
 
 #[test]
-fn a_wait_with_a_limit_is_woken() {
+fn wait_timeout_returns_as_soon_as_record_is_durable() {
     let store = Store::new();
     let broker = store.open_with_topic(1, in_mode(Durability::Fsync));
     for limit in [HOUR, Duration::MAX] {
@@ -137,7 +137,7 @@ fn a_wait_with_a_limit_is_woken() {
 }
 
 #[test]
-fn a_look_has_nothing_written() {
+fn try_wait_does_not_end_linger() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = with(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
@@ -145,11 +145,11 @@ fn a_look_has_nothing_written() {
     assert!(ack.try_wait().is_none());
     assert_eq!(ends(&simulated.broker), (0, 0));
     simulated.pass(HOUR);
-    assert_eq!(ack.try_wait().unwrap().unwrap().offset, 0, "it has lingered long enough");
+    assert_eq!(ack.try_wait().unwrap().unwrap().offset, 0, "linger.ms has elapsed");
 }
 
 #[test]
-fn an_awaited_record_does_not_linger_and_waits_for_the_background() {
+fn awaiting_ack_ends_linger_and_waits_for_background_sync() {
     let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
     let producer = with(&simulated.broker, Acks::All);
     let (mut ack, wakes) = (producer.send(ProducerRecord::new("t", "v")).unwrap(), Wakes::new());
@@ -161,7 +161,7 @@ fn an_awaited_record_does_not_linger_and_waits_for_the_background() {
 }
 
 #[test]
-fn tasks_of_a_runtime_await_many() {
+fn tokio_tasks_await_acks_concurrently() {
     let store = Store::new();
     let broker = store.open_with_topic(3, in_mode(Durability::Fsync));
     let producer = std::sync::Arc::new(broker.producer(ProducerConfig::new()).unwrap());
@@ -187,9 +187,9 @@ fn tasks_of_a_runtime_await_many() {
     assert_eq!(written, 100);
 }
 
-/// A task waits for a batch that another thread's sync has written, and the producer goes before its timer has told it.
+/// Another thread writes and syncs the task's batch. The producer may be dropped before the timer wakes the task.
 #[test]
-fn a_task_is_woken_whoever_wrote_its_batch_and_whatever_becomes_of_the_producer() {
+fn awaiting_task_is_woken_when_another_thread_writes_its_batch() {
     for drops in [false, true] {
         let simulated = Simulated::with_topic(1, in_mode(Durability::Fsync));
         let producer = with(&simulated.broker, Acks::All);
@@ -214,7 +214,7 @@ fn a_task_is_woken_whoever_wrote_its_batch_and_whatever_becomes_of_the_producer(
 }
 
 #[test]
-fn who_lets_go_of_an_acknowledgement_sends_all_the_same() {
+fn dropping_ack_does_not_cancel_send() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = with(&broker, Acks::All);
@@ -233,7 +233,7 @@ fn records(middle: ProducerRecord<'_>) -> [ProducerRecord<'_>; 3] {
 }
 
 #[test]
-fn of_many_records_a_bad_one_fails_alone() {
+fn send_all_fails_only_the_rejected_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().max_message_bytes(1000));
     let producer = with(&broker, Acks::All);
@@ -259,7 +259,7 @@ fn of_many_records_a_bad_one_fails_alone() {
 }
 
 #[test]
-fn a_record_that_send_does_not_take_harms_no_other_of_many() {
+fn send_all_reports_illegal_argument_per_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = with(&broker, Acks::All);
@@ -277,7 +277,7 @@ fn a_record_that_send_does_not_take_harms_no_other_of_many() {
 }
 
 #[test]
-fn a_failed_batch_fails_exactly_its_own_records() {
+fn failed_batch_fails_only_its_own_records() {
     for acks in [Acks::Leader, Acks::All] {
         let simulated = Simulated::with_topic(2, fast());
         let producer = with(&simulated.broker, acks);
@@ -302,9 +302,8 @@ fn a_failed_batch_fails_exactly_its_own_records() {
     }
 }
 
-/// Who waits for a batch that hangs in the disk learns that its producer is closed.
 #[test]
-fn a_close_ends_the_wait_for_a_batch_in_a_stuck_write() {
+fn close_timeout_fails_records_queued_after_blocked_write() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = with(&simulated.broker, Acks::All);
     let send = || producer.send(ProducerRecord::new("t", "v")).unwrap();
@@ -319,23 +318,29 @@ fn a_close_ends_the_wait_for_a_batch_in_a_stuck_write() {
         let also = Wakes::new();
         assert!(also.poll(&mut waits).is_pending());
         producer.close_timeout(Duration::ZERO).unwrap_err();
-        assert_eq!(ready(wakes.poll(&mut awaits)).unwrap_err().kind(), &ErrorKind::Closed, "it was in the line");
+        assert_eq!(
+            ready(wakes.poll(&mut awaits)).unwrap_err().kind(),
+            &ErrorKind::Closed,
+            "the record was still queued"
+        );
         assert!(wakes.count() > 0);
         match also.poll(&mut waits) {
-            std::task::Poll::Pending => assert_eq!(also.count(), 0, "the write goes on"),
+            std::task::Poll::Pending => assert_eq!(also.count(), 0, "the write is still in progress"),
             std::task::Poll::Ready(outcome) => {
                 assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::Closed);
-                assert!(also.count() > 0, "who waits is told what a look shows");
+                assert!(also.count() > 0, "a completed ack must wake its task");
             }
         }
         drop(held);
     });
-    eventually("the memory", || producer.stats().buffer_available_bytes == producer.stats().buffer_total_bytes);
+    eventually("release of all buffer.memory", || {
+        producer.stats().buffer_available_bytes == producer.stats().buffer_total_bytes
+    });
 }
 
-/// More batches than one call writes for others.
+/// The queue holds more batches than one `send` call writes on behalf of other threads.
 #[test]
-fn a_drop_writes_a_long_line() {
+fn drop_writes_all_queued_batches() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
     thread::scope(|scope| {
@@ -350,10 +355,10 @@ fn a_drop_writes_a_long_line() {
     assert_eq!(all_values(&simulated.broker).len(), 201);
 }
 
-/// As the timer's thread does, at any moment. By the clock of the simulation a drop waits for nobody, so it may give up what
-/// another thread keeps it from writing, and says so.
+/// The other thread stands in for the timer thread, which may write at any time. On the simulated clock, `drop` does
+/// not wait for it, so queued records may fail. Their acknowledgements must report that.
 #[test]
-fn a_drop_while_another_thread_writes_loses_nothing_silently() {
+fn drop_during_concurrent_write_loses_no_record_silently() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = with(&simulated.broker, Acks::All);
     let is_dropping = AtomicBool::new(false);
@@ -369,7 +374,7 @@ fn a_drop_while_another_thread_writes_loses_nothing_silently() {
             is_dropping.store(true, Ordering::SeqCst);
             drop(producer);
         });
-        eventually("the drop", || is_dropping.load(Ordering::SeqCst));
+        eventually("the start of the drop", || is_dropping.load(Ordering::SeqCst));
         (0..1000).for_each(|_| thread::yield_now());
         drop(held);
         dropper.join().unwrap();

@@ -1,4 +1,4 @@
-//! Batches that somebody else has finished.
+//! `Partition::append_batch`: appending batches that are already encoded.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::support::{Simulated, Store, all_values, fast, open_read_only, parked,
 const SEGMENT: &str = "00000000000000000000.log";
 const TIME: i64 = 1_700_000_000_000;
 
-/// A batch of records with these keys, and values of 50 bytes, as a producer sends it.
+/// Returns an encoded batch with one 50-byte record per key, as a producer would send it.
 fn finished(codec: Compression, keys: &[Option<&str>]) -> Vec<u8> {
     finished_at(codec, keys, TIME)
 }
@@ -24,7 +24,7 @@ fn finished_at(codec: Compression, keys: &[Option<&str>], time: i64) -> Vec<u8> 
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().message_timestamp_after_max(Duration::MAX));
     let config = ProducerConfig::new().compression_type(codec).linger(Duration::from_secs(3600)).batch_size(1 << 20);
-    let config = config.enable_idempotence(false); // it is appended again and again
+    let config = config.enable_idempotence(false); // the same batch is appended repeatedly
     let producer = broker.producer(config).unwrap();
     for key in keys {
         let mut record = ProducerRecord::new("t", &[b'v'; 50]).partition(0).timestamp(time);
@@ -43,20 +43,24 @@ fn codecs() -> impl Iterator<Item = Compression> {
     codecs.into_iter().filter(|codec| codec.is_supported())
 }
 
-/// What a topic with this configuration answers.
+/// Appends `batch` to a topic with `config` and returns the error.
 fn refusal(config: TopicConfig, batch: &[u8]) -> Error {
     let store = Store::new();
     let broker = store.open_with_topic(1, config);
     let partition = broker.partition(&tp(0)).unwrap();
     let error = partition.append_batch(batch, Acks::All).unwrap_err();
-    assert_eq!((partition.log_end().unwrap(), partition.size().unwrap()), (0, 0), "nothing of it is in the log");
+    assert_eq!(
+        (partition.log_end().unwrap(), partition.size().unwrap()),
+        (0, 0),
+        "a rejected batch must leave the log empty"
+    );
     assert_eq!(error.partition(), Some(&tp(0)));
     partition.append_batch(&finished(Compression::None, &[Some("k")]), Acks::All).unwrap();
     error
 }
 
 #[test]
-fn it_gets_its_place_between_those_of_producers() {
+fn append_batch_assigns_offsets_between_producer_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -77,7 +81,7 @@ fn it_gets_its_place_between_those_of_producers() {
 }
 
 #[test]
-fn it_is_stored_as_it_came_unless_the_topic_has_a_codec() {
+fn append_batch_recompresses_only_for_topic_codec() {
     let codec_of_log = |source: Compression, config: TopicConfig| {
         let store = Store::new();
         let broker = store.open_with_topic(1, config);
@@ -108,7 +112,7 @@ fn codec_id(codec: Compression) -> u8 {
 }
 
 #[test]
-fn what_is_wrong_with_it_is_told_in_kafkas_terms() {
+fn invalid_batch_fails_with_kafka_error_code() {
     let one = finished(Compression::None, &[Some("k")]);
     let mut damaged = one.clone();
     *damaged.last_mut().unwrap() ^= 1;
@@ -141,7 +145,7 @@ fn what_is_wrong_with_it_is_told_in_kafkas_terms() {
 }
 
 #[test]
-fn nobody_writes_to_an_internal_topic() {
+fn append_batch_rejects_internal_topic() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = crate::support::consumer(&broker, "group");
@@ -152,7 +156,7 @@ fn nobody_writes_to_an_internal_topic() {
 }
 
 #[test]
-fn a_store_without_room_takes_none() {
+fn append_batch_fails_at_store_limit() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(1000)));
     broker.create_topic("t", 1, fast().compression_type(Compression::None)).unwrap();
@@ -162,7 +166,7 @@ fn a_store_without_room_takes_none() {
     let error = partition.append_batch(&batch, Acks::All).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::StoreFull { limit: 1000, .. }) && error.is_retriable(), "{error}");
     for codec in codecs().filter(|codec| *codec != Compression::None) {
-        // What counts is what it takes in the log.
+        // The limit applies to the stored size, and this topic stores batches uncompressed.
         let small = finished(codec, &[None; 6]);
         assert!(small.len() < 300);
         let error = partition.append_batch(&small, Acks::All).unwrap_err();
@@ -171,7 +175,7 @@ fn a_store_without_room_takes_none() {
 }
 
 #[test]
-fn nothing_is_taken_after_the_end() {
+fn append_batch_fails_on_deleted_read_only_or_closed_partition() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let batch = finished(Compression::None, &[None]);
@@ -193,7 +197,7 @@ fn nothing_is_taken_after_the_end() {
 
 /// Defends D5.
 #[test]
-fn acks_say_what_is_waited_for() {
+fn append_batch_waits_for_sync_only_with_acks_all() {
     let simulated = Simulated::with_topic(1, TopicConfig::new());
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     let batch = finished(Compression::None, &[None; 2]);
@@ -202,11 +206,11 @@ fn acks_say_what_is_waited_for() {
         assert_eq!((partition.log_end().unwrap(), partition.high_watermark().unwrap()), ends, "{acks:?}");
     }
     simulated.show();
-    assert_eq!(partition.high_watermark().unwrap(), 6, "a sync was asked for");
+    assert_eq!(partition.high_watermark().unwrap(), 6, "the append should have scheduled a sync");
 }
 
 #[test]
-fn those_who_wait_for_records_are_woken() {
+fn append_batch_wakes_waiting_fetches() {
     let simulated = Simulated::with_topic(1, fast());
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     let (mut future, wakes) = parked(&partition, 0, Default::default());
@@ -217,7 +221,7 @@ fn those_who_wait_for_records_are_woken() {
 }
 
 #[test]
-fn a_topic_that_stamps_its_records_says_when() {
+fn append_batch_returns_log_append_time() {
     let store = Store::new();
     let config = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
     let broker = store.open_with_topic(1, config);
@@ -230,7 +234,7 @@ fn a_topic_that_stamps_its_records_says_when() {
 }
 
 #[test]
-fn threads_that_append_at_the_same_time_get_offsets_of_their_own() {
+fn concurrent_append_batch_calls_get_disjoint_offsets() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let partition = broker.partition(&tp(0)).unwrap();

@@ -1,5 +1,6 @@
-//! Eight threads send in all ways through producers with little memory, while topics come, go and change, and producers are
-//! flushed and closed: everything comes to its end, each acknowledgement and callback once, and all memory comes back.
+//! A stress test of backpressure. Eight threads use every send method of a producer with little memory, while topics
+//! are created, altered and deleted and the producer is flushed and closed. Every acknowledgement must complete, every
+//! callback must run once, and all memory must be released.
 //!
 //! | variable | default | |
 //! |---|---|---|
@@ -20,7 +21,7 @@ const ROUNDS: &str = "THALWEG_STRESS_ROUNDS";
 const THREADS: u64 = 8;
 const RECORDS: u64 = 150;
 
-/// A round takes some tenths of a second.
+/// The timeout of a round, which normally takes a few tenths of a second.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// SplitMix64.
@@ -37,17 +38,17 @@ impl Random {
 
 #[derive(Default)]
 struct Counts {
-    /// Callbacks that were asked for, and that were called.
+    /// Callbacks that were registered, and callbacks that ran.
     asked: AtomicU64,
     called: AtomicU64,
-    /// Records that were taken, by their acknowledgement, and not.
+    /// Records that were acknowledged, that failed, and that the send call rejected.
     stored: AtomicU64,
     failed: AtomicU64,
     refused: AtomicU64,
 }
 
 #[test]
-fn all_comes_to_its_end_and_all_memory_comes_back() {
+fn stress_completes_every_send_and_releases_all_memory() {
     let rounds: u64 = std::env::var(ROUNDS).map_or(20, |rounds| rounds.parse().unwrap());
     let counts = Arc::new(Counts::default());
     for seed in 0..rounds {
@@ -55,7 +56,7 @@ fn all_comes_to_its_end_and_all_memory_comes_back() {
         let watching = Arc::clone(&counts);
         let watcher = thread::spawn(move || {
             if has_ended.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
-                let _ = writeln!(std::io::stderr(), "hangs: seed {seed}; {}", watching.text());
+                let _ = writeln!(std::io::stderr(), "the round with seed {seed} hangs: {}", watching.text());
                 std::process::abort();
             }
         });
@@ -109,12 +110,12 @@ fn round(seed: u64, counts: &Arc<Counts>) {
     });
     let _ = producer.close();
     let stats = producer.stats();
-    assert_eq!(stats.buffer_available_bytes, stats.buffer_total_bytes, "seed {seed}: memory is missing");
+    assert_eq!(stats.buffer_available_bytes, stats.buffer_total_bytes, "seed {seed}: memory was not released");
     let (asked, called) = (counts.asked.load(Ordering::Acquire), counts.called.load(Ordering::Acquire));
-    assert_eq!(asked, called, "seed {seed}: callbacks that were asked for, and called");
+    assert_eq!(asked, called, "seed {seed}: every registered callback must run");
 }
 
-/// Topics come, go and change.
+/// Creates, alters and deletes topics until `is_over` is set.
 fn change(broker: &Broker, is_over: &AtomicBool, mut random: Random) {
     let mut partitions = 2;
     while !is_over.load(Ordering::Acquire) {
@@ -185,7 +186,7 @@ impl Counts {
     fn text(&self) -> String {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         format!(
-            "{} stored, {} failed, {} refused, {} of {} callbacks",
+            "{} stored, {} failed, {} rejected, {} of {} callbacks",
             load(&self.stored),
             load(&self.failed),
             load(&self.refused),

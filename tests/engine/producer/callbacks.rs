@@ -1,4 +1,4 @@
-//! Callbacks and interceptors: once each, in order, and what they may do.
+//! Delivery callbacks and interceptors: each runs once and in order, and may call back into the producer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,12 +13,12 @@ use thalweg::{
 
 use crate::support::{HOUR, Simulated, Store, all_values, assert_memory_is_back, eventually, fast, producer, tp};
 
-/// What callbacks were told: the offset, or -1 of a failure.
+/// The calls of callbacks, as pairs of callback number and offset. A failure has offset -1.
 #[derive(Clone, Debug, Default)]
 struct Told(Arc<Mutex<Vec<(usize, i64)>>>);
 
 impl Told {
-    /// A callback that notes its number.
+    /// Returns a callback that records its outcome under `number`.
     fn of(&self, number: usize) -> impl FnOnce(Result<RecordMetadata>) + Send + 'static {
         let told = self.clone();
         move |outcome| told.note(number, &outcome)
@@ -42,7 +42,7 @@ fn patient() -> ProducerConfig {
 }
 
 #[test]
-fn each_is_called_once_in_the_order_of_its_partition() {
+fn callbacks_run_once_in_partition_order() {
     const THREADS: usize = 4;
     const RECORDS: usize = 200;
     for mode in [Durability::Os, Durability::Fsync] {
@@ -67,45 +67,46 @@ fn each_is_called_once_in_the_order_of_its_partition() {
             eventually("all callbacks", || told.len() == THREADS * RECORDS / 2);
             let told = told.all();
             for thread in 0..THREADS {
-                // Of other threads a record may be in the log before its callback is there, which is called late then.
+                // Order holds only per thread: a record may be written before its callback is registered, which then
+                // runs late.
                 let own = || told.iter().filter(|(number, _)| number / RECORDS == thread);
-                assert!(own().map(|(number, _)| number).is_sorted(), "{mode:?}: in the order of send");
+                assert!(own().map(|(number, _)| number).is_sorted(), "{mode:?}: callbacks must run in send order");
                 assert!(own().map(|(_, offset)| offset).is_sorted(), "{mode:?}: {told:?}");
                 assert_eq!(own().count(), RECORDS / 2);
             }
             let mut offsets: Vec<_> = told.iter().map(|(_, offset)| *offset).collect();
             offsets.sort_unstable();
-            assert!(offsets.into_iter().eq(0..told.len() as i64), "{mode:?}: once each");
+            assert!(offsets.into_iter().eq(0..told.len() as i64), "{mode:?}: each callback must run once");
         }
     }
 }
 
 #[test]
-fn a_callback_needs_nobody_who_waits() {
+fn callback_runs_without_flush_or_wait() {
     for acks in [Acks::None, Acks::Leader, Acks::All] {
         let store = Store::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Fsync));
         let producer = broker.producer(ProducerConfig::new().acks(acks)).unwrap();
         let told = Told::default();
         (0..3).for_each(|number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number)));
-        eventually("the timer and the background", || told.len() == 3);
+        eventually("callbacks from the background threads", || told.len() == 3);
         let offset = |number| if acks == Acks::None { -1 } else { number };
         assert_eq!(told.all(), [(0, offset(0)), (1, offset(1)), (2, offset(2))], "{acks:?}");
     }
 }
 
 #[test]
-fn a_callback_waits_for_the_sync_and_not_for_more() {
+fn callback_runs_when_record_is_synced() {
     let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
     let producer = simulated.broker.producer(patient()).unwrap();
     let told = Told::default();
     producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(0));
     assert_eq!(told.len(), 0);
     simulated.pass(HOUR);
-    assert_eq!((told.len(), all_values(&simulated.broker).len()), (0, 0), "written, and not synced");
+    assert_eq!((told.len(), all_values(&simulated.broker).len()), (0, 0), "the record is written but not yet synced");
     simulated.show();
     assert_eq!(told.all(), [(0, 0)]);
-    // In the thread of somebody who syncs for himself, or later, it is told all the same.
+    // The callback also runs if another caller's `wait` performs the sync.
     producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(1));
     producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
     Background::of(&simulated.broker).run_timers();
@@ -113,7 +114,7 @@ fn a_callback_waits_for_the_sync_and_not_for_more() {
 }
 
 #[test]
-fn one_that_comes_late_is_called_at_once() {
+fn callback_on_completed_ack_runs_immediately() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(patient()).unwrap();
@@ -123,16 +124,15 @@ fn one_that_comes_late_is_called_at_once() {
     ack.on_complete(told.of(0));
     assert_eq!(told.all(), [(0, 0)]);
     producer.send(ProducerRecord::new("none", "v")).unwrap().on_complete(told.of(1));
-    assert_eq!(told.all()[1], (1, -1), "refused, and known at once");
+    assert_eq!(told.all()[1], (1, -1), "a rejected record completes immediately");
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
     drop(producer);
     ack.on_complete(told.of(2));
-    assert_eq!(told.all()[2], (2, 1), "also without the producer");
+    assert_eq!(told.all()[2], (2, 1), "the callback must run after the producer is dropped");
 }
 
-/// In the order of the records, not of their callbacks.
 #[test]
-fn callbacks_added_in_another_order_are_called_in_that_of_the_records() {
+fn callbacks_run_in_record_order_not_registration_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(patient().batch_size(100)).unwrap();
@@ -150,7 +150,7 @@ fn callbacks_added_in_another_order_are_called_in_that_of_the_records() {
 }
 
 #[test]
-fn failures_are_told_once_and_in_order() {
+fn failure_callbacks_run_once_and_in_order() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(patient().retries(0)).unwrap();
     let told = Told::default();
@@ -164,7 +164,7 @@ fn failures_are_told_once_and_in_order() {
 }
 
 #[test]
-fn a_callback_may_send_many_levels_deep() {
+fn callbacks_can_chain_thousands_of_sends() {
     fn chain(producer: Arc<Producer>, told: Told, left: usize) {
         let ack = producer.send(ProducerRecord::new("t", "v").partition(left as i32 % 2)).unwrap();
         let weak = Arc::downgrade(&producer);
@@ -186,14 +186,14 @@ fn a_callback_may_send_many_levels_deep() {
         let broker = store.open_with_topic(2, fast());
         let (producer, told) = (Arc::new(broker.producer(config).unwrap()), Told::default());
         chain(Arc::clone(&producer), told.clone(), levels);
-        eventually("the last of the chain", || told.len() == levels + 1);
+        eventually("the last callback of the chain", || told.len() == levels + 1);
         assert!(told.all().iter().map(|(left, _)| *left).eq((0..=levels).rev()));
         assert_memory_is_back(&producer);
     }
 }
 
 #[test]
-fn a_callback_may_neither_flush_nor_wait() {
+fn flush_and_wait_inside_callback_return_illegal_state() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = Arc::new(broker.producer(patient()).unwrap());
@@ -213,11 +213,11 @@ fn a_callback_may_neither_flush_nor_wait() {
         assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
     }
     producer.flush().unwrap();
-    assert_eq!(all_values(&broker).len(), 3, "they are sent all the same");
+    assert_eq!(all_values(&broker).len(), 3, "the records must still be sent");
 }
 
 #[test]
-fn a_callback_may_wait_for_what_is_known() {
+fn callback_can_wait_on_completed_ack() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(patient()).unwrap();
@@ -235,7 +235,7 @@ fn a_callback_may_wait_for_what_is_known() {
 }
 
 #[test]
-fn a_callback_may_close_its_producer() {
+fn callback_can_close_its_producer() {
     let simulated = Simulated::with_topic(2, fast());
     let producer = Arc::new(simulated.broker.producer(patient()).unwrap());
     let (told, inner) = (Told::default(), Arc::downgrade(&producer));
@@ -260,7 +260,7 @@ fn a_callback_may_close_its_producer() {
 }
 
 #[test]
-fn a_callback_that_panics_harms_nobody() {
+fn panicking_callback_does_not_affect_other_callbacks() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(patient()).unwrap();
@@ -279,12 +279,11 @@ fn a_callback_that_panics_harms_nobody() {
     ack.on_complete(told.of(3));
     producer.flush().unwrap();
     producer.flush().unwrap();
-    assert_eq!(told.all()[2], (3, 3), "and this thread may flush and wait as before");
+    assert_eq!(told.all()[2], (3, 3), "this thread must still be able to flush");
 }
 
-/// Those whose records are written are told when that is durable, those of others that they failed.
 #[test]
-fn the_end_of_the_producer_or_the_broker_calls_all_that_are_left() {
+fn producer_drop_and_broker_close_run_pending_callbacks() {
     for mode in [Durability::Os, Durability::Fsync] {
         for ends_broker in [false, true] {
             let store = Store::new();
@@ -297,7 +296,7 @@ fn the_end_of_the_producer_or_the_broker_calls_all_that_are_left() {
             }
             if ends_broker {
                 broker.close().unwrap();
-                assert_eq!(told.len(), 6, "{mode:?}: a closed broker has told all of them");
+                assert_eq!(told.len(), 6, "{mode:?}: close must run all callbacks before it returns");
             } else {
                 drop(producer);
                 eventually("all callbacks", || told.len() == 6);
@@ -310,7 +309,7 @@ fn the_end_of_the_producer_or_the_broker_calls_all_that_are_left() {
 }
 
 #[test]
-fn a_drop_with_a_stuck_or_refused_batch_calls_each_once() {
+fn drop_on_full_disk_fails_each_callback_once() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(patient()).unwrap();
     let told = Told::default();
@@ -325,7 +324,7 @@ fn a_drop_with_a_stuck_or_refused_batch_calls_each_once() {
     assert_eq!((told.len(), all_values(&simulated.broker).len()), (3, 0));
 }
 
-/// Notes what it is told, and sends to where it was told.
+/// An interceptor that redirects records to `topic` and `partition`, and records their acknowledgements.
 #[derive(Debug)]
 struct Redirect {
     told: Told,
@@ -355,7 +354,7 @@ fn redirecting(told: &Told, topic: &'static str, partition: Option<i32>) -> (Pro
 }
 
 #[test]
-fn interceptors_are_told_before_the_callback_with_the_headers_that_were_sent() {
+fn interceptor_sees_ack_and_sent_headers_before_callback() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let told = Told::default();
@@ -369,15 +368,15 @@ fn interceptors_are_told_before_the_callback_with_the_headers_that_were_sent() {
     producer.flush().unwrap();
     assert_eq!(told.all(), [(100, 0), (0, 0), (100, 1), (1, 1), (100, 2), (2, 2)]);
     assert_eq!(*headers.lock().unwrap(), ["own", "by"].repeat(3));
-    assert_eq!(broker.partition(&tp(2)).unwrap().log_end().unwrap(), 3, "topic and partition are theirs to say");
-    // A record whose acknowledgement nobody keeps, too.
+    assert_eq!(broker.partition(&tp(2)).unwrap().log_end().unwrap(), 3, "the interceptor chooses topic and partition");
+    // The interceptor also sees detached records.
     producer.send(record()).unwrap().detach();
     producer.close().unwrap();
     assert_eq!(told.all().last(), Some(&(100, 3)));
 }
 
 #[test]
-fn interceptors_are_told_of_refusals() {
+fn interceptor_sees_rejected_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let told = Told::default();
@@ -393,15 +392,14 @@ fn interceptors_are_told_of_refusals() {
     let producer = broker.producer(config).unwrap();
     let error = producer.send(ProducerRecord::new("t", "v")).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-    assert_eq!(told.all()[2..], [(100, -1)], "also of what send returns");
+    assert_eq!(told.all()[2..], [(100, -1)], "the interceptor must also see errors that send returns");
     producer.close().unwrap();
     producer.send(ProducerRecord::new("t", "v")).unwrap_err();
-    assert_eq!(told.len(), 3, "a closed producer asks nobody");
+    assert_eq!(told.len(), 3, "a closed producer must not call interceptors");
 }
 
-/// Interceptors and callbacks of one record never run at the same time as those of the next.
 #[test]
-fn callbacks_of_a_partition_come_one_after_the_other() {
+fn callbacks_of_one_partition_never_run_concurrently() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = producer(&broker);
@@ -426,7 +424,7 @@ fn callbacks_of_a_partition_come_one_after_the_other() {
 }
 
 #[test]
-fn a_failed_sync_is_told_to_all_that_it_covers() {
+fn failed_sync_fails_callbacks_of_all_covered_records() {
     let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
     let producer = simulated.broker.producer(patient()).unwrap();
     let told = Told::default();
@@ -446,7 +444,7 @@ fn a_failed_sync_is_told_to_all_that_it_covers() {
 }
 
 #[test]
-fn the_deletion_of_a_topic_calls_all_that_are_left() {
+fn topic_deletion_runs_pending_callbacks() {
     let simulated = Simulated::with_topic(1, TopicConfig::new().durability(Durability::Fsync));
     let producer = simulated.broker.producer(patient()).unwrap();
     let told = Told::default();
@@ -454,7 +452,7 @@ fn the_deletion_of_a_topic_calls_all_that_are_left() {
     send(0);
     simulated.pass(HOUR);
     send(1);
-    assert_eq!(told.len(), 0, "the first is written and not synced, the second lingers");
+    assert_eq!(told.len(), 0, "the first record is not synced yet, and the second is still lingering");
     simulated.broker.delete_topic("t").unwrap();
     simulated.pass(HOUR);
     let all = told.all();

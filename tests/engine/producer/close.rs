@@ -1,4 +1,4 @@
-//! What becomes of records when their producer, its topic or the broker goes.
+//! Pending records when the producer or the broker closes, or the topic is deleted.
 
 use std::thread;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use thalweg::{Acks, Durability, ErrorKind, Producer, ProducerConfig, ProducerRec
 
 use crate::support::{FOR_EVER, HOUR, Simulated, Store, all_values, eventually, fast, stall, value_of};
 
-/// A batch for each record, and more of them than who sends writes for others.
+/// More single-record batches than one `send` call writes on behalf of other threads.
 const MANY: usize = 100;
 
 fn each_alone() -> ProducerConfig {
     ProducerConfig::new().batch_size(0).linger(Duration::ZERO)
 }
 
-/// Sends many records while another thread is stuck in the write of the first one, which then goes on.
+/// Queues `MANY` batches while another thread is blocked in a write, and then unblocks that thread.
 fn send_behind_a_stall(simulated: &Simulated, producer: &Producer) {
     thread::scope(|scope| {
         let (held, writer) = stall(scope, &simulated.disk, producer, value_of(100));
@@ -28,17 +28,17 @@ fn send_behind_a_stall(simulated: &Simulated, producer: &Producer) {
 }
 
 #[test]
-fn a_dropped_producer_writes_all_that_is_in_the_line() {
+fn producer_drop_writes_all_queued_batches() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(each_alone()).unwrap();
     send_behind_a_stall(&simulated, &producer);
-    assert!(all_values(&simulated.broker).len() < 1 + MANY, "who sends does not write all of it");
+    assert!(all_values(&simulated.broker).len() < 1 + MANY, "the sending thread should leave some batches queued");
     drop(producer);
     assert_eq!(all_values(&simulated.broker).len(), 1 + MANY);
 }
 
 #[test]
-fn a_closed_broker_has_all_that_was_in_the_line() {
+fn broker_close_writes_all_queued_batches() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(each_alone()).unwrap();
     send_behind_a_stall(&simulated, &producer);
@@ -47,9 +47,9 @@ fn a_closed_broker_has_all_that_was_in_the_line() {
     assert_eq!(all_values(&store.open()).len(), 1 + MANY);
 }
 
-/// No other thread is there that could write what one turn leaves.
+/// There are no background threads, so `flush` itself must write the whole queue.
 #[test]
-fn a_flush_writes_all_that_is_in_the_line() {
+fn flush_writes_all_queued_batches() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(each_alone()).unwrap();
     send_behind_a_stall(&simulated, &producer);
@@ -59,8 +59,8 @@ fn a_flush_writes_all_that_is_in_the_line() {
             thread::yield_now();
             flush.is_finished() || all_values(&simulated.broker).len() == 1 + MANY
         });
-        Background::of(&simulated.broker).run_timers(); // so that a flush that waits for it comes to an end
-        assert!(flushed, "{} of them are written", all_values(&simulated.broker).len());
+        Background::of(&simulated.broker).run_timers(); // lets the test end if the flush waits for the timer
+        assert!(flushed, "only {} records were written", all_values(&simulated.broker).len());
         while !flush.is_finished() {
             Background::of(&simulated.broker).run_timers();
         }
@@ -68,9 +68,8 @@ fn a_flush_writes_all_that_is_in_the_line() {
     });
 }
 
-/// Of a topic that was deleted nothing has to be made durable.
 #[test]
-fn a_deleted_topic_fails_neither_flush_nor_close() {
+fn deleted_topic_fails_neither_flush_nor_close() {
     let store = Store::new();
     let broker = store.open();
     for durability in [Durability::Os, Durability::Fsync] {
@@ -90,9 +89,9 @@ fn a_deleted_topic_fails_neither_flush_nor_close() {
     }
 }
 
-/// The batch is tried again later, and nobody is there for that any more.
+/// The batch waits for a retry, which the timer of a closed broker would never run.
 #[test]
-fn a_broker_that_is_closed_ends_the_close_of_a_producer_with_a_refused_batch() {
+fn broker_close_unblocks_producer_close_waiting_for_retry() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(ProducerConfig::new().linger(HOUR).retry_backoff(HOUR)).unwrap();
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
@@ -103,22 +102,24 @@ fn a_broker_that_is_closed_ends_the_close_of_a_producer_with_a_refused_batch() {
         eventually("the first attempt", || producer.stats().record_retry_total == 1);
         disk.heal();
         broker.close().unwrap();
-        eventually("the close", || close.is_finished());
+        eventually("the end of Producer::close", || close.is_finished());
         close.join().unwrap().unwrap();
     });
     assert_eq!(ack.wait().unwrap().offset, 0);
 }
 
-/// Nobody gives back memory while the disk hangs.
+/// No memory is released while the disk is blocked.
 #[test]
-fn a_close_ends_the_wait_for_memory_that_does_not_come() {
+fn close_fails_sender_waiting_for_memory() {
     let simulated = Simulated::with_topic(2, fast());
     let config = ProducerConfig::new().batch_size(1000).buffer_memory(1000).linger(Duration::ZERO);
     let producer = simulated.broker.producer(config.max_block(FOR_EVER)).unwrap();
     thread::scope(|scope| {
         let (held, writer) = stall(scope, &simulated.disk, &producer, value_of(900));
         let waits = scope.spawn(|| producer.send(ProducerRecord::new("t", "v").partition(1)));
-        eventually("one who waits", || producer.stats().buffer_available_bytes == 0 && !waits.is_finished());
+        eventually("a sender that waits for memory", || {
+            producer.stats().buffer_available_bytes == 0 && !waits.is_finished()
+        });
         producer.close_timeout(Duration::ZERO).unwrap_err();
         eventually("the end of the wait", || waits.is_finished());
         assert_eq!(waits.join().unwrap().unwrap_err().kind(), &ErrorKind::Closed);
@@ -127,9 +128,8 @@ fn a_close_ends_the_wait_for_memory_that_does_not_come() {
     });
 }
 
-/// Records of a batch that was given up in the line count as failed, once.
 #[test]
-fn what_is_given_up_is_counted() {
+fn expired_batches_are_counted_as_errors_once() {
     let simulated = Simulated::with_topic(1, fast());
     let config =
         each_alone().acks(Acks::Leader).request_timeout(Duration::ZERO).delivery_timeout(Duration::from_secs(10));

@@ -1,4 +1,4 @@
-//! Records that go into the log at once: alone, by a writer of their partition, and many by one call.
+//! Paths that bypass the accumulator: direct appends for synchronous senders, `PartitionWriter` and `send_all`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use thalweg::{
 
 use crate::support::{Store, block_on, eventually, fast, tp};
 
-/// Number of records in each batch of a partition.
+/// Returns the number of records in each batch of partition `number`.
 fn batches(broker: &Broker, number: i32) -> Vec<usize> {
     let fetched = broker.partition(&tp(number)).unwrap().fetch(0, &Default::default()).unwrap();
     let (mut batches, mut counts) = (fetched.batches(true), Vec::new());
@@ -26,7 +26,7 @@ fn values(broker: &Broker, number: i32) -> Vec<String> {
 }
 
 #[test]
-fn who_waits_for_each_record_has_each_written_alone_and_who_does_not_gets_batches() {
+fn synchronous_sender_appends_directly_and_pipelined_sender_batches() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
@@ -36,7 +36,7 @@ fn who_waits_for_each_record_has_each_written_alone_and_who_does_not_gets_batche
         assert_eq!((sent.offset, sent.value_size), (value as i64, Some(value.to_string().len())));
     }
     let acks: Vec<_> = (30..40).map(send).collect();
-    assert!(acks[1..].iter().all(|ack| ack.try_wait().is_none()), "they linger");
+    assert!(acks[1..].iter().all(|ack| ack.try_wait().is_none()), "the records should linger");
     producer.flush().unwrap();
     let offsets: Vec<_> = acks.into_iter().map(|ack| ack.wait().unwrap().offset).collect();
     assert_eq!(offsets, (30..40).collect::<Vec<_>>());
@@ -49,7 +49,7 @@ fn who_waits_for_each_record_has_each_written_alone_and_who_does_not_gets_batche
 }
 
 #[test]
-fn callbacks_of_records_that_went_alone_come_in_their_order() {
+fn callbacks_of_direct_appends_run_in_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -65,7 +65,7 @@ fn callbacks_of_records_that_went_alone_come_in_their_order() {
 }
 
 #[test]
-fn callbacks_keep_the_order_of_sending_in_whatever_order_they_are_added() {
+fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -83,7 +83,7 @@ fn callbacks_keep_the_order_of_sending_in_whatever_order_they_are_added() {
         };
         let own = sender.clone();
         producer.send(ProducerRecord::new("t", "outer")).unwrap().on_complete(move |_| {
-            // What is added inside a callback is run behind it.
+            // Callbacks that are registered inside a callback run after it returns.
             let (later_y, later_x) = (own.clone(), own.clone());
             y.on_complete(move |_| later_y.send("y").unwrap());
             x.on_complete(move |_| later_x.send("x").unwrap());
@@ -95,36 +95,34 @@ fn callbacks_keep_the_order_of_sending_in_whatever_order_they_are_added() {
     }
 }
 
-/// It is synced for its own sake, whenever the next flush of its topic is due.
 #[test]
-fn a_record_that_is_to_be_durable_does_not_wait_for_the_flush_interval() {
+fn fsync_record_does_not_wait_for_flush_interval() {
     let store = Store::new();
     let config = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::from_secs(3600));
     let broker = store.open_with_topic(1, config);
     let producer = broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap();
     producer.send(ProducerRecord::new("t", "plain")).unwrap().wait().unwrap();
     let ack = producer.send(ProducerRecord::new("t", "durable").durability(Durability::Fsync)).unwrap();
-    eventually("it is durable, and nobody has asked", || ack.try_wait().is_some());
+    eventually("the sync, without a wait on the ack", || ack.try_wait().is_some());
 }
 
-/// A list in which a name is mistyped does not take `max.block.ms` for each of its records.
+/// A mistyped topic name must not cost `max.block.ms` for each record.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the producer waits by the system's clock")]
-fn many_records_wait_for_a_missing_topic_once() {
+#[expect(clippy::disallowed_methods, reason = "the producer waits on the system clock")]
+fn send_all_waits_for_missing_topic_only_once() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_secs(1))).unwrap();
     let began = std::time::Instant::now();
     let names = ["typo", "t"].into_iter().cycle().take(60);
     let sent = producer.send_all(names.map(|name| ProducerRecord::new(name, "v"))).unwrap().wait_each();
-    assert!(began.elapsed() < Duration::from_secs(15), "30 of them would take half a minute");
+    assert!(began.elapsed() < Duration::from_secs(15), "30 separate waits would take 30 seconds");
     assert!(sent.iter().step_by(2).all(|sent| matches!(sent.as_ref().unwrap_err().kind(), ErrorKind::Timeout { .. })));
     assert!(sent.iter().skip(1).step_by(2).map(|sent| sent.as_ref().unwrap().offset).eq(0..30));
 }
 
-/// What `send_all` says of records is what a `send` of each says.
 #[test]
-fn many_records_at_once_are_where_they_would_be_one_by_one() {
+fn send_all_metadata_matches_stored_records() {
     let large = "x".repeat(3000);
     let names = ["t", "small", "packed"];
     let record = |number: usize| {
@@ -158,7 +156,7 @@ fn many_records_at_once_are_where_they_would_be_one_by_one() {
                 }
             }
         }
-        // 140 records of 20 in a row to one partition do not become 140 batches.
+        // 140 consecutive records for one partition must not become 140 batches.
         let one = producer.send_all((0..140).map(|_| ProducerRecord::new("t", "v").partition(0))).unwrap();
         let before = producer.stats().batch_size_avg;
         one.wait().unwrap();
@@ -179,7 +177,7 @@ fn assert_is_there(broker: &Broker, expected: &ProducerRecord<'_>, sent: &Record
 }
 
 #[test]
-fn a_writer_appends_to_every_kind_of_topic() {
+fn partition_writer_appends_to_every_kind_of_topic() {
     let store = Store::new();
     let broker = store.open();
     let os = || TopicConfig::new().durability(Durability::Os);
@@ -199,7 +197,7 @@ fn a_writer_appends_to_every_kind_of_topic() {
             let value = number.to_string();
             let record = ProducerRecord::new(name, &value).key("k").header("h", Some("v"));
             let offset = if number % 10 == 9 {
-                others.send(record.partition(1)).unwrap().wait().unwrap().offset // somebody else
+                others.send(record.partition(1)).unwrap().wait().unwrap().offset // interleaves another producer
             } else {
                 writer.append(record).unwrap()
             };
@@ -216,7 +214,7 @@ fn a_writer_appends_to_every_kind_of_topic() {
 }
 
 #[test]
-fn a_writer_refuses_what_a_producer_refuses() {
+fn partition_writer_rejects_invalid_records() {
     let store = Store::new();
     let broker = store.open_with_topic(2, TopicConfig::new().durability(Durability::Os).max_message_bytes(1000));
     assert!(matches!(
@@ -238,7 +236,7 @@ fn a_writer_refuses_what_a_producer_refuses() {
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }), "{error}");
     assert_eq!(writer.append(ProducerRecord::new("t", "v")).unwrap(), 30);
 
-    // Settings count from the next record on.
+    // Changed topic settings apply from the next record on.
     broker.alter_topic("t", TopicConfig::new().durability(Durability::Fsync)).unwrap();
     assert_eq!(writer.append(ProducerRecord::new("t", &large)).unwrap(), 31);
     let durable = broker.producer(ProducerConfig::new()).unwrap();
@@ -250,9 +248,8 @@ fn a_writer_refuses_what_a_producer_refuses() {
     assert!(writer.append(ProducerRecord::new("t", "v")).is_err());
 }
 
-/// A store with a limit removes the oldest, also for those who write at once.
 #[test]
-fn a_full_store_makes_room_for_who_writes_at_once() {
+fn partition_writer_evicts_oldest_records_at_store_limit() {
     let store = Store::new();
     let config =
         BrokerConfig::new().store_max_bytes(Some(60_000)).store_full_policy(thalweg::StoreFullPolicy::DropOldest);
@@ -266,10 +263,10 @@ fn a_full_store_makes_room_for_who_writes_at_once() {
     }
 }
 
-/// Settings change while the broker is shut down, in the middle of appends: what is not acknowledged is not there, and nothing
-/// follows it.
+/// The settings change and the broker shuts down during appends. A failed append must not be in the log, and no append
+/// may succeed after it.
 #[test]
-fn a_writer_that_is_closed_says_so_of_no_record_that_is_in_the_log() {
+fn partition_writer_failures_during_shutdown_leave_no_records() {
     for round in 0..20 {
         let store = Store::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
@@ -278,7 +275,7 @@ fn a_writer_that_is_closed_says_so_of_no_record_that_is_in_the_log() {
             let appending = scope.spawn(move || {
                 let mut append = || writer.append(ProducerRecord::new("t", "x"));
                 let told = std::iter::from_fn(|| append().ok()).last();
-                assert!((0..3).all(|_| append().is_err()), "a record behind one that was refused");
+                assert!((0..3).all(|_| append().is_err()), "an append succeeded after a failed one");
                 told.map_or(0, |last| last + 1)
             });
             for retention in 1..20 {

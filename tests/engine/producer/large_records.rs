@@ -1,4 +1,4 @@
-//! What was acknowledged can be read, whatever it inflates to and whatever became of the topic's limits.
+//! Acknowledged records stay readable, however large they are when decompressed and however the topic's limits change.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use thalweg::{
 
 use crate::support::*;
 
-/// Two batches, one of a single record, whose records take more than 64 MiB each when they are inflated. Returns the lengths
-/// of the values.
+/// Writes two batches, one with a single record, that each decompress to more than 64 MiB. Returns the directory and
+/// the lengths of the values.
 fn large(codec: Compression) -> (Store, Vec<usize>) {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
@@ -32,7 +32,7 @@ fn large(codec: Compression) -> (Store, Vec<usize>) {
 }
 
 #[test]
-fn records_that_compress_well_are_read_by_everybody() {
+fn batches_over_64_mib_decompressed_are_readable_by_every_api() {
     let codec = Compression::Lz4;
     if !codec.is_supported() {
         return;
@@ -62,7 +62,7 @@ fn records_that_compress_well_are_read_by_everybody() {
     assert!(seen.into_iter().eq((0..).zip(lens.iter().copied())));
     assert_eq!(batches.next_offset(), lens.len() as i64);
     let last = lens.len() as i64 - 1;
-    // In the middle of a batch, behind what is inflated at once.
+    // The last record lies inside a batch, past the part that one step decompresses.
     let records = partition.fetch(last, &Default::default()).unwrap().decode(true).unwrap();
     assert_eq!(records.iter().map(|record| record.offset()).collect::<Vec<_>>(), [last]);
     let found = partition.list_offset(OffsetSpec::Timestamp(last)).unwrap().unwrap();
@@ -79,9 +79,8 @@ fn records_that_compress_well_are_read_by_everybody() {
     assert_eq!(String::from_utf8_lossy(&text).matches("| offset: ").count(), lens.len());
 }
 
-/// Each limit is lowered below what is there.
 #[test]
-fn lower_limits_hide_nothing() {
+fn lowered_topic_limits_keep_existing_records_readable() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..20_u8).map(|value| vec![value; 3000]));

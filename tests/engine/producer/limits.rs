@@ -1,4 +1,4 @@
-//! What is refused, when, and that it harms no other record.
+//! Size and time limits of the producer, and the errors for records that exceed them.
 
 use std::sync::Arc;
 use std::thread;
@@ -18,7 +18,7 @@ fn config() -> ProducerConfig {
     ProducerConfig::new().linger(HOUR).max_block(Duration::ZERO)
 }
 
-/// The error of a record that `send` takes and that is refused at once, whichever way it is sent.
+/// Returns the error of a record whose acknowledgement fails immediately. Asserts that all send methods agree.
 #[track_caller]
 fn refused(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
     let ways: [Ack; 3] = [
@@ -26,13 +26,13 @@ fn refused(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
         producer.try_send(record.clone()).unwrap(),
         block_on(producer.send_async(record.clone())).unwrap(),
     ];
-    let [first, second, third] = ways.map(|ack| ack.try_wait().expect("it is known at once").unwrap_err());
+    let [first, second, third] = ways.map(|ack| ack.try_wait().expect("the ack should be complete").unwrap_err());
     assert_eq!(std::mem::discriminant(first.kind()), std::mem::discriminant(second.kind()), "{first}, {second}");
     assert_eq!(std::mem::discriminant(first.kind()), std::mem::discriminant(third.kind()), "{first}, {third}");
     first
 }
 
-/// The error of a record that no way of sending takes.
+/// Returns the error of a record for which the send call itself fails. Asserts that all send methods agree.
 #[track_caller]
 fn not_taken(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
     let second = producer.try_send(record.clone()).unwrap_err().error;
@@ -43,7 +43,7 @@ fn not_taken(producer: &Producer, record: &ProducerRecord<'_>) -> Error {
 }
 
 #[test]
-fn what_is_refused_is_known_at_once_and_harms_no_other() {
+fn invalid_record_fails_immediately_without_affecting_others() {
     const DAY: i64 = 86_400_000;
     let simulated = Simulated::new(Default::default());
     let broker = &simulated.broker;
@@ -95,7 +95,7 @@ fn what_is_refused_is_known_at_once_and_harms_no_other() {
     assert_eq!(
         (stats.record_send_total, stats.records_per_request_avg),
         (17, 17.0 / 3.0),
-        "one batch in each log, or two"
+        "the records should be written in three batches"
     );
     producer.close().unwrap();
     assert_eq!(not_taken(&producer, &ProducerRecord::new("t", "v")).kind(), &ErrorKind::Closed);
@@ -104,7 +104,7 @@ fn what_is_refused_is_known_at_once_and_harms_no_other() {
 }
 
 #[test]
-fn the_topics_own_time_takes_any_timestamp() {
+fn log_append_time_topic_accepts_any_timestamp() {
     let store = Store::new();
     let stamped = fast().message_timestamp_before_max(HOUR).message_timestamp_type(TimestampType::LogAppendTime);
     let broker = store.open_with_topic(1, stamped);
@@ -115,7 +115,7 @@ fn the_topics_own_time_takes_any_timestamp() {
 }
 
 #[test]
-fn the_smallest_of_the_limits_counts_for_a_single_record() {
+fn smallest_size_limit_applies_to_single_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().max_message_bytes(3000));
     let limits: [(ProducerConfig, usize); 4] = [
@@ -134,7 +134,7 @@ fn the_smallest_of_the_limits_counts_for_a_single_record() {
 }
 
 #[test]
-fn headers_may_repeat_and_have_no_values() {
+fn headers_may_repeat_and_have_null_values() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(config()).unwrap();
@@ -148,9 +148,9 @@ fn headers_may_repeat_and_have_no_values() {
     assert_eq!(headers.len(), 1003);
 }
 
-/// The batch was filled under other rules.
+/// `max.message.bytes` is lowered after the batch was filled.
 #[test]
-fn a_batch_that_became_too_large_is_split_and_each_record_has_its_own_outcome() {
+fn oversized_batch_is_split_and_only_oversized_records_fail() {
     for (compression, idempotence) in [(Compression::None, true), (Compression::None, false), (Compression::Gzip, true)]
     {
         if !compression.is_supported() {
@@ -193,7 +193,7 @@ fn a_batch_that_became_too_large_is_split_and_each_record_has_its_own_outcome() 
         assert_eq!(stats.batch_split_total, 1);
         assert_eq!((stats.record_error_total, stats.record_send_total), (2, 7), "{compression}");
         assert_memory_is_back(&producer);
-        // The sequence goes on, and batches are no larger than the topic takes now.
+        // Sequence numbers continue, and new batches respect the lowered limit.
         for _ in 0..10 {
             producer.send(ProducerRecord::new("t", &values[8])).unwrap().detach();
         }
@@ -203,9 +203,9 @@ fn a_batch_that_became_too_large_is_split_and_each_record_has_its_own_outcome() 
     }
 }
 
-/// Zeros made it hope for more.
+/// A run of zeros makes the producer overestimate the compression ratio of the random data that follows.
 #[test]
-fn a_batch_whose_compression_was_overestimated_is_split() {
+fn batch_with_overestimated_compression_is_split() {
     if !Compression::Gzip.is_supported() {
         return;
     }
@@ -244,16 +244,16 @@ fn assert_never_came(error: &Error) {
     assert!(error.is_retriable());
 }
 
-/// By the simulated clock `max.block.ms` is over at once.
+/// On the simulated clock, a blocking wait for `max.block.ms` expires immediately.
 #[test]
-fn what_is_not_there_is_waited_for_until_max_block() {
+fn send_to_missing_topic_or_partition_times_out_after_max_block() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(config().max_block(Duration::from_secs(5))).unwrap();
     for record in [ProducerRecord::new("none", "v"), ProducerRecord::new("t", "v").partition(1)] {
         let outcome = producer.send(record.clone()).unwrap().wait().unwrap_err();
         assert_never_came(&outcome);
         let error = producer.try_send(record.clone()).unwrap().wait().unwrap_err();
-        assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "it does not wait: {error}");
+        assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "try_send must not wait: {error}");
         let (mut future, wakes) = (producer.send_async(record), Wakes::new());
         assert!(wakes.poll(&mut future).is_pending());
         simulated.disk.clock().advance(Duration::from_secs(5));
@@ -267,7 +267,7 @@ fn what_is_not_there_is_waited_for_until_max_block() {
 }
 
 #[test]
-fn who_waits_for_a_topic_or_a_partition_goes_on_when_it_comes() {
+fn waiting_send_resumes_when_topic_or_partition_is_created() {
     let simulated = Simulated::with_topic(1, fast());
     let broker = &simulated.broker;
     let producer = broker.producer(ProducerConfig::new().max_block(FOR_EVER)).unwrap();
@@ -285,7 +285,7 @@ fn who_waits_for_a_topic_or_a_partition_goes_on_when_it_comes() {
             let sender = scope.spawn(|| producer.send(record()).unwrap().wait().unwrap().partition);
             let looker = (topic == "new").then(|| scope.spawn(|| producer.partitions_for(topic).unwrap().len()));
             broker.create_topic(&format!("not-{topic}"), 1, fast()).unwrap();
-            assert!(wakes.poll(&mut future).is_pending(), "that was another one");
+            assert!(wakes.poll(&mut future).is_pending(), "creating another topic must not complete the send");
             (0..1000).for_each(|_| thread::yield_now());
             assert!(!sender.is_finished());
             let before = wakes.count();
@@ -299,7 +299,7 @@ fn who_waits_for_a_topic_or_a_partition_goes_on_when_it_comes() {
 }
 
 #[test]
-fn the_end_of_the_producer_or_the_broker_ends_the_wait_for_a_topic() {
+fn close_fails_send_waiting_for_topic() {
     for ends_broker in [false, true] {
         let simulated = Simulated::new(Default::default());
         let producer = Arc::new(simulated.broker.producer(ProducerConfig::new().max_block(FOR_EVER)).unwrap());
@@ -323,11 +323,11 @@ fn the_end_of_the_producer_or_the_broker_ends_the_wait_for_a_topic() {
 }
 
 #[test]
-fn times_that_contradict_each_other_are_refused() {
+fn delivery_timeout_below_linger_plus_request_timeout_is_rejected() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let linger = ProducerConfig::new().linger(Duration::from_secs(200)).request_timeout(Duration::from_secs(30));
-    assert!(broker.producer(linger.clone()).is_ok(), "the default gives way");
+    assert!(broker.producer(linger.clone()).is_ok(), "the default delivery timeout should adapt");
     for (config, is_fine) in [
         (linger.clone().delivery_timeout(Duration::from_secs(230)), true),
         (linger.clone().delivery_timeout(Duration::from_millis(229_999)), false),
@@ -345,9 +345,9 @@ fn times_that_contradict_each_other_are_refused() {
     }
 }
 
-/// Kafka's producer looks at a record before it is compressed only for its own limits; the log looks at the batch.
+/// As in Kafka, the producer's own limits apply before compression, and the topic's limit applies after it.
 #[test]
-fn a_record_that_compresses_below_the_topics_limit_is_taken() {
+fn record_that_compresses_below_topic_limit_is_accepted() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().max_message_bytes(2000));
     let codec = Compression::Lz4;

@@ -1,4 +1,4 @@
-//! `buffer.memory`: what batches may take, who waits for it, and that it comes back.
+//! `buffer.memory`: how batches reserve it, how senders wait for it, and when it is released.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,7 +12,7 @@ use crate::support::{
     tp, value_of,
 };
 
-/// A producer whose batches take 1000 bytes and whose memory is enough for three.
+/// Creates a producer with 1000-byte batches and memory for three of them.
 fn three_batches(broker: &Broker, max_block: Duration) -> Producer {
     let config = ProducerConfig::new().buffer_memory(3000).batch_size(1000).linger(HOUR).max_block(max_block);
     broker.producer(config).unwrap()
@@ -33,13 +33,13 @@ fn lens(broker: &Broker) -> Vec<usize> {
 }
 
 #[test]
-fn a_stalled_disk_takes_no_more_than_buffer_memory() {
+fn blocked_disk_never_buffers_more_than_buffer_memory() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, Duration::ZERO);
     let full = value_of(1000);
     thread::scope(|scope| {
         let (held, writer) = stall(scope, &simulated.disk, &producer, full.clone());
-        assert_eq!(taken(&producer), 1000, "a batch has its memory until it is written");
+        assert_eq!(taken(&producer), 1000, "a batch holds its memory until it is written");
         let record = || ProducerRecord::new("t", &full).key("k").header("h", Some("1")).partition(0).timestamp(5);
         let small = ProducerRecord::new("t", "small").partition(0);
         detach(producer.send(small.clone()));
@@ -50,7 +50,11 @@ fn a_stalled_disk_takes_no_more_than_buffer_memory() {
         for _ in 0..3 {
             let refused = producer.try_send(record()).unwrap_err();
             assert!(matches!(refused.error.kind(), ErrorKind::BufferExhausted { limit: 3000, .. }), "{refused}");
-            assert_eq!(format!("{:?}", refused.record), format!("{:?}", record()), "it comes back as it was");
+            assert_eq!(
+                format!("{:?}", refused.record),
+                format!("{:?}", record()),
+                "try_send must return the record unchanged"
+            );
             let refused = producer.send(record()).unwrap().wait().unwrap_err();
             assert!(matches!(refused.kind(), ErrorKind::BufferExhausted { limit: 3000, .. }), "{refused}");
         }
@@ -59,14 +63,14 @@ fn a_stalled_disk_takes_no_more_than_buffer_memory() {
         writer.join().unwrap().unwrap();
     });
     producer.flush().unwrap();
-    assert_eq!(lens(&simulated.broker), [930, 5, 5, 920], "what was refused was not sent");
+    assert_eq!(lens(&simulated.broker), [930, 5, 5, 920], "rejected records must not be written");
     assert_memory_is_back(&producer);
     assert!(producer.stats().record_error_total >= 3);
 }
 
-/// The clock of the simulation lets no time pass: a wait with an end is over at once.
+/// On the simulated clock, a blocking wait with a timeout expires immediately.
 #[test]
-fn send_gives_up_after_max_block() {
+fn send_fails_with_buffer_exhausted_after_max_block() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, Duration::from_secs(5));
     thread::scope(|scope| {
@@ -83,7 +87,7 @@ fn send_gives_up_after_max_block() {
 }
 
 #[test]
-fn send_waits_for_memory_and_goes_on() {
+fn send_blocks_until_memory_is_released() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     let is_sent = AtomicBool::new(false);
@@ -97,7 +101,7 @@ fn send_waits_for_memory_and_goes_on() {
         for _ in 0..1000 {
             thread::yield_now();
         }
-        assert!(!is_sent.load(Ordering::SeqCst), "there is no memory for it");
+        assert!(!is_sent.load(Ordering::SeqCst), "send should block without free memory");
         drop(held);
         assert_eq!(writer.join().unwrap().unwrap().offset, 0);
         assert_eq!(sender.join().unwrap(), 1);
@@ -105,9 +109,8 @@ fn send_waits_for_memory_and_goes_on() {
     assert_memory_is_back(&producer);
 }
 
-/// Whoever waits does so until the end of the producer, not longer.
 #[test]
-fn a_closed_producer_ends_the_wait_for_memory() {
+fn close_fails_future_waiting_for_memory() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     thread::scope(|scope| {
@@ -116,7 +119,7 @@ fn a_closed_producer_ends_the_wait_for_memory() {
         let wakes = Wakes::new();
         let mut future = producer.send_async(ProducerRecord::new("t", "waits").partition(0));
         let mut large = producer.send_async(ProducerRecord::new("t", &[7; 2000]).partition(0));
-        assert!(ready(wakes.poll(&mut future)).is_ok(), "it fits into the batch that is there");
+        assert!(ready(wakes.poll(&mut future)).is_ok(), "the record fits into the open batch");
         assert!(wakes.poll(&mut large).is_pending());
         let error = producer.close_timeout(Duration::ZERO).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Timeout { .. }), "{error}");
@@ -130,7 +133,7 @@ fn a_closed_producer_ends_the_wait_for_memory() {
 }
 
 #[test]
-fn a_future_waits_for_memory_and_is_woken() {
+fn send_async_is_woken_when_memory_is_released() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     let wakes = Wakes::new();
@@ -143,14 +146,14 @@ fn a_future_waits_for_memory_and_is_woken() {
         drop(held);
         writer.join().unwrap().unwrap();
         assert_eq!(wakes.count(), 1);
-        assert_eq!(taken(&producer), 1000, "it was granted");
+        assert_eq!(taken(&producer), 1000, "the memory should be reserved for the future");
         assert_eq!(ready(wakes.poll(&mut future)).unwrap().wait().unwrap().offset, 1);
     });
     assert_memory_is_back(&producer);
 }
 
 #[test]
-fn those_who_wait_are_served_in_their_order() {
+fn memory_waiters_are_served_in_fifo_order() {
     let simulated = Simulated::with_topic(2, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     let (large, full) = (value_of(2500), value_of(1000));
@@ -171,13 +174,13 @@ fn those_who_wait_are_served_in_their_order() {
         assert!(wakes[2].poll(&mut third).is_pending());
         drop(held);
         writer.join().unwrap().unwrap();
-        // All 3000 bytes came back, in thirds: the small ones did not take any from the large one.
+        // The 3000 bytes were released in three steps. The small requests did not overtake the large one.
         let counts = || wakes.iter().map(|wakes| wakes.count()).collect::<Vec<_>>();
         assert_eq!(counts(), [1, 0, 0]);
         assert!(wakes[1].poll(&mut second).is_pending());
         assert_exhausted(&producer.try_send(record(&full)).unwrap_err().error, 1000, 3000);
         let first = ready(wakes[0].poll(&mut first)).unwrap().wait().unwrap();
-        assert_eq!(counts(), [1, 1, 1], "a batch that is full is written by who filled it");
+        assert_eq!(counts(), [1, 1, 1], "the sender that fills a batch writes it, which releases its memory");
         let second = ready(wakes[1].poll(&mut second)).unwrap().wait().unwrap();
         let third = ready(wakes[2].poll(&mut third)).unwrap().wait().unwrap();
         assert_eq!([first.offset, second.offset, third.offset], [0, 1, 2]);
@@ -186,7 +189,7 @@ fn those_who_wait_are_served_in_their_order() {
 }
 
 #[test]
-fn a_dropped_future_gives_back_its_place_and_what_it_was_granted() {
+fn dropped_send_future_releases_queue_position_and_memory() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     let (all, full) = (value_of(3000), value_of(1000));
@@ -200,10 +203,10 @@ fn a_dropped_future_gives_back_its_place_and_what_it_was_granted() {
         assert!(second.poll(&mut small).is_pending());
         assert_eq!(taken(&producer), 2000);
         drop(large);
-        assert_eq!((first.count(), second.count()), (0, 1), "its place in the queue went to the next");
+        assert_eq!((first.count(), second.count()), (0, 1), "the next waiter should be woken");
         assert_eq!(taken(&producer), 3000);
         drop(small);
-        assert_eq!(taken(&producer), 2000, "granted, and never used");
+        assert_eq!(taken(&producer), 2000, "the unused reservation should be released");
 
         let mut never_polled_again = producer.send_async(record(&all));
         assert!(first.poll(&mut never_polled_again).is_pending());
@@ -213,11 +216,11 @@ fn a_dropped_future_gives_back_its_place_and_what_it_was_granted() {
         drop(never_polled_again);
     });
     assert_memory_is_back(&producer);
-    assert_eq!(lens(&simulated.broker), [1930], "nothing of them was sent");
+    assert_eq!(lens(&simulated.broker), [1930], "no dropped future may send its record");
 }
 
 #[test]
-fn a_future_that_timed_out_stands_in_nobodys_way() {
+fn timed_out_send_future_does_not_block_other_senders() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, Duration::from_secs(60));
     let large = value_of(3000);
@@ -234,7 +237,7 @@ fn a_future_that_timed_out_stands_in_nobodys_way() {
         simulated.disk.clock().advance(Duration::from_secs(60));
         let error = ready(wakes.poll(&mut waits)).unwrap().wait().unwrap_err();
         assert_exhausted(&error, 3000, 3000);
-        // It is still there, as in a set of futures of which others go on.
+        // The timed-out future has not been dropped yet, as can happen in a set of futures.
         let sent = producer
             .try_send(ProducerRecord::new("t", "not behind it any more").partition(0))
             .map_err(|refused| refused.error);
@@ -247,7 +250,7 @@ fn a_future_that_timed_out_stands_in_nobodys_way() {
 }
 
 #[test]
-fn the_end_of_max_block_wakes_the_future() {
+fn send_future_is_woken_when_max_block_expires() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(20))).unwrap();
@@ -256,7 +259,7 @@ fn the_end_of_max_block_wakes_the_future() {
 }
 
 #[test]
-fn nothing_is_sent_by_a_future_that_was_never_polled() {
+fn unpolled_send_future_sends_nothing() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = three_batches(&broker, FOR_EVER);
@@ -267,7 +270,7 @@ fn nothing_is_sent_by_a_future_that_was_never_polled() {
 }
 
 #[test]
-fn short_memory_has_lingering_batches_of_other_partitions_written() {
+fn memory_pressure_flushes_lingering_batches_of_other_partitions() {
     type Send = fn(&Producer, ProducerRecord<'_>) -> thalweg::Result<Ack>;
     let ways: [Send; 2] = [Producer::send, |producer, record| block_on(producer.send_async(record))];
     for send in ways {
@@ -281,7 +284,7 @@ fn short_memory_has_lingering_batches_of_other_partitions_written() {
         let ends = || (0..3).map(|number| broker.partition(&tp(number)).unwrap().log_end().unwrap()).sum::<i64>();
         assert_eq!(ends(), 0);
         detach(send(&producer, ProducerRecord::new("t", "needs memory").partition(3)));
-        assert!(ends() >= 1, "somebody's memory came back");
+        assert!(ends() >= 1, "a lingering batch should have been written");
         producer.flush().unwrap();
         assert_eq!(ends(), 3);
         assert_memory_is_back(&producer);
@@ -289,7 +292,7 @@ fn short_memory_has_lingering_batches_of_other_partitions_written() {
 }
 
 #[test]
-fn a_refused_try_send_has_lingering_batches_written() {
+fn failed_try_send_schedules_flush_of_lingering_batches() {
     let simulated = Simulated::with_topic(4, fast());
     let producer = three_batches(&simulated.broker, HOUR);
     for partition in 0..3 {
@@ -297,27 +300,27 @@ fn a_refused_try_send_has_lingering_batches_written() {
     }
     let record = ProducerRecord::new("t", "needs memory").partition(3);
     let refused = producer.try_send(record).unwrap_err();
-    assert_eq!(taken(&producer), 3000, "it does not wait for a write");
+    assert_eq!(taken(&producer), 3000, "try_send must not wait for a write");
     simulated.pass(Duration::ZERO);
     assert_memory_is_back(&producer);
     assert_eq!(producer.try_send(refused.record).unwrap().wait().unwrap().offset, 0);
 }
 
 #[test]
-fn a_record_larger_than_a_batch_takes_what_it_needs() {
+fn record_larger_than_batch_size_gets_its_own_batch() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = three_batches(&broker, Duration::ZERO);
     detach(producer.send(ProducerRecord::new("t", "before")));
     let ack = producer.send(ProducerRecord::new("t", &value_of(2000))).unwrap();
-    assert_eq!(ack.try_wait().unwrap().unwrap().offset, 1, "it is a batch, complete, and written");
+    assert_eq!(ack.try_wait().unwrap().unwrap().offset, 1, "the record is a full batch and should be written");
     assert_memory_is_back(&producer);
     let stats = producer.stats();
     assert_eq!((stats.record_send_total, stats.records_per_request_avg), (2, 1.0));
 }
 
 #[test]
-fn a_batch_size_above_buffer_memory_is_bounded_by_it() {
+fn batch_size_is_capped_at_buffer_memory() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let config = ProducerConfig::new().buffer_memory(3000).batch_size(1 << 20).linger(HOUR).max_block(Duration::ZERO);
@@ -335,7 +338,7 @@ fn a_batch_size_above_buffer_memory_is_bounded_by_it() {
 }
 
 #[test]
-fn a_batch_size_of_zero_is_a_batch_for_each_record() {
+fn zero_batch_size_writes_one_batch_per_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let config = ProducerConfig::new().buffer_memory(1000).batch_size(0).linger(HOUR);
@@ -350,7 +353,7 @@ fn a_batch_size_of_zero_is_a_batch_for_each_record() {
 }
 
 #[test]
-fn no_memory_at_all_takes_no_record() {
+fn zero_buffer_memory_rejects_every_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(ProducerConfig::new().buffer_memory(0)).unwrap();
@@ -359,7 +362,7 @@ fn no_memory_at_all_takes_no_record() {
 }
 
 #[test]
-fn memory_comes_back_after_a_batch_that_failed() {
+fn memory_is_released_after_failed_batch() {
     let simulated = Simulated::with_topic(1, fast());
     let config = ProducerConfig::new().buffer_memory(3000).batch_size(1000).linger(HOUR).retries(0);
     for acks in [Acks::All, Acks::Leader, Acks::None] {
@@ -376,7 +379,7 @@ fn memory_comes_back_after_a_batch_that_failed() {
 }
 
 #[test]
-fn memory_comes_back_when_the_topic_is_deleted() {
+fn memory_is_released_when_topic_is_deleted() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     broker.create_topic("other", 1, fast()).unwrap();
@@ -393,7 +396,7 @@ fn memory_comes_back_when_the_topic_is_deleted() {
 }
 
 #[test]
-fn memory_comes_back_when_the_producer_or_the_broker_is_closed() {
+fn memory_is_released_when_producer_or_broker_closes() {
     for closes_broker in [false, true] {
         let store = Store::new();
         let broker = store.open_with_topic(2, fast());
@@ -410,7 +413,7 @@ fn memory_comes_back_when_the_producer_or_the_broker_is_closed() {
 }
 
 #[test]
-fn memory_comes_back_when_the_disk_stalls_beyond_the_close() {
+fn memory_is_released_when_blocked_write_outlasts_close() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = three_batches(&simulated.broker, FOR_EVER);
     thread::scope(|scope| {
@@ -418,7 +421,7 @@ fn memory_comes_back_when_the_disk_stalls_beyond_the_close() {
         let waits = producer.send(ProducerRecord::new("t", "in the line").partition(0)).unwrap();
         producer.close_timeout(Duration::ZERO).unwrap_err();
         assert_eq!(waits.wait().unwrap_err().kind(), &ErrorKind::Closed);
-        assert_eq!(taken(&producer), 1000, "what is being written");
+        assert_eq!(taken(&producer), 1000, "only the batch being written should hold memory");
         drop(held);
         drop(writer.join().unwrap());
     });
@@ -426,9 +429,9 @@ fn memory_comes_back_when_the_disk_stalls_beyond_the_close() {
     assert_eq!(lens(&simulated.broker), [930]);
 }
 
-/// Threads that send faster than the disk writes: all of it arrives, in order, and never more than there may be at a time.
+/// The threads send faster than the disk writes.
 #[test]
-fn many_threads_share_little_memory() {
+fn concurrent_senders_stay_within_buffer_memory_and_keep_order() {
     const THREADS: u8 = 4;
     const RECORDS: u16 = 300;
     let simulated = Simulated::with_topic(1, fast());
@@ -450,7 +453,7 @@ fn many_threads_share_little_memory() {
                 }
             });
         }
-        // The timer of this broker is run by hand: it writes what nobody else does.
+        // The simulated broker has no timer thread. This thread writes the batches that the senders leave queued.
         let timer = scope.spawn(|| {
             while producer.stats().record_send_total < u64::from(THREADS) * u64::from(RECORDS) - 20 {
                 Background::of(&simulated.broker).run_timers();

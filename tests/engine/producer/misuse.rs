@@ -1,4 +1,4 @@
-//! Producers that are used as they should not be, or are closed under those who use them.
+//! Unusual use of producers: closing them under waiting senders, recursive callbacks, and polling completed futures.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,18 +13,18 @@ use thalweg::{
 
 use crate::support::{Simulated, Store, Wakes, all_values, fast, ready};
 
-/// The default size of a batch, so that there is one.
+/// The default `batch.size`, so that there is memory for exactly one batch.
 const MEMORY: u64 = 16_384;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Those who wait for memory when `close` is called, as a future and as a thread.
+/// Calls `close` while a future and a thread wait for memory, and asserts that both fail with `Closed`.
 fn waiters_at(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
     let store = Store::new();
     let broker = store.open_with_topic(4, fast());
     let config = ProducerConfig::new().buffer_memory(MEMORY).linger(HOUR).max_block(HOUR);
     let producer = Arc::new(broker.producer(config).unwrap());
-    // The memory is granted to a future that is polled no more.
+    // The memory goes to a future that is never polled again.
     let ack = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
     let (mut sleeping, woken) = (producer.send_async(ProducerRecord::new("t", "v").partition(1)), Wakes::new());
     assert!(woken.poll(&mut sleeping).is_pending());
@@ -37,13 +37,13 @@ fn waiters_at(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
     });
     assert_eq!(wakes.count(), 0);
     let _still_open = close(broker, &producer);
-    assert!(wakes.count() > 0, "nobody told it");
+    assert!(wakes.count() > 0, "the waiting future was not woken");
     assert_eq!(*ready(wakes.poll(&mut waiting)).unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(thread.join().unwrap(), Err(ErrorKind::Closed));
 }
 
 #[test]
-fn who_waits_for_memory_is_told_that_the_producer_is_closed() {
+fn producer_close_fails_all_memory_waiters() {
     waiters_at(|broker, producer| {
         producer.close().unwrap();
         Some(broker)
@@ -51,7 +51,7 @@ fn who_waits_for_memory_is_told_that_the_producer_is_closed() {
 }
 
 #[test]
-fn who_waits_for_memory_is_told_that_the_broker_is_closed() {
+fn broker_close_fails_all_memory_waiters() {
     waiters_at(|broker, _| {
         broker.close().unwrap();
         None
@@ -74,7 +74,7 @@ impl ProducerInterceptor for Told {
 }
 
 #[test]
-fn interceptors_are_told_before_the_application_however_often_nothing_was_known_yet() {
+fn interceptor_runs_before_callback_for_each_pending_record() {
     let (store, seen) = (Store::new(), Seen::default());
     let broker = store.open_with_topic(1, fast());
     let config = ProducerConfig::new().linger(HOUR).interceptor(Told(Arc::clone(&seen)));
@@ -100,7 +100,8 @@ fn send_on(producer: &Arc<Producer>, topic: &'static str, (left, partitions): (i
     });
 }
 
-/// Callbacks of `count` records, each sent by the one before, on a thread with little stack.
+/// Sends `count` records on a thread with a small stack, each from the previous record's callback. Returns the number
+/// of callbacks that ran.
 fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
     let store = Store::new();
     let broker = store.open_with_topic(partitions, fast());
@@ -114,17 +115,17 @@ fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
 }
 
 #[test]
-fn callbacks_that_send_what_is_refused_do_not_use_up_the_stack() {
+fn chained_callbacks_of_rejected_records_do_not_overflow_stack() {
     assert_eq!(calls("no topic of that name", 10_000, 1), 10_000);
 }
 
 #[test]
-fn callbacks_that_send_from_partition_to_partition_do_not_use_up_the_stack() {
+fn chained_callbacks_across_partitions_do_not_overflow_stack() {
     assert_eq!(calls("t", 1000, 150), 1000);
 }
 
 #[test]
-fn a_future_that_is_polled_when_it_is_over_sends_nothing_more() {
+fn polling_completed_send_future_sends_nothing() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -137,7 +138,7 @@ fn a_future_that_is_polled_when_it_is_over_sends_nothing_more() {
 }
 
 #[test]
-fn a_full_disk_that_passes_fails_no_record_of_a_batch_that_is_split() {
+fn transient_full_disk_fails_no_record_of_split_batch() {
     for writes in 0..25 {
         let simulated = Simulated::with_topic(1, fast());
         let config = ProducerConfig::new().linger(Duration::from_secs(5)).batch_size(1 << 20).enable_idempotence(false);
@@ -153,6 +154,10 @@ fn a_full_disk_that_passes_fails_no_record_of_a_batch_that_is_split() {
         assert!(all_values(&simulated.broker).into_iter().eq((0..50).map(|number| vec![number; 1000])));
         let stats = producer.stats();
         assert_eq!((stats.record_send_total, stats.record_error_total), (50, 0));
-        assert!(stats.batch_size_avg < 60_000.0, "what was tried in vain does not count: {}", stats.batch_size_avg);
+        assert!(
+            stats.batch_size_avg < 60_000.0,
+            "failed attempts must not count toward the average: {}",
+            stats.batch_size_avg
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Who chooses the partition.
+//! Partition selection: custom partitioners, key hashing and sticky partitioning.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use crate::support::{
     FOR_EVER, HOUR, Simulated, Store, Wakes, assert_memory_is_back, block_on, fast, ready, stall, tp, value_of,
 };
 
-/// Says what it is told to, and notes what it is asked.
+/// A partitioner that returns a preset partition and records its calls.
 #[derive(Clone, Debug, Default)]
 struct Asked {
     says: Arc<AtomicI32>,
@@ -32,7 +32,7 @@ impl Asked {
 
 impl Partitioner for Asked {
     fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32 {
-        let says = self.says.load(Ordering::SeqCst); // before others learn that it was asked
+        let says = self.says.load(Ordering::SeqCst); // read before the call becomes visible to the test
         self.asked.lock().unwrap().push((record.get_topic().to_owned(), partitions));
         says
     }
@@ -47,7 +47,7 @@ fn config() -> ProducerConfig {
 }
 
 #[test]
-fn a_partitioner_is_asked_once_for_a_record_that_names_no_partition() {
+fn partitioner_is_called_once_per_record_without_explicit_partition() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let partitioner = Asked::saying(2);
@@ -63,7 +63,7 @@ fn a_partitioner_is_asked_once_for_a_record_that_names_no_partition() {
 }
 
 #[test]
-fn a_record_that_waits_for_memory_is_not_asked_for_again() {
+fn partitioner_is_not_called_again_after_waiting_for_memory() {
     let simulated = Simulated::with_topic(2, fast());
     let partitioner = Asked::saying(1);
     let config = config().buffer_memory(3000).batch_size(1000).max_block(FOR_EVER);
@@ -87,9 +87,9 @@ fn a_record_that_waits_for_memory_is_not_asked_for_again() {
     assert_memory_is_back(&producer);
 }
 
-/// What it said before the topic had grown is what counts.
+/// The partition that was chosen before the topic grew still applies.
 #[test]
-fn a_record_that_waits_for_its_partition_is_not_asked_for_again() {
+fn partitioner_is_not_called_again_after_waiting_for_partition() {
     let simulated = Simulated::with_topic(1, fast());
     let partitioner = Asked::saying(1);
     let producer = simulated.broker.producer(config().max_block(FOR_EVER).partitioner(partitioner.clone())).unwrap();
@@ -106,7 +106,7 @@ fn a_record_that_waits_for_its_partition_is_not_asked_for_again() {
         assert_eq!(sender.join().unwrap(), tp(1));
     });
     assert_eq!(partitioner.count(), 2);
-    // Of a topic that is not there it has nothing to say yet.
+    // The partitioner is not called until the topic exists.
     let mut future = producer.send_async(ProducerRecord::new("new", "v"));
     assert!(wakes.poll(&mut future).is_pending());
     assert_eq!(partitioner.count(), 2);
@@ -116,7 +116,7 @@ fn a_record_that_waits_for_its_partition_is_not_asked_for_again() {
 }
 
 #[test]
-fn a_negative_answer_is_an_error_of_send_and_harms_no_other() {
+fn negative_partitioner_result_fails_only_that_send() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let partitioner = Asked::saying(1);
@@ -138,7 +138,10 @@ fn a_negative_answer_is_an_error_of_send_and_harms_no_other() {
     }
     partitioner.says.store(2, Ordering::SeqCst);
     let error = producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap_err();
-    assert!(matches!(error.kind(), ErrorKind::Timeout { .. }), "there may be such a partition later: {error}");
+    assert!(
+        matches!(error.kind(), ErrorKind::Timeout { .. }),
+        "send should wait for the partition to be created: {error}"
+    );
     partitioner.says.store(1, Ordering::SeqCst);
     assert_eq!(producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap().offset, 1);
     assert_eq!(before.wait().unwrap().offset, 0);
@@ -146,7 +149,7 @@ fn a_negative_answer_is_an_error_of_send_and_harms_no_other() {
 }
 
 #[test]
-fn round_robin_takes_turns() {
+fn round_robin_partitioner_cycles_through_partitions() {
     for config in [
         config().partitioner(RoundRobinPartitioner::new()),
         ProducerConfig::from_properties([("partitioner.class", "RoundRobinPartitioner"), ("linger.ms", "1000")])
@@ -161,7 +164,7 @@ fn round_robin_takes_turns() {
     }
 }
 
-/// Partitions of so many records, sent one after the other.
+/// Sends `count` records and returns their partitions, in send order.
 fn partitions_of(producer: &Producer, count: usize, key: Option<&str>) -> Vec<i32> {
     let value = [7; 100];
     let send = |_| {
@@ -175,7 +178,7 @@ fn partitions_of(producer: &Producer, count: usize, key: Option<&str>) -> Vec<i3
 }
 
 #[test]
-fn keys_decide_unless_they_are_ignored() {
+fn key_selects_partition_unless_keys_are_ignored() {
     let store = Store::new();
     let broker = store.open_with_topic(10, fast());
     let keyed = broker.producer(config().batch_size(1000)).unwrap();
@@ -184,12 +187,12 @@ fn keys_decide_unless_they_are_ignored() {
     let mut partitions = partitions_of(&ignoring, 2000, Some("user-1"));
     partitions.sort_unstable();
     partitions.dedup();
-    assert_eq!(partitions.len(), 10, "each of them in 200 batches");
+    assert_eq!(partitions.len(), 10, "200 batches should reach every partition");
 }
 
-/// Also with adaptive partitioning, which makes no difference where all are as fast.
+/// Adaptive partitioning makes no difference when all partitions are equally fast.
 #[test]
-fn records_without_a_key_stay_until_a_batch_is_full_and_use_all_partitions() {
+fn sticky_partitioning_fills_batches_and_uses_all_partitions() {
     for adaptive in [true, false] {
         let simulated = Simulated::with_topic(5, fast());
         let producer = simulated.broker.producer(config().batch_size(1000).partitioner_adaptive(adaptive)).unwrap();
@@ -201,13 +204,13 @@ fn records_without_a_key_stay_until_a_batch_is_full_and_use_all_partitions() {
             assert!((400..1400).contains(&count), "{adaptive}: partition {number} got {count} of 4000");
         }
         let stats = producer.stats();
-        assert!(stats.records_per_request_avg > 7.5, "batches are full: {stats}");
+        assert!(stats.records_per_request_avg > 7.5, "batches should be full: {stats}");
     }
 }
 
-/// A partition whose writes hang has a long line: it gets less.
+/// A partition whose writes are blocked has a long queue, so it gets fewer records.
 #[test]
-fn adaptive_partitioning_avoids_a_partition_that_is_behind() {
+fn adaptive_partitioning_avoids_backlogged_partition() {
     let counted = |adaptive| {
         let simulated = Simulated::with_topic(2, fast());
         let config =
@@ -219,8 +222,8 @@ fn adaptive_partitioning_avoids_a_partition_that_is_behind() {
             for _ in 0..200 {
                 producer.send(ProducerRecord::new("t", &value_of(900)).partition(0)).unwrap().detach();
             }
-            // The other partition's writes hang, too: its records are sent by a thread of their own, which is the first
-            // to hang there, and from then on it is behind as well, by far less.
+            // Writes to the other partition block too. A separate thread takes that blocked write, so the other
+            // partition also builds a backlog, but a much shorter one.
             let other =
                 scope.spawn(|| producer.send(ProducerRecord::new("t", &value_of(1000)).partition(1)).unwrap().wait());
             held.wait_for(2);
@@ -234,7 +237,7 @@ fn adaptive_partitioning_avoids_a_partition_that_is_behind() {
         behind
     };
     let (adaptive, even) = (counted(true), counted(false));
-    assert!(adaptive < even, "{adaptive} of 1000 records with it, {even} without");
+    assert!(adaptive < even, "{adaptive} of 1000 records with adaptive partitioning, {even} without");
     assert!((250..750).contains(&even), "{even}");
 }
 
@@ -243,7 +246,7 @@ trait FlushByHand {
 }
 
 impl FlushByHand for Producer {
-    /// Long lines are left to the timer, which is run by hand.
+    /// Flushes while running the simulated timer, which writes long queues.
     fn flush_by_hand(&self, simulated: &Simulated) {
         thread::scope(|scope| {
             let flushed = scope.spawn(|| self.flush());
@@ -256,9 +259,8 @@ impl FlushByHand for Producer {
     }
 }
 
-/// Those that the record or its key names stay where they are when others come.
 #[test]
-fn more_partitions_are_used_at_once() {
+fn added_partitions_are_used_immediately() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(config().batch_size(1000)).unwrap();

@@ -1,4 +1,4 @@
-//! Batches that are refused for a passing reason.
+//! Retries of batches that fail with a transient error.
 
 use std::error::Error as _;
 use std::thread;
@@ -12,7 +12,7 @@ use crate::support::{HOUR, Simulated, all_values, assert_memory_is_back, fast, t
 const ENOSPC: i32 = 28;
 const EMFILE: i32 = 24;
 
-/// A topic whose segment is open already, and a disk on which every write fails.
+/// Returns a broker whose topic has an open segment, on a disk that fails every write with `errno`.
 fn refusing(errno: i32) -> Simulated {
     let simulated = Simulated::with_topic(1, fast());
     crate::support::send_each(&simulated.broker, ["first"]);
@@ -40,7 +40,7 @@ fn assert_timeout_caused_by_full(error: &Error) {
 }
 
 #[test]
-fn a_passing_error_is_tried_again_until_there_is_room_and_the_order_is_kept() {
+fn transient_write_errors_are_retried_in_order() {
     for errno in [ENOSPC, EMFILE] {
         for idempotence in [true, false] {
             let simulated = refusing(errno);
@@ -52,9 +52,9 @@ fn a_passing_error_is_tried_again_until_there_is_room_and_the_order_is_kept() {
             assert!(acks.iter().all(|ack| ack.try_wait().is_none()));
             assert_eq!(values(&simulated.broker), ["first"]);
             let retries = producer.stats().record_retry_total;
-            assert!((5..=7).contains(&retries), "the first of the line, once in a while: {retries}");
+            assert!((5..=7).contains(&retries), "only the first queued batch is retried, with backoff: {retries}");
             simulated.disk.heal();
-            assert_eq!(values(&simulated.broker), ["first"], "nobody is in a hurry");
+            assert_eq!(values(&simulated.broker), ["first"], "the retry must wait for its backoff");
             simulated.pass(Duration::from_secs(2));
             for (offset, ack) in (1..).zip(acks) {
                 assert_eq!(ack.try_wait().unwrap().unwrap().offset, offset, "{errno}");
@@ -71,9 +71,9 @@ fn a_passing_error_is_tried_again_until_there_is_room_and_the_order_is_kept() {
     }
 }
 
-/// Between one attempt and the next lies the backoff, however often somebody asks.
+/// The backoff holds however often the application waits on the acknowledgement.
 #[test]
-fn attempts_are_apart_and_grow_further_apart() {
+fn retry_backoff_grows_up_to_its_maximum() {
     let simulated = refusing(ENOSPC);
     let producer = simulated.broker.producer(config()).unwrap();
     let ack = send(&producer, "v");
@@ -97,7 +97,7 @@ fn attempts_are_apart_and_grow_further_apart() {
 }
 
 #[test]
-fn without_retries_the_error_comes_at_once() {
+fn zero_retries_fails_immediately() {
     for acks in [Acks::Leader, Acks::All] {
         let simulated = refusing(ENOSPC);
         let producer = simulated.broker.producer(config().retries(0).acks(acks)).unwrap();
@@ -109,7 +109,7 @@ fn without_retries_the_error_comes_at_once() {
 }
 
 #[test]
-fn so_many_retries_and_no_more() {
+fn batch_fails_after_configured_retries() {
     let simulated = refusing(ENOSPC);
     let producer = simulated.broker.producer(config().retries(3)).unwrap();
     let ack = send(&producer, "v");
@@ -123,7 +123,7 @@ fn so_many_retries_and_no_more() {
 }
 
 #[test]
-fn an_error_that_does_not_pass_is_not_tried_again() {
+fn non_retriable_error_is_not_retried() {
     let simulated = refusing(5);
     let producer = simulated.broker.producer(config()).unwrap();
     let error = send(&producer, "v").try_wait().unwrap().unwrap_err();
@@ -133,7 +133,7 @@ fn an_error_that_does_not_pass_is_not_tried_again() {
 }
 
 #[test]
-fn the_delivery_timeout_ends_the_retries_of_a_batch_with_their_cause() {
+fn delivery_timeout_ends_retries_and_reports_cause() {
     let simulated = refusing(ENOSPC);
     let producer = simulated.broker.producer(config().delivery_timeout(Duration::from_secs(10))).unwrap();
     let first = send(&producer, "early");
@@ -142,7 +142,7 @@ fn the_delivery_timeout_ends_the_retries_of_a_batch_with_their_cause() {
     assert!(first.try_wait().is_none());
     simulated.pass(Duration::from_millis(4500));
     assert_timeout_caused_by_full(&first.try_wait().unwrap().unwrap_err());
-    assert!(second.try_wait().is_none(), "its own time is not over");
+    assert!(second.try_wait().is_none(), "the second record has not timed out yet");
     simulated.disk.heal();
     simulated.pass(Duration::from_secs(2));
     assert_eq!(second.try_wait().unwrap().unwrap().offset, 1);
@@ -152,9 +152,9 @@ fn the_delivery_timeout_ends_the_retries_of_a_batch_with_their_cause() {
     assert_eq!((stats.record_error_total, stats.record_send_total), (1, 1));
 }
 
-/// A disk that takes nothing and refuses nothing.
+/// The write neither completes nor fails.
 #[test]
-fn the_delivery_timeout_ends_the_wait_for_a_stuck_write() {
+fn delivery_timeout_fails_records_queued_after_blocked_write() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(config().delivery_timeout(Duration::from_secs(10))).unwrap();
     thread::scope(|scope| {
@@ -169,13 +169,13 @@ fn the_delivery_timeout_ends_the_wait_for_a_stuck_write() {
         let _ = writer.join().unwrap();
     });
     producer.flush().unwrap();
-    assert_eq!(values(&simulated.broker), ["stuck"], "what was given up in the line is not written later");
+    assert_eq!(values(&simulated.broker), ["stuck"], "an expired batch must not be written later");
     assert_memory_is_back(&producer);
-    assert_eq!(producer.stats().record_error_total, 2, "the application was told of both");
+    assert_eq!(producer.stats().record_error_total, 2, "both records should count as failed");
 }
 
 #[test]
-fn the_end_of_the_producer_fails_a_batch_that_waits_for_its_retry() {
+fn close_and_drop_fail_batch_waiting_for_retry() {
     type End = fn(&mut Option<Producer>, &mut Option<Simulated>);
     let ends: [(&str, End); 3] = [
         ("close", |producer, _| drop(producer.as_ref().unwrap().close_timeout(Duration::ZERO))),
@@ -189,7 +189,7 @@ fn the_end_of_the_producer_fails_a_batch_that_waits_for_its_retry() {
         assert!(taken(producer.as_ref().unwrap()) > 0);
         end(&mut producer, &mut simulated);
         for ack in acks {
-            let error = ack.try_wait().unwrap_or_else(|| panic!("{name}: not settled")).unwrap_err();
+            let error = ack.try_wait().unwrap_or_else(|| panic!("{name}: the ack is still pending")).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::Closed | ErrorKind::StorageFull), "{name}: {error}");
         }
         if let Some(producer) = &producer {
@@ -200,7 +200,7 @@ fn the_end_of_the_producer_fails_a_batch_that_waits_for_its_retry() {
 }
 
 #[test]
-fn flush_and_close_wait_for_a_retry() {
+fn flush_and_close_wait_for_retries() {
     for closes in [false, true] {
         let simulated = refusing(ENOSPC);
         let producer = simulated.broker.producer(config().delivery_timeout(500 * HOUR)).unwrap();
@@ -225,9 +225,8 @@ fn flush_and_close_wait_for_a_retry() {
     }
 }
 
-/// Threads that send on while the disk fails now and then: each one's records are there in its order, once.
 #[test]
-fn order_is_kept_by_threads_on_a_disk_that_fails() {
+fn retries_keep_per_thread_order_without_duplicates() {
     const THREADS: u8 = 8;
     const RECORDS: u16 = 200;
     for idempotence in [true, false] {
@@ -278,7 +277,7 @@ fn order_is_kept_by_threads_on_a_disk_that_fails() {
 }
 
 #[test]
-fn the_deletion_of_the_topic_ends_the_retries() {
+fn topic_deletion_ends_retries() {
     let simulated = refusing(ENOSPC);
     let producer = simulated.broker.producer(config()).unwrap();
     let acks = [(); 3].map(|()| send(&producer, "v"));
@@ -295,9 +294,9 @@ fn the_deletion_of_the_topic_ends_the_retries() {
     assert_eq!(values(&simulated.broker), ["of the new topic"]);
 }
 
-/// The pieces of a batch that is split are subject to the same rule as a batch: none of them goes before its turn.
+/// After one part of a split batch fails, no later part may be written.
 #[test]
-fn a_split_that_meets_a_full_disk_keeps_the_order() {
+fn split_batch_keeps_order_on_full_disk() {
     let simulated = Simulated::with_topic(1, fast());
     let producer = simulated.broker.producer(config().linger(HOUR).batch_size(10_000).retries(0)).unwrap();
     let values: Vec<_> = (0..8_u8).map(|number| vec![number; 500]).collect();

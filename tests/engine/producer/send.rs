@@ -1,4 +1,4 @@
-//! Sending: partitions, acknowledgements, what is refused.
+//! Basics of `Producer::send`: partitioning, batching, acknowledgements and rejected records.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use thalweg::{
 use crate::support::{Store, all_values, fast, is_unknown, producer, tp};
 
 #[test]
-fn an_acknowledgement_tells_partition_offset_timestamp_and_durability() {
+fn ack_reports_partition_offset_timestamp_and_durability() {
     let store = Store::new();
     let broker = store.open_with_topic(10, TopicConfig::new());
     let producer = producer(&broker);
@@ -29,7 +29,7 @@ fn an_acknowledgement_tells_partition_offset_timestamp_and_durability() {
 
 /// Defends D5.
 #[test]
-fn each_durability_mode_is_reported_as_what_was_reached() {
+fn ack_reports_at_least_the_topic_durability() {
     for mode in [Durability::Os, Durability::Interval, Durability::Fsync] {
         let store = Store::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(mode));
@@ -40,7 +40,7 @@ fn each_durability_mode_is_reported_as_what_was_reached() {
 }
 
 #[test]
-fn everything_in_a_record_comes_back() {
+fn keys_values_headers_and_timestamps_round_trip() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = producer(&broker);
@@ -57,13 +57,13 @@ fn everything_in_a_record_comes_back() {
     assert_eq!((records[0].key(), records[0].value()), (Some(&b"key"[..]), Some(&b"value"[..])));
     let headers: Vec<_> = records[0].headers().map(|header| (header.key_bytes(), header.value())).collect();
     assert_eq!(headers, [(&b"a"[..], Some(&b"1"[..])), (b"a", Some(b"")), (b"", None)]);
-    assert_eq!((records[1].key(), records[1].value()), (None, Some(&b""[..])), "null and empty are different");
+    assert_eq!((records[1].key(), records[1].value()), (None, Some(&b""[..])), "null must differ from empty");
     assert_eq!((records[2].key(), records[2].value()), (Some(&b""[..]), None));
     assert!(records.iter().map(|record| (record.offset(), record.timestamp())).eq([(0, 7), (1, 8), (2, 9)]));
 }
 
 #[test]
-fn a_batch_is_written_when_it_is_full_when_it_has_lingered_or_on_flush() {
+fn batch_is_written_when_full_after_linger_or_on_flush() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -74,7 +74,7 @@ fn a_batch_is_written_when_it_is_full_when_it_has_lingered_or_on_flush() {
         small.send(ProducerRecord::new("t", &[0; 100])).unwrap().detach();
     }
     let written = partition.log_end().unwrap();
-    assert!((1..20).contains(&written), "full batches are in the log, the last one is open: {written}");
+    assert!((1..20).contains(&written), "only the full batches should be written: {written}");
     small.flush().unwrap();
     assert_eq!(partition.log_end().unwrap(), 20);
 
@@ -83,14 +83,14 @@ fn a_batch_is_written_when_it_is_full_when_it_has_lingered_or_on_flush() {
     let mut consumer = crate::support::consumer(&broker, "g");
     consumer.assign(&[tp(0)]).unwrap();
     consumer.seek(&tp(0), 20).unwrap();
-    assert_eq!(crate::support::poll_values(&mut consumer, 1)[0].1, 20, "the timer wrote it");
+    assert_eq!(crate::support::poll_values(&mut consumer, 1)[0].1, 20, "the linger timer should write the record");
 
     let waited = broker.producer(patient).unwrap();
     assert_eq!(waited.send(ProducerRecord::new("t", "waited for")).unwrap().wait().unwrap().offset, 21);
 }
 
 #[test]
-fn order_is_kept_per_partition_and_thread() {
+fn records_of_each_thread_stay_in_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = broker.producer(ProducerConfig::new().batch_size(500)).unwrap();
@@ -117,7 +117,7 @@ fn order_is_kept_per_partition_and_thread() {
 
 /// Defends D12.
 #[test]
-fn what_a_topic_refuses_comes_with_the_acknowledgement_and_harms_no_other_record() {
+fn rejected_record_fails_its_ack_and_no_other_record() {
     let store = Store::new();
     let broker = store.open();
     let bounded = fast().message_timestamp_before_max(Duration::from_secs(60)).max_message_bytes(2000);
@@ -148,7 +148,7 @@ fn what_a_topic_refuses_comes_with_the_acknowledgement_and_harms_no_other_record
 }
 
 #[test]
-fn the_largest_record_fits_and_one_byte_more_does_not() {
+fn batch_of_exactly_max_message_bytes_is_largest_accepted() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().max_message_bytes(2000));
     let producer = producer(&broker);
@@ -158,11 +158,11 @@ fn the_largest_record_fits_and_one_byte_more_does_not() {
         .unwrap();
     assert_eq!(all_values(&broker), [vec![1; largest]]);
     let size = std::fs::metadata(store.file("00000000000000000000.log")).unwrap().len();
-    assert_eq!(size, 2000, "the limit is that of the whole batch");
+    assert_eq!(size, 2000, "the limit applies to the whole batch");
 }
 
 #[test]
-fn a_batch_is_never_larger_than_a_segment() {
+fn batch_size_is_capped_at_segment_size() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(2000));
     let producer = broker.producer(ProducerConfig::new().batch_size(100_000)).unwrap();
@@ -172,7 +172,7 @@ fn a_batch_is_never_larger_than_a_segment() {
 }
 
 #[test]
-fn log_append_time_replaces_the_records_time() {
+fn log_append_time_overrides_record_timestamp() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().message_timestamp_type(TimestampType::LogAppendTime));
     let sent = producer(&broker).send(ProducerRecord::new("t", "v").timestamp(5)).unwrap().wait().unwrap();
@@ -182,7 +182,7 @@ fn log_append_time_replaces_the_records_time() {
 }
 
 #[test]
-fn records_without_a_key_use_several_partitions_and_fill_batches() {
+fn keyless_records_spread_over_all_partitions() {
     let store = Store::new();
     let broker = store.open_with_topic(4, fast());
     let producer = broker.producer(ProducerConfig::new().batch_size(1000)).unwrap();
@@ -196,7 +196,7 @@ fn records_without_a_key_use_several_partitions_and_fill_batches() {
 }
 
 #[test]
-fn an_acknowledgement_is_a_future() {
+fn ack_can_be_awaited() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let producer = producer(&broker);
@@ -209,7 +209,7 @@ fn an_acknowledgement_is_a_future() {
 }
 
 #[test]
-fn after_close_nothing_is_taken() {
+fn close_flushes_pending_records_and_rejects_new_ones() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let (first, second) = (producer(&broker), producer(&broker));
@@ -226,7 +226,7 @@ fn after_close_nothing_is_taken() {
 }
 
 #[test]
-fn a_producer_that_is_dropped_by_a_panic_hands_over_and_harms_nobody() {
+fn producer_dropped_during_panic_flushes_its_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     thread::scope(|scope| {
@@ -242,7 +242,7 @@ fn a_producer_that_is_dropped_by_a_panic_hands_over_and_harms_nobody() {
 }
 
 #[test]
-fn bad_settings_are_refused() {
+fn invalid_producer_config_is_rejected() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let error = broker.producer(ProducerConfig::new().max_request_size(1 << 31)).unwrap_err();
@@ -251,13 +251,13 @@ fn bad_settings_are_refused() {
         .producer(ProducerConfig::new().transactional_id("x").transaction_two_phase_commit_enable(true))
         .unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }));
-    // The least that Kafka allows takes no record.
+    // Kafka allows a limit of zero, which rejects every record.
     let nothing = broker.producer(ProducerConfig::new().max_request_size(0)).unwrap();
     let error = nothing.send(ProducerRecord::tombstone("t", "")).unwrap().wait().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { limit: 0, .. }));
 }
 
-/// The smallest executor.
+/// Runs a future on this thread.
 fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -276,7 +276,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn compressed_batches_are_smaller_and_read_the_same() {
+fn compressed_batches_are_smaller_and_round_trip() {
     let store = Store::new();
     let broker = store.open();
     let value = "the same words again and again, ".repeat(40);

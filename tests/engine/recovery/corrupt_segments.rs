@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::{ErrorKind, OffsetSpec, OnCorruption, ProducerConfig, ProducerRecord};
 
 use crate::recovery::open::segments;
-use crate::support::{Store, consumer, fast, open, send_each, tp};
+use crate::support::{Store, consumer, fast, send_each, tp};
 
 const LOG: &str = "00000000000000000000.log";
 
