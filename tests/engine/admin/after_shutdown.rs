@@ -1,4 +1,4 @@
-//! What those get who go on after `Broker::shutdown`, whose page says it: call by call.
+//! The result of each call after `Broker::shutdown`, as its documentation specifies.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use thalweg::{
 use crate::read_mode;
 use crate::support::{Store, block_on, consumer, fast, poll_values, producer, send_each, tp};
 
-/// What came of a call.
+/// Returns the error of a call, if any.
 fn of<T>(outcome: Result<T>) -> Option<Error> {
     outcome.err()
 }
 
 #[test]
-fn each_call_says_closed_or_goes_on() {
+fn calls_after_shutdown_return_closed_or_work_as_documented() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let (producer, partition, schemas) = (producer(&broker), broker.partition(&tp(0)).unwrap(), broker.schemas());
@@ -113,7 +113,7 @@ fn each_call_says_closed_or_goes_on() {
 }
 
 #[test]
-fn a_consumer_that_closes_too_late_is_told_what_is_missing() {
+fn consumer_close_after_broker_close_reports_uncommitted_offsets() {
     let ends: [fn(Consumer) -> Result<()>; 2] = [Consumer::close, |consumer| block_on(consumer.close_async())];
     for end in ends {
         let store = Store::new();
@@ -129,7 +129,7 @@ fn a_consumer_that_closes_too_late_is_told_what_is_missing() {
         send_each(&broker, ["v"]);
         assert_eq!(poll_values(&mut behind, 1).len(), 1);
         assert_eq!(poll_values(&mut done, 1).len(), 1);
-        assert!(done.poll(Duration::ZERO).unwrap().is_empty()); // which commits
+        assert!(done.poll(Duration::ZERO).unwrap().is_empty()); // auto-commits
         broker.close().unwrap();
         end(done).unwrap();
         let error = end(behind).unwrap_err();

@@ -1,4 +1,4 @@
-//! Backups of a directory in use.
+//! Online backups with `Broker::checkpoint`.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ fn value(offset: Offset) -> Vec<u8> {
     offset.to_be_bytes().repeat(4)
 }
 
-/// Opens the copy and compares it with what was sent; returns start and end of its partition `t-0`.
+/// Verifies and opens the backup, and compares its records with those sent. Returns the start and end offsets of `t-0`.
 fn check_copy(copy: &Path) -> (Offset, Offset) {
     let found = verify(copy).unwrap();
     assert!(found.clean && found.worst() < Some(Severity::Warning), "{found}");
@@ -36,13 +36,13 @@ fn copy_of(broker: &Broker) -> (tempfile::TempDir, std::path::PathBuf, Checkpoin
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().join("backup");
     let report = broker.checkpoint(&target).unwrap();
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary directory should remain");
     (dir, target, report)
 }
 
 /// Defends D17.
 #[test]
-fn a_copy_has_what_was_there_and_goes_its_own_way() {
+fn backup_is_complete_and_independent_of_source() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast().internal_segment_bytes(700));
     send_each(&broker, (0..50).map(value));
@@ -50,7 +50,7 @@ fn a_copy_has_what_was_there_and_goes_its_own_way() {
     let (_dir, copy, report) = copy_of(&broker);
     assert_eq!((report.topics, report.partitions), (2, 3));
     assert!(report.linked_segments > 3 && report.linked_bytes > 2000, "{report}");
-    assert_eq!(report.copied_segments, 3, "the last segment of each partition: {report}");
+    assert_eq!(report.copied_segments, 3, "only the last segment of each partition should be copied: {report}");
     send_each(&broker, (50..60).map(value));
     assert_eq!(check_copy(&copy), (0, 50));
 
@@ -66,7 +66,7 @@ fn a_copy_has_what_was_there_and_goes_its_own_way() {
 }
 
 #[test]
-fn a_copy_outlives_what_its_original_deletes() {
+fn backup_survives_deletion_of_source_segments() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
     send_each(&broker, (0..50).map(value));
@@ -78,7 +78,7 @@ fn a_copy_outlives_what_its_original_deletes() {
 }
 
 #[test]
-fn an_empty_topic_and_one_that_begins_late_can_be_copied() {
+fn backup_preserves_empty_log_and_log_start() {
     for deleted in [0, 23, 50] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
@@ -92,11 +92,11 @@ fn an_empty_topic_and_one_that_begins_late_can_be_copied() {
 }
 
 #[test]
-fn a_target_that_is_in_use_is_refused() {
+fn backup_rejects_non_empty_target_and_target_inside_source() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let dir = tempfile::tempdir().unwrap();
-    broker.checkpoint(dir.path()).unwrap(); // empty
+    broker.checkpoint(dir.path()).unwrap(); // an empty target is accepted
     let refused = broker.checkpoint(dir.path()).unwrap_err();
     assert!(matches!(refused.kind(), ErrorKind::Io { .. }), "{refused}");
     let inside = broker.checkpoint(store.dir.path().join("backup")).unwrap_err();
@@ -105,7 +105,7 @@ fn a_target_that_is_in_use_is_refused() {
 }
 
 #[test]
-fn a_partition_that_did_not_open_is_not_left_out_silently() {
+fn backup_fails_if_a_partition_failed_to_load() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     broker.close().unwrap();
@@ -113,10 +113,10 @@ fn a_partition_that_did_not_open_is_not_left_out_silently() {
     let broker = store.open();
     let dir = tempfile::tempdir().unwrap();
     broker.checkpoint(dir.path().join("backup")).unwrap_err();
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "nothing that looks whole is left");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "a failed backup must leave nothing");
 }
 
-/// Ends the other threads, also when this one panics.
+/// Sets the stop flag on drop, so that the other threads also stop if this one panics.
 struct StopAtTheEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtTheEnd<'_> {
@@ -127,7 +127,7 @@ impl Drop for StopAtTheEnd<'_> {
 
 /// Defends D17.
 #[test]
-fn copies_under_load_are_prefixes_whose_commits_are_covered() {
+fn backup_under_load_is_prefix_that_covers_its_commits() {
     for durability in [Durability::Os, Durability::Fsync] {
         let store = Store::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(10_000).index_interval_bytes(200);
@@ -140,7 +140,7 @@ fn copies_under_load_are_prefixes_whose_commits_are_covered() {
                 let partition = broker.partition(&tp(0)).unwrap();
                 while !stop.load(Ordering::Relaxed) {
                     if partition.size().unwrap() > 150_000 {
-                        std::thread::yield_now(); // retention comes behind
+                        std::thread::yield_now(); // let retention catch up
                         continue;
                     }
                     let value = value(sent);
@@ -174,7 +174,7 @@ fn copies_under_load_are_prefixes_whose_commits_are_covered() {
                 }
                 let (_dir, copy, _) = copy_of(&broker);
                 let (_, end) = check_copy(&copy);
-                assert!(acknowledged <= end, "what was acknowledged before the call is in the copy");
+                assert!(acknowledged <= end, "the backup must contain every record acknowledged before the call");
                 let other = open(&copy).unwrap();
                 let committed = consumer(&other, "g").committed(&[tp(0)]).unwrap()[0].1.clone();
                 assert!(committed.is_none_or(|committed| committed.offset() <= end));
@@ -190,12 +190,12 @@ fn copies_under_load_are_prefixes_whose_commits_are_covered() {
 }
 
 #[test]
-fn a_log_that_ends_behind_a_gap_ends_there_in_the_copy() {
+fn backup_preserves_log_end_after_offset_gap() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, (0..3).map(value));
     broker.close().unwrap();
-    // A log that comes from elsewhere and was compacted: offsets 3 to 9 are gone, and nothing came since.
+    // Simulate an imported compacted log: offsets 3 to 9 are gone, and nothing was appended since.
     fs::remove_file(store.file("thalweg-checkpoint")).unwrap();
     fs::write(store.file("00000000000000000010.log"), "").unwrap();
     let broker = store.open();
@@ -209,7 +209,7 @@ fn a_log_that_ends_behind_a_gap_ends_there_in_the_copy() {
 
 #[test]
 #[cfg(unix)]
-fn the_data_directory_is_found_by_whatever_path() {
+fn backup_into_source_is_rejected_through_symlinks_and_dot_dot() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let elsewhere = tempfile::tempdir().unwrap();
@@ -237,7 +237,7 @@ fn the_data_directory_is_found_by_whatever_path() {
     broker.checkpoint(elsewhere.path().join("backup")).unwrap();
 }
 
-/// What is done to a directory or to its backup, to let its log end within segments that both share.
+/// Modifies a directory so that its log ends inside a segment that the source and the backup share by a hard link.
 type Change = fn(&Path, &[Offset]);
 
 fn lose_from(directory: &Path, bases: &[Offset], lost: std::ops::Range<usize>) {
@@ -248,7 +248,7 @@ fn lose_from(directory: &Path, bases: &[Offset], lost: std::ops::Range<usize>) {
 
 /// Defends D17.
 #[test]
-fn a_directory_and_its_backup_do_not_change_each_other() {
+fn truncating_source_or_backup_leaves_the_other_intact() {
     let changes: [Change; 4] = [
         |directory, bases| {
             lose_from(directory, bases, 2..3);
@@ -260,13 +260,13 @@ fn a_directory_and_its_backup_do_not_change_each_other() {
         },
         |directory, bases| lose_from(directory, bases, 2..bases.len()), // on.corruption=truncate
         |directory, bases| {
-            // Damage in a log that nothing vouches for.
+            // Corrupt a log that has no checkpoint.
             fs::remove_file(directory.join("t-0/thalweg-checkpoint")).unwrap();
             let path = directory.join(format!("t-0/{:020}.log", bases[1]));
             let mut content = fs::read(&path).unwrap();
             let last = content.len() - 1;
             content[last] ^= 1;
-            fs::remove_file(&path).unwrap(); // the other name keeps its bytes
+            fs::remove_file(&path).unwrap(); // breaks the hard link, so the other directory keeps its bytes
             fs::write(&path, &content[..]).unwrap();
         },
     ];
@@ -288,7 +288,7 @@ fn a_directory_and_its_backup_do_not_change_each_other() {
             bases.sort();
             change(changed, &bases);
             let broker = open(changed).unwrap();
-            broker.alter_topic("t", config.internal_segment_bytes(100_000)).unwrap(); // room in the last segment
+            broker.alter_topic("t", config.internal_segment_bytes(100_000)).unwrap(); // the append then goes into the last segment
             assert!(send_each(&broker, ["X"])[0] < 30);
             broker.close().unwrap();
             let found = verify(other).unwrap();

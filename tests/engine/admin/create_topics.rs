@@ -1,4 +1,4 @@
-//! Creating topics, and what a restart keeps of them.
+//! Creating topics, and their persistence across restarts.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use thalweg::{BrokerConfig, CleanupPolicy, Durability, ErrorKind, TimestampType,
 
 use crate::support::{Store, fast};
 
-/// Every setting, none at its default.
+/// Returns a configuration in which every setting differs from its default.
 fn unusual() -> TopicConfig {
     TopicConfig::new()
         .segment_bytes(2 << 20)
@@ -39,7 +39,7 @@ fn unusual() -> TopicConfig {
 }
 
 #[test]
-fn topics_survive_a_restart_with_every_setting() {
+fn every_topic_setting_survives_restart() {
     let store = Store::new();
     let defaults = TopicConfig::new().to_properties();
     assert!(unusual().to_properties().iter().zip(&defaults).all(|(a, b)| a != b), "a setting was left at its default");
@@ -61,7 +61,7 @@ fn topics_survive_a_restart_with_every_setting() {
 }
 
 #[test]
-fn bad_names_counts_and_settings_are_refused_and_leave_nothing() {
+fn invalid_name_partition_count_or_config_creates_nothing() {
     let store = Store::new();
     let broker = store.open();
     let names =
@@ -81,7 +81,7 @@ fn bad_names_counts_and_settings_are_refused_and_leave_nothing() {
 }
 
 #[test]
-fn a_name_is_taken_once_and_dots_are_underscores() {
+fn duplicate_name_and_dot_underscore_collision_are_rejected() {
     let store = Store::new();
     let broker = store.open();
     broker.create_topic("a.b", 1, TopicConfig::new()).unwrap();
@@ -93,7 +93,7 @@ fn a_name_is_taken_once_and_dots_are_underscores() {
 }
 
 #[test]
-fn the_longest_name_works() {
+fn longest_topic_name_survives_restart() {
     let store = Store::new();
     let name = "x".repeat(249);
     let broker = store.open();
@@ -103,7 +103,7 @@ fn the_longest_name_works() {
 }
 
 #[test]
-fn threads_that_create_one_topic_make_one() {
+fn concurrent_creation_of_one_topic_succeeds_once() {
     let store = Store::new();
     let broker = store.open();
     let created = std::thread::scope(|scope| {
@@ -115,11 +115,11 @@ fn threads_that_create_one_topic_make_one() {
 }
 
 #[test]
-fn a_creation_that_was_cut_short_is_taken_back() {
+fn interrupted_topic_creation_is_rolled_back() {
     let store = Store::new();
     let broker = store.open_with_topic(3, TopicConfig::new());
     broker.close().unwrap();
-    store.set_state("creating"); // the file without this line is what makes the topic exist
+    store.set_state("creating"); // a topic exists only once its file has no state line
     let broker = store.open();
     assert_eq!(broker.recovery().removed.len(), 3);
     assert!(broker.topics().is_empty());
@@ -127,7 +127,7 @@ fn a_creation_that_was_cut_short_is_taken_back() {
 }
 
 #[test]
-fn a_directory_in_the_way_is_not_taken_over() {
+fn topic_creation_never_takes_over_existing_directory() {
     let store = Store::new();
     let broker = store.open();
     let photos = store.dir.path().join("photos-2");
@@ -141,7 +141,7 @@ fn a_directory_in_the_way_is_not_taken_over() {
 }
 
 #[test]
-fn a_topic_file_that_cannot_be_read_harms_its_topic_only() {
+fn corrupt_topic_file_affects_only_its_topic() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     broker.create_topic("other", 1, TopicConfig::new()).unwrap();
@@ -154,12 +154,12 @@ fn a_topic_file_that_cannot_be_read_harms_its_topic_only() {
     assert_eq!(broker.recovery().failed.len(), 1);
     let error = broker.topic("t").unwrap_err();
     assert_eq!(error.file(), Some(path.as_path()));
-    assert!(broker.create_topic("t", 1, TopicConfig::new()).is_err(), "its records are still there");
+    assert!(broker.create_topic("t", 1, TopicConfig::new()).is_err(), "the topic's records still exist");
     broker.topic("other").unwrap();
 }
 
 #[test]
-fn a_codec_that_is_not_built_in_is_refused() {
+fn codec_that_is_not_compiled_in_is_rejected() {
     let store = Store::new();
     let broker = store.open();
     for codec in [thalweg::Compression::Gzip, thalweg::Compression::Lz4, thalweg::Compression::Zstd] {
@@ -181,7 +181,7 @@ fn a_codec_that_is_not_built_in_is_refused() {
 }
 
 #[test]
-fn names_for_every_system_are_asked_for() {
+fn portable_topic_names_setting_rejects_non_portable_names() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().portable_topic_names(true));
     broker.create_topic("Orders", 1, fast()).unwrap();

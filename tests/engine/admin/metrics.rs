@@ -1,4 +1,4 @@
-//! The numbers that a broker publishes in its directory.
+//! The metrics that a broker publishes in its directory.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ fn file(store: &Store) -> PathBuf {
     store.dir.path().join("thalweg.prom")
 }
 
-/// The number behind this name, with its labels.
+/// Returns the value of the metric `name`, which includes its labels.
 fn number(store: &Store, name: &str) -> Option<f64> {
     let text = fs::read_to_string(file(store)).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
@@ -28,7 +28,7 @@ fn eventually_is(store: &Store, name: &str, expected: f64) {
 }
 
 #[test]
-fn the_file_follows_what_happens() {
+fn metrics_file_tracks_topics_groups_and_queues() {
     let store = Store::new();
     let broker = Broker::open_with(store.dir.path(), config()).unwrap();
     broker.create_topic("t", 2, fast()).unwrap();
@@ -50,11 +50,11 @@ fn the_file_follows_what_happens() {
     assert!(Duration::ZERO < syncs.median && syncs.median <= syncs.p99 && syncs.p99 <= syncs.max, "{syncs:?}");
     drop(queue);
     broker.close().unwrap();
-    assert!(!file(&store).exists(), "its numbers are those of an open broker");
+    assert!(!file(&store).exists(), "close should remove the metrics file");
 }
 
 #[test]
-fn what_is_appended_is_counted_and_not_what_is_there() {
+fn appended_bytes_counts_only_appends_since_open() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     assert_eq!(broker.stats().appended_bytes, 0);
@@ -67,11 +67,11 @@ fn what_is_appended_is_counted_and_not_what_is_there() {
 }
 
 #[test]
-fn the_numbers_of_a_killed_process_go() {
+fn stale_metrics_file_is_removed() {
     let store = Store::new();
     store.open().close().unwrap();
     fs::write(file(&store), "old 1\n").unwrap();
-    assert!(verify(store.dir.path()).unwrap().findings.is_empty(), "it is one of ours");
+    assert!(verify(store.dir.path()).unwrap().findings.is_empty(), "verify should recognize the metrics file");
     store.open().close().unwrap();
     assert!(!file(&store).exists());
 }

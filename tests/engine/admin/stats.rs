@@ -1,4 +1,4 @@
-//! The broker in numbers, and the disk space of what is deleted and still held.
+//! `Broker::stats`, including the disk space of deleted segments that readers still pin.
 
 use std::fs;
 use std::time::Duration;
@@ -11,7 +11,7 @@ fn small() -> TopicConfig {
     fast().internal_segment_bytes(1000).retention(None)
 }
 
-/// Whether this process maps a file of the store that has no name any more, or has it open.
+/// Returns whether this process maps a deleted segment of `store`, or has one open.
 fn holds_deleted_files(store: &Store) -> bool {
     let dir = store.dir.path().to_str().unwrap();
     let is_deleted = |line: &str| line.contains(dir) && line.contains(".log") && line.ends_with("(deleted)");
@@ -22,7 +22,7 @@ fn holds_deleted_files(store: &Store) -> bool {
 }
 
 #[test]
-fn numbers_follow_what_happens() {
+fn stats_count_topics_partitions_segments_and_bytes() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().store_max_bytes(Some(1 << 30)));
     let empty = broker.stats();
@@ -42,7 +42,7 @@ fn numbers_follow_what_happens() {
 }
 
 #[test]
-fn space_comes_back_when_the_last_reader_lets_go() {
+fn pinned_bytes_are_released_with_last_reader() {
     if needs_maps() {
         return;
     }
@@ -64,7 +64,7 @@ fn space_comes_back_when_the_last_reader_lets_go() {
     let value = record.share(record.iter().next().unwrap().value().unwrap()).unwrap();
     drop((second, record));
     let held = broker.stats().pinned_bytes;
-    assert!(0 < held && held < stats.pinned_bytes, "the segment of one value");
+    assert!(0 < held && held < stats.pinned_bytes, "the shared value should pin only its segment");
     assert_eq!(&value[..], [7; 40]);
     drop(value);
     assert_eq!((broker.stats().pinned_bytes, broker.stats().oldest_pin), (0, None));
@@ -72,7 +72,7 @@ fn space_comes_back_when_the_last_reader_lets_go() {
 }
 
 #[test]
-fn a_map_that_was_given_up_under_a_slice_pins_as_well() {
+fn evicted_map_with_live_slice_counts_as_pinned() {
     if needs_maps() {
         return;
     }
@@ -84,7 +84,7 @@ fn a_map_that_was_given_up_under_a_slice_pins_as_well() {
     let partition = broker.partition(&tp(0)).unwrap();
     let held = partition.fetch(0, &thalweg::FetchOptions::new().max_bytes(1)).unwrap();
     for _ in 0..3 {
-        assert_eq!(all_values(&broker).len(), 50); // through all the others
+        assert_eq!(all_values(&broker).len(), 50); // maps the other segments, which evicts the first
     }
     assert!(broker.stats().mapped_segments <= 2, "{}", broker.stats());
     partition.delete_records(50).unwrap();
@@ -98,7 +98,7 @@ fn a_map_that_was_given_up_under_a_slice_pins_as_well() {
 }
 
 #[test]
-fn records_of_a_deleted_topic_pin_until_they_are_dropped() {
+fn fetched_records_of_deleted_topic_are_pinned_until_dropped() {
     if needs_maps() {
         return;
     }
@@ -114,7 +114,7 @@ fn records_of_a_deleted_topic_pin_until_they_are_dropped() {
 }
 
 #[test]
-fn settings_of_the_broker_are_checked_before_anything_is_done() {
+fn invalid_broker_config_fails_before_creating_directory() {
     let store = Store::new();
     let path = store.dir.path().join("data");
     let error = Broker::open_with(&path, BrokerConfig::new().max_mapped_segments(0)).unwrap_err();
@@ -123,7 +123,7 @@ fn settings_of_the_broker_are_checked_before_anything_is_done() {
 }
 
 #[test]
-fn retention_is_enforced_as_often_as_the_broker_is_told() {
+fn retention_runs_at_configured_check_interval() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().log_retention_check_interval(Duration::from_millis(1)));
     broker.create_topic("t", 1, small()).unwrap();

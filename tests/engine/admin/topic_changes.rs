@@ -1,4 +1,4 @@
-//! Changing and deleting topics while they are in use.
+//! Altering, growing and deleting topics while they are in use.
 
 use std::fs;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::support::{
 
 const INTERNAL: &str = "__consumer_offsets";
 
-/// A time that no test reaches.
+/// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
 
 fn assert_unknown<T: std::fmt::Debug>(outcome: Result<T>) {
@@ -22,7 +22,7 @@ fn assert_unknown<T: std::fmt::Debug>(outcome: Result<T>) {
 }
 
 #[test]
-fn new_settings_hold_at_once_and_after_a_restart() {
+fn altered_config_applies_immediately_and_survives_restart() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let producer = producer(&broker);
@@ -50,7 +50,7 @@ fn new_settings_hold_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn retention_goes_by_the_new_settings() {
+fn retention_and_cleanup_policy_follow_altered_config() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
@@ -64,7 +64,7 @@ fn retention_goes_by_the_new_settings() {
 
 /// Defends D5.
 #[test]
-fn an_acknowledgement_keeps_the_promise_of_the_time_when_it_comes() {
+fn ack_meets_topic_durability_at_completion_time() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = producer(&broker);
@@ -79,10 +79,10 @@ fn an_acknowledgement_keeps_the_promise_of_the_time_when_it_comes() {
 }
 
 #[test]
-fn changes_that_are_refused_change_nothing() {
+fn rejected_topic_changes_change_nothing() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
-    consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap(); // makes the internal topic
+    consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap(); // creates the internal topic
     let invalid = |outcome: Result<thalweg::TopicDescription>| {
         let error = outcome.unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
@@ -119,7 +119,7 @@ fn added_partitions_are_used_by_running_producers_and_consumers() {
     assert_eq!((topic.partitions(), topic.id()), (3, broker.topic("t").unwrap().id()));
     for number in 0..3 {
         let sent = producer.send(ProducerRecord::new("t", "v").partition(number)).unwrap().wait().unwrap();
-        // The batch that was open was not lost.
+        // The batch that was open before the change is still written first.
         assert_eq!((sent.partition.partition(), sent.offset), (number, i64::from(number == 0)));
     }
     assert_eq!(open.wait().unwrap().offset, 0);
@@ -132,7 +132,7 @@ fn added_partitions_are_used_by_running_producers_and_consumers() {
 }
 
 #[test]
-fn what_an_attempt_to_add_partitions_left_is_not_adopted() {
+fn directories_of_interrupted_create_partitions_are_removed() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     broker.close().unwrap();
@@ -140,7 +140,7 @@ fn what_an_attempt_to_add_partitions_left_is_not_adopted() {
     let broker = store.open();
     broker.create_partitions("t", 3).unwrap();
     broker.close().unwrap();
-    fs::write(store.dir.path().join("t.topic"), before).unwrap(); // what makes them exist, written last
+    fs::write(store.dir.path().join("t.topic"), before).unwrap(); // the topic file is written last, and commits the change
     fs::create_dir(store.dir.path().join("t-7")).unwrap();
     fs::write(store.dir.path().join("t-7/mine.txt"), "mine").unwrap();
     let broker = store.open();
@@ -148,13 +148,13 @@ fn what_an_attempt_to_add_partitions_left_is_not_adopted() {
     assert_eq!(broker.recovery().ignored, ["t-7"]);
     assert_eq!(broker.topic("t").unwrap().partitions(), 1);
     broker.create_partitions("t", 7).unwrap();
-    assert!(broker.create_partitions("t", 8).is_err(), "something is in the way");
+    assert!(broker.create_partitions("t", 8).is_err(), "t-7 is a foreign directory");
     assert_eq!(fs::read(store.dir.path().join("t-7/mine.txt")).unwrap(), b"mine");
     assert_eq!(broker.topic("t").unwrap().partitions(), 7);
 }
 
 #[test]
-fn a_deleted_topic_is_gone_and_its_name_is_free() {
+fn deleted_topic_invalidates_handles_and_offsets_and_frees_its_name() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast().internal_segment_bytes(500));
     let id = broker.topic("t").unwrap().id();
@@ -175,7 +175,7 @@ fn a_deleted_topic_is_gone_and_its_name_is_free() {
         assert_unknown(partition.delete_records(1));
     };
     assert_old_handle_fails();
-    assert_eq!(fetched.decode(true).unwrap().len(), 50, "what was fetched can be read");
+    assert_eq!(fetched.decode(true).unwrap().len(), 50, "fetched data should stay readable");
 
     let topic = broker.create_topic("t", 2, fast()).unwrap();
     assert_ne!(topic.id(), id);
@@ -192,7 +192,7 @@ fn a_deleted_topic_is_gone_and_its_name_is_free() {
 }
 
 #[test]
-fn an_open_batch_does_not_go_into_the_new_topic() {
+fn open_batch_is_not_written_to_recreated_topic() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = broker.producer(ProducerConfig::new().linger(LONG).max_block(Duration::ZERO)).unwrap();
@@ -210,13 +210,13 @@ fn an_open_batch_does_not_go_into_the_new_topic() {
 }
 
 #[test]
-fn a_producer_that_sends_no_more_lets_go_of_a_deleted_topic() {
+fn idle_producer_releases_log_of_deleted_topic() {
     if needs_maps() {
         return;
     }
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
-    send_each(&broker, ["v"]); // there is a map once there is a record
+    send_each(&broker, ["v"]); // the first record creates the map
     assert_eq!(all_values(&broker), [b"v"]);
     let producer = broker.producer(ProducerConfig::new().linger(LONG)).unwrap();
     producer.send(ProducerRecord::new("t", "v")).unwrap().detach();
@@ -226,12 +226,12 @@ fn a_producer_that_sends_no_more_lets_go_of_a_deleted_topic() {
     };
     assert!(files() > 0);
     broker.delete_topic("t").unwrap();
-    eventually("nobody has the log", || files() == 0); // a thread may have been at it
+    eventually("release of the log's maps", || files() == 0); // a background thread may still hold the log
     drop(producer);
 }
 
 #[test]
-fn positions_in_a_deleted_topic_are_not_those_of_a_new_one() {
+fn consumer_position_does_not_carry_over_to_recreated_topic() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     broker.create_topic("other", 1, fast()).unwrap();
@@ -249,7 +249,7 @@ fn positions_in_a_deleted_topic_are_not_those_of_a_new_one() {
     group.commit_sync().unwrap();
     assert_eq!(group.committed(&[tp(0)]).unwrap()[0].1.as_ref().map(OffsetAndMetadata::offset), Some(1));
 
-    // One that goes is given up, beside others and alone, and read again when it comes back.
+    // A deleted topic leaves the assignment, whether or not others remain, and is read again once it is recreated.
     broker.delete_topic("t").unwrap();
     producer(&broker).send(ProducerRecord::new("other", "v")).unwrap().wait().unwrap();
     assert_eq!(poll_values(&mut group, 1).len(), 1);
@@ -262,7 +262,7 @@ fn positions_in_a_deleted_topic_are_not_those_of_a_new_one() {
 }
 
 #[test]
-fn those_who_wait_for_a_topic_hear_of_its_deletion() {
+fn topic_deletion_fails_assigned_poll_but_not_subscribed_poll() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let [mut assigned, mut subscribed] = ["g", "h"].map(|group| consumer(&broker, group));
@@ -276,12 +276,12 @@ fn those_who_wait_for_a_topic_hear_of_its_deletion() {
         assert_unknown(assigned.join().unwrap());
         broker.create_topic("t", 1, fast()).unwrap();
         send_each(&broker, ["new"]);
-        assert_eq!(subscribed.join().unwrap().unwrap(), 1, "it waits for the topic to come back");
+        assert_eq!(subscribed.join().unwrap().unwrap(), 1, "the subscriber should wait for the topic to be recreated");
     });
 }
 
 #[test]
-fn appends_that_race_with_deletions_land_in_one_topic_or_none() {
+fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast().internal_segment_bytes(2000));
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -319,7 +319,7 @@ fn appends_that_race_with_deletions_land_in_one_topic_or_none() {
 }
 
 #[test]
-fn a_deletion_that_was_cut_short_is_finished_by_the_next_open() {
+fn interrupted_topic_deletion_is_completed_on_open() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     send_each(&broker, ["a", "b"]);
@@ -338,7 +338,7 @@ fn a_deletion_that_was_cut_short_is_finished_by_the_next_open() {
 }
 
 #[test]
-fn the_longest_name_can_be_deleted() {
+fn topic_with_longest_name_can_be_deleted() {
     let store = Store::new();
     let name = "x".repeat(249);
     let broker = store.open();
@@ -348,7 +348,7 @@ fn the_longest_name_can_be_deleted() {
 }
 
 #[test]
-fn directories_that_kafka_set_aside() {
+fn kafka_delete_directories_are_removed_and_future_and_stray_ignored() {
     let store = Store::new();
     store.open_with_topic(1, fast()).close().unwrap();
     let unique = "0123456789abcdef0123456789abcdef";
@@ -364,7 +364,7 @@ fn directories_that_kafka_set_aside() {
 }
 
 #[test]
-fn an_empty_topic_that_kafka_made_is_adopted() {
+fn empty_kafka_topic_is_adopted() {
     let store = Store::new();
     store.open().close().unwrap();
     for number in 0..2 {
@@ -385,7 +385,7 @@ fn an_empty_topic_that_kafka_made_is_adopted() {
 }
 
 #[test]
-fn what_was_taken_under_larger_settings_stays_readable() {
+fn compressed_batch_stays_readable_after_max_message_bytes_is_lowered() {
     let codec = thalweg::Compression::Gzip;
     if !codec.is_supported() {
         return;
@@ -395,7 +395,7 @@ fn what_was_taken_under_larger_settings_stays_readable() {
     let broker = store.open_with_topic(1, fast().max_message_bytes(large));
     let config = ProducerConfig::new().compression_type(codec).batch_size(large).max_request_size(large);
     let producer = broker.producer(config).unwrap();
-    let value = vec![0; 3 << 20]; // a few thousand bytes on the disk
+    let value = vec![0; 3 << 20]; // a few kilobytes when compressed
     producer.send(ProducerRecord::new("t", &value)).unwrap().wait().unwrap();
     producer.close().unwrap();
     broker.alter_topic("t", fast().max_message_bytes(10_000)).unwrap();

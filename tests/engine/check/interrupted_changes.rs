@@ -1,4 +1,4 @@
-//! What checks and repairs say of changes that were cut short, and of what was taken away.
+//! `verify` and `repair` on directories with interrupted operations or removed files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ fn small() -> TopicConfig {
     fast().internal_segment_bytes(500)
 }
 
-/// A directory with a topic `t` of several segments, closed in order.
+/// Creates a cleanly closed directory whose topic `t` has several segments.
 fn store(partitions: i32) -> Store {
     let store = Store::new();
     let broker = store.open_with_topic(partitions, small());
@@ -30,7 +30,7 @@ fn log(base: Offset) -> String {
     format!("{base:020}.log")
 }
 
-/// The segments of partition `t-0`, by base.
+/// Returns the sorted base offsets of the segments in `dir`.
 fn bases(dir: &Path) -> Vec<Offset> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut bases: Vec<_> = names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect();
@@ -46,7 +46,7 @@ fn copy_dir(from: PathBuf, to: PathBuf) {
 }
 
 #[test]
-fn a_replacement_that_was_cut_short_is_left_for_the_next_open() {
+fn repair_leaves_interrupted_segment_swap_to_recovery() {
     for ending in [".swap", ".cleaned", ".deleted"] {
         let store = store(1);
         let second = log(bases(&store.file(""))[1]);
@@ -65,12 +65,12 @@ fn a_replacement_that_was_cut_short_is_left_for_the_next_open() {
         let broker = store.open();
         assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), COUNT, "{}", broker.recovery());
         broker.close().unwrap();
-        assert!(check(&store).worst() < Some(Severity::Warning), "an index may be missing");
+        assert!(check(&store).worst() < Some(Severity::Warning), "only notes, such as a missing index, should remain");
     }
 }
 
 #[test]
-fn a_replacement_that_is_damaged_is_an_error() {
+fn verify_reports_corrupt_swap_file_as_error() {
     let store = store(1);
     let second = log(bases(&store.file(""))[1]);
     let unfinished = store.file(&format!("{second}.swap"));
@@ -82,15 +82,15 @@ fn a_replacement_that_is_damaged_is_an_error() {
     let errors: Vec<_> = found.findings.iter().filter(|finding| finding.severity == Severity::Error).collect();
     assert_eq!((errors.len(), &errors[0].file, errors[0].file_pos), (1, &unfinished, Some(69)), "{found}");
     let broker = store.open();
-    assert_eq!(broker.recovery().failed.len(), 1, "opening says the same");
+    assert_eq!(broker.recovery().failed.len(), 1, "recovery should agree with verify");
     broker.close().unwrap();
     fs::write(store.file("00000000000000000000.index.cleaned"), "").unwrap();
     let found = check(&store);
-    assert_eq!(found.worst(), Some(Severity::Error), "what was replaced is not there any more: {found}");
+    assert_eq!(found.worst(), Some(Severity::Error), "the replaced segment no longer exists: {found}");
 }
 
 #[test]
-fn damage_beside_a_replacement_is_still_found() {
+fn verify_finds_corruption_next_to_swap_file() {
     let store = store(1);
     let bases = bases(&store.file(""));
     fs::rename(store.file(&log(bases[1])), store.file(&format!("{}.swap", log(bases[1])))).unwrap();
@@ -102,7 +102,7 @@ fn damage_beside_a_replacement_is_still_found() {
 }
 
 #[test]
-fn topics_that_are_half_made_or_half_gone_are_notes() {
+fn verify_reports_half_created_or_half_deleted_topic_as_note() {
     for state in ["creating", "deleting"] {
         let store = store(2);
         store.set_state(state);
@@ -121,7 +121,7 @@ fn topics_that_are_half_made_or_half_gone_are_notes() {
 }
 
 #[test]
-fn partitions_that_were_being_added_are_notes_and_others_are_not() {
+fn extra_partition_directory_is_note_if_empty_and_warning_otherwise() {
     let store = store(1);
     let (old, added) = (store.dir.path().join("t-0"), store.dir.path().join("t-1"));
     fs::create_dir(&added).unwrap();
@@ -135,7 +135,7 @@ fn partitions_that_were_being_added_are_notes_and_others_are_not() {
 }
 
 #[test]
-fn a_partition_that_was_emptied_is_lost_and_can_begin_anew() {
+fn emptied_partition_is_data_loss_until_repair_accepts_it() {
     let store = store(2);
     fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
     fs::create_dir(store.dir.path().join("t-0")).unwrap();
@@ -146,7 +146,7 @@ fn a_partition_that_was_emptied_is_lost_and_can_begin_anew() {
     let failed = &broker.recovery().failed;
     assert_eq!((failed.len(), failed[0].partition()), (1, Some(&tp(0))));
     assert!(failed[0].to_string().contains("all segments of the partition are missing"), "{}", failed[0]);
-    assert_eq!(fs::read_dir(store.file("")).unwrap().count(), 0, "nothing is made there");
+    assert_eq!(fs::read_dir(store.file("")).unwrap().count(), 0, "open must not create files there");
     assert_eq!(broker.partition(&tp(1)).unwrap().log_end().unwrap(), 0);
     broker.close().unwrap();
 
@@ -158,14 +158,14 @@ fn a_partition_that_was_emptied_is_lost_and_can_begin_anew() {
 }
 
 #[test]
-fn a_topic_that_would_be_adopted_again_is_not_deleted() {
+fn delete_topic_fails_if_stray_log_would_be_adopted_again() {
     let store = store(1);
     copy_dir(store.dir.path().join("t-0"), store.dir.path().join("t-3"));
     let broker = store.open();
     let refused = broker.delete_topic("t").unwrap_err();
     assert!(matches!(refused.kind(), thalweg::ErrorKind::IllegalState { .. }), "{refused}");
     assert!(refused.to_string().contains("t-3"), "{refused}");
-    assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), COUNT, "it is as it was");
+    assert_eq!(broker.partition(&tp(0)).unwrap().log_end().unwrap(), COUNT, "the topic should be unchanged");
     fs::rename(store.dir.path().join("t-3"), store.dir.path().join("aside")).unwrap();
     fs::create_dir(store.dir.path().join("t-4")).unwrap();
     fs::write(store.dir.path().join("t-4/letter.txt"), "no log, and nothing that is adopted").unwrap();

@@ -1,4 +1,4 @@
-//! Repairs: what opening refuses opens again, with everything that was not given up.
+//! `repair`: a directory that recovery rejects opens again, with all records that the options did not discard.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ mod drop_batches;
 
 const COUNT: i64 = 60;
 
-/// The value of the record at an offset.
+/// Returns the value of the record at `offset`.
 fn value(offset: Offset) -> Vec<u8> {
     vec![offset as u8; 30]
 }
 
-/// A directory with a topic `t` of several segments, closed in order.
+/// Creates a cleanly closed directory whose topic `t` has several segments.
 fn store() -> Store {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(700).index_interval_bytes(100));
@@ -25,7 +25,7 @@ fn store() -> Store {
     store
 }
 
-/// Files of partition `t-0` whose names have `part` in them, by name.
+/// Returns the sorted files of partition `t-0` whose paths contain `part`.
 fn files(store: &Store, part: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.filter(|path| path.to_str().unwrap().contains(part)).collect();
@@ -47,7 +47,7 @@ fn flip(file: &Path, byte: usize) {
     fs::write(file, content).unwrap();
 }
 
-/// Every file of the directory with its content.
+/// Returns the path and contents of every file in the directory and in `t-0`.
 fn snapshot(store: &Store) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files: Vec<_> = [store.dir.path().to_owned(), store.dir.path().join("t-0")]
         .iter()
@@ -59,7 +59,7 @@ fn snapshot(store: &Store) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Repairs without and with the switch, after a dry run that must say the same and change nothing.
+/// Runs a repair, after a dry run that must report the same steps and change nothing.
 fn run(store: &Store, options: &RepairOptions) -> RepairReport {
     let before = snapshot(store);
     let dry = repair(store.dir.path(), &options.clone().dry_run(true)).unwrap();
@@ -70,7 +70,7 @@ fn run(store: &Store, options: &RepairOptions) -> RepairReport {
     report
 }
 
-/// Opens, reads everything, and appends a record; returns where the log starts and ended.
+/// Opens the directory, reads all records and appends one. Returns the log's start and end offsets before the append.
 fn check_open(store: &Store) -> (Offset, Offset) {
     assert!(verify(store.dir.path()).unwrap().count(Severity::Error) == 0, "{}", verify(store.dir.path()).unwrap());
     let broker = store.open();
@@ -96,7 +96,7 @@ fn is_refused(store: &Store) -> bool {
 }
 
 #[test]
-fn nothing_is_done_to_a_good_directory() {
+fn repair_of_intact_directory_does_nothing() {
     let store = store();
     let options = RepairOptions::new().cut_damage(true).accept_loss(true).rebuild_topics(true);
     let report = run(&store, &options.truncate_to(tp(0), COUNT + 5));
@@ -106,7 +106,7 @@ fn nothing_is_done_to_a_good_directory() {
 }
 
 #[test]
-fn damage_in_a_sealed_segment_ends_the_log_there_and_keeps_the_rest_beside() {
+fn cut_damage_truncates_at_corrupt_batch_and_quarantines_rest() {
     let store = store();
     let (log, segments) = (logs(&store)[2].clone(), logs(&store).len());
     let broker = store.open();
@@ -119,7 +119,11 @@ fn damage_in_a_sealed_segment_ends_the_log_there_and_keeps_the_rest_beside() {
     fs::hard_link(&log, &backup).unwrap();
 
     let report = run(&store, &RepairOptions::new());
-    assert_eq!((report.steps.len(), report.left.len()), (0, 1), "not without being asked: {report}");
+    assert_eq!(
+        (report.steps.len(), report.left.len()),
+        (0, 1),
+        "repair must not truncate without the option: {report}"
+    );
     assert!(report.left[0].what.contains("the option to cut at damage"), "{report}");
     let report = run(&store, &RepairOptions::new().cut_damage(true));
     assert_eq!((report.steps.len(), report.left.len()), (1, 0), "{report}");
@@ -127,20 +131,20 @@ fn damage_in_a_sealed_segment_ends_the_log_there_and_keeps_the_rest_beside() {
 
     let end = base(&log) + 1;
     assert_eq!(fs::read(&log).unwrap(), good[..98]);
-    assert_eq!(fs::read(&backup).unwrap(), damaged, "the file was replaced, not cut");
+    assert_eq!(fs::read(&backup).unwrap(), damaged, "the file must be replaced, not truncated in place");
     let side = files(&store, ".log.98.corrupt");
     assert_eq!(fs::read(&side[0]).unwrap(), damaged[98..]);
-    assert_eq!(files(&store, ".corrupt").len(), 1 + segments - 3, "those behind are kept as a whole");
+    assert_eq!(files(&store, ".corrupt").len(), 1 + segments - 3, "later segments should be quarantined whole");
     assert_eq!(fs::read_to_string(store.file("leader-epoch-checkpoint")).unwrap(), format!("0\n2\n0 0\n1 {end}\n"));
     let broker = store.open();
-    assert_eq!(broker.recovery().clamped_offsets, 1, "no group passes over what comes to these offsets");
+    assert_eq!(broker.recovery().clamped_offsets, 1, "the group must not skip new records at the reused offsets");
     broker.close().unwrap();
     fs::remove_file(backup).unwrap();
     assert_eq!(check_open(&store), (0, end));
 }
 
 #[test]
-fn damage_anywhere_can_be_cut_and_what_is_before_it_stays() {
+fn cut_damage_keeps_all_records_before_any_corruption() {
     let options = RepairOptions::new().cut_damage(true);
     for segment in 0..8 {
         for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1] {
@@ -160,7 +164,7 @@ fn damage_anywhere_can_be_cut_and_what_is_before_it_stays() {
 }
 
 #[test]
-fn a_segment_that_is_gone_ends_the_log_or_moves_its_start() {
+fn repair_of_missing_segment_truncates_log_or_moves_its_start() {
     let store = store();
     let log = logs(&store)[2].clone();
     fs::remove_file(&log).unwrap();
@@ -181,14 +185,14 @@ fn a_segment_that_is_gone_ends_the_log_or_moves_its_start() {
 }
 
 #[test]
-fn a_log_that_ends_below_its_recovery_point_ends_there_from_now_on() {
+fn accept_loss_accepts_log_shorter_than_recovery_point() {
     let store = store();
     let last = logs(&store).pop().unwrap();
     let content = fs::read(&last).unwrap();
     fs::write(&last, &content[..98]).unwrap();
     assert!(is_refused(&store));
     let report = run(&store, &RepairOptions::new());
-    assert_eq!(report.left.len(), 1, "{report}"); // the indexes name what is not there, and may go
+    assert_eq!(report.left.len(), 1, "{report}"); // a step may also remove the indexes, which point past the end
     let report = run(&store, &RepairOptions::new().accept_loss(true));
     assert!(report.left.is_empty(), "{report}");
     let end = base(&last) + 1;
@@ -197,7 +201,7 @@ fn a_log_that_ends_below_its_recovery_point_ends_there_from_now_on() {
 }
 
 #[test]
-fn a_log_that_ends_below_its_start_or_is_gone_begins_anew_there() {
+fn accept_loss_restarts_missing_log_at_its_start_offset() {
     for keep in [1, 0] {
         let store = store();
         let broker = store.open();
@@ -221,14 +225,14 @@ fn a_log_that_ends_below_its_start_or_is_gone_begins_anew_there() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_written_from_the_log() {
+fn repair_rebuilds_corrupt_checkpoint_from_log() {
     let store = store();
     let file = store.file("thalweg-checkpoint");
     let good = fs::read_to_string(&file).unwrap();
     flip(&file, 30);
     let report = run(&store, &RepairOptions::new());
     assert_eq!((report.steps.len(), report.left.len()), (1, 0), "{report}");
-    // As for every log that comes from elsewhere, nobody knows where its gaps are.
+    // As with an imported log, the positions of offset gaps are unknown.
     let lines = |text: &str| text.lines().take(8).map(str::to_owned).collect::<Vec<_>>();
     let mut expected = lines(&good);
     expected[5] = format!("gaps-below {COUNT:020}");
@@ -237,7 +241,7 @@ fn a_damaged_checkpoint_is_written_from_the_log() {
 }
 
 #[test]
-fn wrong_index_files_are_removed_and_built_again() {
+fn repair_removes_corrupt_index_files() {
     let store = store();
     for ending in [".index", ".timeindex"] {
         let index = files(&store, ending).into_iter().find(|path| path.metadata().unwrap().len() > 11).unwrap();
@@ -250,7 +254,7 @@ fn wrong_index_files_are_removed_and_built_again() {
 }
 
 #[test]
-fn a_damaged_topic_file_is_written_anew_when_asked() {
+fn rebuild_topics_rewrites_corrupt_topic_file() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     send_each(&broker, (0..5).map(value));
@@ -267,14 +271,17 @@ fn a_damaged_topic_file_is_written_anew_when_asked() {
     let broker = store.open();
     let topic = broker.topic("t").unwrap();
     assert_eq!((topic.id(), topic.partitions()), (id, 3));
-    assert!(topic.config().to_properties().contains(&("retention.ms", "-1".to_owned())), "nothing goes");
+    assert!(
+        topic.config().to_properties().contains(&("retention.ms", "-1".to_owned())),
+        "the rebuilt topic should have unlimited retention"
+    );
     broker.close().unwrap();
     assert_eq!(fs::read(store.dir.path().join("t.topic.corrupt")).unwrap(), damaged);
     assert_eq!(check_open(&store), (0, 5));
 }
 
 #[test]
-fn a_log_can_be_cut_at_any_offset() {
+fn truncate_to_works_at_any_offset() {
     for offset in [0, 1, 6, 7, 8, 33, COUNT - 1, COUNT, COUNT + 1] {
         let store = store();
         let report = run(&store, &RepairOptions::new().truncate_to(tp(0), offset));
@@ -286,7 +293,7 @@ fn a_log_can_be_cut_at_any_offset() {
 }
 
 #[test]
-fn a_cut_goes_to_the_beginning_of_a_batch_and_below_the_start_begins_anew() {
+fn truncate_to_rounds_down_to_batch_and_restarts_below_log_start() {
     use thalweg::{ProducerConfig, ProducerRecord};
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(700));
@@ -317,7 +324,7 @@ fn a_cut_goes_to_the_beginning_of_a_batch_and_below_the_start_begins_anew() {
 }
 
 #[test]
-fn a_directory_in_use_and_a_partition_that_is_not_there_are_refused() {
+fn repair_rejects_open_directory_unknown_partition_and_negative_offset() {
     let store = store();
     let broker = store.open();
     let refused = repair(store.dir.path(), &RepairOptions::new()).unwrap_err();
@@ -330,7 +337,7 @@ fn a_directory_in_use_and_a_partition_that_is_not_there_are_refused() {
 }
 
 #[test]
-fn a_log_can_be_cut_in_front_of_damage() {
+fn truncate_to_succeeds_only_at_or_before_corruption() {
     for (segment, back, end) in [(2, 5, None), (2, 0, None), (2, -1, Some(1))] {
         let store = store();
         let log = logs(&store)[segment].clone();
@@ -345,7 +352,7 @@ fn a_log_can_be_cut_in_front_of_damage() {
 }
 
 #[test]
-fn one_segment_that_cannot_be_repaired_does_not_keep_others_from_it() {
+fn unrepairable_segment_does_not_block_repair_of_other_partitions() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, (0..5).map(value));
@@ -360,7 +367,7 @@ fn one_segment_that_cannot_be_repaired_does_not_keep_others_from_it() {
 }
 
 #[test]
-fn the_start_stays_where_it_was_when_nothing_is_cut() {
+fn truncate_to_past_log_end_keeps_log_start() {
     let store = store();
     let broker = store.open();
     broker.partition(&tp(0)).unwrap().delete_records(20).unwrap();
@@ -369,7 +376,7 @@ fn the_start_stays_where_it_was_when_nothing_is_cut() {
         fs::remove_file(log).unwrap();
     }
     let first = store.file("00000000000000000014.log");
-    fs::write(first, "").unwrap(); // what is left ends below the start
+    fs::write(first, "").unwrap(); // the remaining log ends below the log start
     let options = RepairOptions::new().accept_loss(true).truncate_to(tp(0), 40);
     let report = run(&store, &options);
     assert!(report.left.is_empty(), "{report}");
@@ -377,7 +384,7 @@ fn the_start_stays_where_it_was_when_nothing_is_cut() {
 }
 
 #[test]
-fn a_topic_file_of_another_version_is_left_alone() {
+fn repair_leaves_topic_file_of_newer_version_alone() {
     let store = store();
     let file = store.dir.path().join("t.topic");
     let text = fs::read_to_string(&file).unwrap();

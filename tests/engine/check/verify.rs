@@ -1,4 +1,4 @@
-//! Checking and printing: what is good is called good, and no damage goes unnoticed.
+//! `verify` and `dump`: intact directories have no findings, and all corruption is detected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::support::{Store, fast, open, producer, send_each};
 
 const LOG: &str = "00000000000000000000.log";
 
-/// Bytes of each batch in [`store`].
+/// The size of each batch that [`store`] writes.
 const BATCH: usize = 98;
 
-/// A directory with a topic `t` of several segments with indexes, closed in order.
+/// Creates a cleanly closed directory whose topic `t` has `count` records in several indexed segments.
 fn store(count: u8) -> Store {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(700).index_interval_bytes(100));
@@ -31,7 +31,7 @@ fn store(count: u8) -> Store {
     store
 }
 
-/// Files of partition `t-0` with this ending, by name.
+/// Returns the sorted files of partition `t-0` whose names end with `ending`.
 fn files(store: &Store, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.filter(|path| path.to_str().unwrap().ends_with(ending)).collect();
@@ -43,14 +43,14 @@ fn check(store: &Store) -> Verification {
     verify(store.dir.path()).unwrap()
 }
 
-/// The findings in a file, each with its severity.
+/// Returns the severity and text of each finding in `file`.
 fn found_in(verification: &Verification, file: &Path) -> Vec<(Severity, String)> {
     let findings = verification.findings.iter().filter(|finding| finding.file == file);
     findings.map(|finding| (finding.severity, finding.what.clone())).collect()
 }
 
 #[test]
-fn a_good_directory_has_nothing_to_be_said_about() {
+fn intact_directory_has_no_findings() {
     let store = store(40);
     let found = check(&store);
     assert!(found.findings.is_empty(), "{found}");
@@ -61,11 +61,11 @@ fn a_good_directory_has_nothing_to_be_said_about() {
     let bytes: u64 = files(&store, ".log").iter().map(|path| path.metadata().unwrap().len()).sum();
     assert_eq!(found.bytes, bytes);
     drop(store.open());
-    assert!(check(&store).findings.is_empty(), "it changes nothing");
+    assert!(check(&store).findings.is_empty(), "reopening should cause no findings");
 }
 
 #[test]
-fn a_directory_in_use_and_one_of_somebody_else_are_refused() {
+fn verify_rejects_open_and_foreign_directories() {
     let store = store(1);
     let broker = store.open();
     let refused = verify(store.dir.path()).unwrap_err();
@@ -75,12 +75,12 @@ fn a_directory_in_use_and_one_of_somebody_else_are_refused() {
     fs::write(dir.path().join("letter.txt"), "dear").unwrap();
     let refused = verify(dir.path()).unwrap_err();
     assert!(matches!(refused.kind(), ErrorKind::NotADataDirectory { .. }), "{refused}");
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "not even a lock file is left there");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "verify must not leave a lock file");
     assert!(matches!(verify(dir.path().join("none")).unwrap_err().kind(), ErrorKind::Io { .. }));
 }
 
 #[test]
-fn what_kafka_wrote_holds() {
+fn logs_written_by_kafka_pass_verify() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1");
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("meta.properties"), "version=1\nnode.id=1\n").unwrap();
@@ -94,7 +94,7 @@ fn what_kafka_wrote_holds() {
         }
     }
     for number in 0..50 {
-        fs::create_dir_all(dir.path().join(format!("__consumer_offsets-{number}"))).unwrap(); // those without records
+        fs::create_dir_all(dir.path().join(format!("__consumer_offsets-{number}"))).unwrap(); // the fixture omits empty partitions
     }
     for round in ["copied", "opened and closed"] {
         let found = verify(dir.path()).unwrap();
@@ -105,7 +105,7 @@ fn what_kafka_wrote_holds() {
 }
 
 #[test]
-fn no_flipped_bit_of_a_segment_goes_unnoticed() {
+fn verify_detects_every_bit_flip_in_segment() {
     let store = store(40);
     let logs = files(&store, ".log");
     for log in [&logs[0], &logs[2], logs.last().unwrap()] {
@@ -125,7 +125,7 @@ fn no_flipped_bit_of_a_segment_goes_unnoticed() {
 }
 
 #[test]
-fn damage_in_one_segment_hides_nothing_in_another() {
+fn verify_reports_corruption_in_each_segment() {
     let store = store(60);
     let logs = files(&store, ".log");
     for log in [&logs[1], &logs[3]] {
@@ -141,11 +141,11 @@ fn damage_in_one_segment_hides_nothing_in_another() {
     }
     let first = found.findings.first().unwrap();
     assert_eq!((first.file_pos, first.offset.is_some()), (Some(0), true));
-    assert!(found.records < 60 && found.records > 40, "those before and behind are counted");
+    assert!(found.records < 60 && found.records > 40, "records before and after the corruption should be counted");
 }
 
 #[test]
-fn every_changed_index_entry_is_found() {
+fn verify_detects_every_corrupt_index_entry() {
     let store = store(40);
     for ending in [".index", ".timeindex"] {
         let file = files(&store, ending).into_iter().find(|path| path.metadata().unwrap().len() > 20).unwrap();
@@ -163,13 +163,13 @@ fn every_changed_index_entry_is_found() {
         fs::write(&file, &good[..good.len() - 1]).unwrap();
         assert_eq!(found_in(&check(&store), &file)[0].0, Severity::Warning);
         fs::remove_file(&file).unwrap();
-        assert_eq!(found_in(&check(&store), &file)[0].0, Severity::Note, "a cache");
+        assert_eq!(found_in(&check(&store), &file)[0].0, Severity::Note, "a missing index can be rebuilt");
         fs::write(&file, &good).unwrap();
     }
 }
 
 #[test]
-fn small_files_are_compared_with_the_rest() {
+fn verify_reports_corrupt_and_missing_metadata_files() {
     let store = store(40);
     let root = store.dir.path();
     for (file, content, severity) in [
@@ -197,7 +197,7 @@ fn small_files_are_compared_with_the_rest() {
 }
 
 #[test]
-fn names_that_do_not_belong_there_are_noted_and_missing_ones_missed() {
+fn verify_notes_unknown_files_and_reports_missing_partition() {
     let store = store(40);
     let root = store.dir.path();
     for (name, text) in [
@@ -222,7 +222,7 @@ fn names_that_do_not_belong_there_are_noted_and_missing_ones_missed() {
 }
 
 #[test]
-fn a_segment_that_is_gone_is_missed() {
+fn verify_reports_any_missing_segment() {
     let store = store(60);
     let logs = files(&store, ".log");
     for (at, log) in logs.iter().enumerate() {
@@ -239,7 +239,7 @@ fn a_segment_that_is_gone_is_missed() {
 }
 
 #[test]
-fn a_torn_end_behind_the_recovery_point_is_what_the_next_open_cuts() {
+fn torn_tail_past_recovery_point_is_warning_that_predicts_truncation() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
@@ -248,8 +248,10 @@ fn a_torn_end_behind_the_recovery_point_is_what_the_next_open_cuts() {
     let log = store.file(LOG);
     let content = fs::read(&log).unwrap();
     fs::write(&log, &content[..content.len() - 3]).unwrap();
-    let [(Severity::Error, _)] = &found_in(&check(&store), &log)[..] else { panic!("below the recovery point") };
-    fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap(); // as a crash leaves it
+    let [(Severity::Error, _)] = &found_in(&check(&store), &log)[..] else {
+        panic!("a torn batch below the recovery point should be an error")
+    };
+    fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap(); // as after a crash
     fs::remove_file(store.dir.path().join(".kafka_cleanshutdown")).unwrap();
     let found = check(&store);
     assert!(!found.clean);
@@ -268,7 +270,7 @@ fn dumped(path: &Path, options: &DumpOptions) -> String {
     String::from_utf8(out).unwrap()
 }
 
-/// A partition with three batches, of one record each but the first, whose bytes are always the same.
+/// Creates a partition with three single-record batches whose bytes are deterministic.
 fn tiny() -> Store {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new().index_interval_bytes(50));
@@ -284,7 +286,7 @@ fn tiny() -> Store {
 }
 
 #[test]
-fn a_dump_is_text_that_a_person_can_read() {
+fn dump_matches_golden_output() {
     let store = tiny();
     let golden = r#"Dumping 00000000000000000000.log
 baseOffset: 0 lastOffset: 0 count: 1 baseSequence: -1 lastSequence: -1 producerId: -1 producerEpoch: -1 partitionLeaderEpoch: 0 isTransactional: false isControl: false position: 0 CreateTime: 1000 size: 83 magic: 2 compresscodec: none crc: 3296312129 isvalid: true
@@ -298,7 +300,7 @@ baseOffset: 2 lastOffset: 2 count: 1 baseSequence: -1 lastSequence: -1 producerI
 }
 
 #[test]
-fn every_kind_of_file_can_be_dumped() {
+fn dump_supports_every_file_type() {
     let store = tiny();
     let all = dumped(&store.dir.path().join("t-0"), &DumpOptions::new().records(true).hex(true));
     let lines: Vec<_> = all.lines().collect();
@@ -319,7 +321,7 @@ fn every_kind_of_file_can_be_dumped() {
 }
 
 #[test]
-fn kafkas_side_files_and_markers_can_be_dumped() {
+fn dump_shows_kafka_transaction_markers_indexes_and_snapshots() {
     let txns = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1/txns-0");
     let all = dumped(&txns, &DumpOptions::new().records(true));
     for expected in
@@ -335,22 +337,25 @@ fn kafkas_side_files_and_markers_can_be_dumped() {
 }
 
 #[test]
-fn a_dump_goes_on_behind_damage() {
+fn dump_continues_after_corruption() {
     let store = tiny();
     let good = fs::read(store.file(LOG)).unwrap();
     let mut bad = good.clone();
-    bad[83 + 16] = 7; // the version of the second batch
-    bad[60 + 154] ^= 1; // the number of records of the third
+    bad[83 + 16] = 7; // the magic byte of the second batch
+    bad[60 + 154] ^= 1; // the record count of the third batch
     fs::write(store.file(LOG), &bad).unwrap();
     let text = dumped(&store.file(LOG), &DumpOptions::new());
     assert!(text.contains("damage at position: 83 the format version is 7 instead of 2"), "{text}");
-    assert!(!text.contains("position: 154 "), "a batch with a wrong checksum is not found by looking for one: {text}");
+    assert!(
+        !text.contains("position: 154 "),
+        "the search for the next batch must skip one with a wrong checksum: {text}"
+    );
     bad[83 + 16] = 2;
     fs::write(store.file(LOG), &bad).unwrap();
     let text = dumped(&store.file(LOG), &DumpOptions::new().records(true));
     let third = text.lines().find(|line| line.contains("position: 154 ")).unwrap();
     assert!(third.ends_with("isvalid: false"), "{text}");
-    // A side file, whose positions are those in the segment.
+    // A quarantine file is dumped with the positions that its bytes had in the segment.
     let side = store.file("00000000000000000000.log.80.corrupt");
     fs::write(&side, &good[80..200]).unwrap();
     let text = dumped(&side, &DumpOptions::new());
@@ -361,7 +366,7 @@ fn a_dump_goes_on_behind_damage() {
 }
 
 #[test]
-fn no_bytes_stop_a_dump_or_get_into_the_text() {
+fn dump_of_corrupt_segment_succeeds_with_printable_output() {
     let store = tiny();
     let good = fs::read(store.file(LOG)).unwrap();
     for byte in 0..good.len() {
@@ -375,7 +380,7 @@ fn no_bytes_stop_a_dump_or_get_into_the_text() {
 }
 
 #[test]
-fn offsets_at_the_end_of_all_numbers_can_be_checked_and_dumped() {
+fn verify_and_dump_handle_offsets_near_i64_max() {
     let store = store(1);
     let first = store.file("00000000000000000000.log");
     let mut content = fs::read(&first).unwrap();
@@ -392,7 +397,7 @@ fn offsets_at_the_end_of_all_numbers_can_be_checked_and_dumped() {
 }
 
 #[test]
-fn of_a_log_that_is_appended_to_the_finished_part_is_checked() {
+fn verify_live_checks_only_sealed_segments() {
     let store = store(40);
     let broker = store.open();
     let logs = files(&store, ".log");
@@ -403,7 +408,10 @@ fn of_a_log_that_is_appended_to_the_finished_part_is_checked() {
     let mut content = fs::read(last).unwrap();
     content[BATCH - 1] ^= 1;
     crate::support::overwrite(last, 0, &content[..BATCH]);
-    assert!(verify_live(store.dir.path()).unwrap().findings.is_empty(), "it may be written at the moment");
+    assert!(
+        verify_live(store.dir.path()).unwrap().findings.is_empty(),
+        "the active segment may be in the middle of a write"
+    );
     let whole = fs::read(&finished[1]).unwrap();
     let mut content = whole.clone();
     content[2 * BATCH - 1] ^= 1;
@@ -415,7 +423,7 @@ fn of_a_log_that_is_appended_to_the_finished_part_is_checked() {
         (Severity::Error, &finished[1], Some(BATCH as u64))
     );
     assert_eq!(finding.partition, Some(crate::support::tp(0)));
-    // Zeros are room only behind the last batch, and no segment may be missing.
+    // Zeros count as preallocation only after the log's last batch, and no segment may be missing.
     let content = fs::read(&finished[2]).unwrap();
     fs::write(&finished[2], [&content[..2 * BATCH], &vec![0; content.len() - 2 * BATCH]].concat()).unwrap();
     assert_eq!(verify_live(store.dir.path()).unwrap().findings.len(), 2);
@@ -431,7 +439,7 @@ fn of_a_log_that_is_appended_to_the_finished_part_is_checked() {
 }
 
 #[test]
-fn what_changes_while_it_is_checked_is_no_damage() {
+fn verify_live_reports_nothing_during_concurrent_compaction() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(3000).cleanup_policy(CleanupPolicy::Compact));
     let (producer, is_over) = (producer(&broker), AtomicBool::new(false));

@@ -7,7 +7,7 @@ use thalweg::{ErrorKind, FetchOptions, Offset, Partition, ProducerConfig, Produc
 
 use crate::support::{Store, all_values, fast, send_each, tp};
 
-/// A value of which one batch takes 100 bytes.
+/// A value whose single-record batch has 100 bytes.
 const VALUE: [u8; 32] = [7; 32];
 
 fn partition_with_batches(store: &Store, count: usize, config: TopicConfig) -> (thalweg::Broker, Arc<Partition>) {
@@ -23,7 +23,7 @@ fn fetch(partition: &Partition, offset: i64, max_bytes: usize) -> (usize, i64) {
 }
 
 #[test]
-fn whole_batches_within_the_limit_and_the_first_in_any_case() {
+fn fetch_returns_whole_batches_within_limit_and_at_least_one() {
     let store = Store::new();
     let (_broker, partition) = partition_with_batches(&store, 10, fast());
     let size = fetch(&partition, 0, 0).0;
@@ -35,7 +35,7 @@ fn whole_batches_within_the_limit_and_the_first_in_any_case() {
 }
 
 #[test]
-fn an_answer_goes_on_across_segments() {
+fn fetch_continues_across_segments() {
     let store = Store::new();
     for max_bytes in [1, 150, 1000, 5000, 1 << 20] {
         let store = if max_bytes == 1 { &store } else { &Store::new() };
@@ -57,7 +57,7 @@ fn an_answer_goes_on_across_segments() {
 }
 
 #[test]
-fn outside_the_log_the_error_tells_the_range() {
+fn out_of_range_error_reports_log_bounds() {
     let store = Store::new();
     let (_broker, partition) = partition_with_batches(&store, 3, fast());
     for requested in [4, i64::MAX, -1, i64::MIN] {
@@ -69,7 +69,7 @@ fn outside_the_log_the_error_tells_the_range() {
 }
 
 #[test]
-fn a_fetch_inside_a_batch_skips_what_lies_below() {
+fn fetch_inside_batch_skips_records_below_offset() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = crate::support::producer(&broker);
@@ -88,7 +88,7 @@ fn a_fetch_inside_a_batch_skips_what_lies_below() {
 }
 
 #[test]
-fn records_outlive_the_broker() {
+fn fetched_records_outlive_broker() {
     let store = Store::new();
     let (broker, partition) = partition_with_batches(&store, 3, fast());
     let fetched = partition.fetch(0, &FetchOptions::new()).unwrap();
@@ -103,16 +103,16 @@ fn records_outlive_the_broker() {
 }
 
 #[test]
-fn only_bytes_of_the_records_are_shared() {
+fn records_share_returns_none_for_foreign_bytes() {
     let store = Store::new();
     let (_broker, partition) = partition_with_batches(&store, 1, fast());
     let records = partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     assert_eq!(records.share(&VALUE), None);
 }
 
-/// Larger and smaller than the distance of the index entries, which decides how a batch is looked up.
+/// Batches are both larger and smaller than the index interval, which determines how a batch is located.
 #[test]
-fn one_batch_is_found_whatever_the_sizes_of_those_around_it() {
+fn single_batch_fetch_finds_right_batch_among_mixed_sizes() {
     let sizes = |number: usize| [10_000, 10, 10, 5000, 3000, 20_000, 10, 9000][number * number / 3 % 8];
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(256 << 10));
@@ -131,14 +131,14 @@ fn one_batch_is_found_whatever_the_sizes_of_those_around_it() {
             let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(0)).unwrap();
             let slices: Vec<_> = fetched.slices().collect();
             assert_eq!(slices.len(), 1);
-            assert_eq!(slices[0][..8], base.to_be_bytes(), "the batch of {offset}");
+            assert_eq!(slices[0][..8], base.to_be_bytes(), "expected the batch that contains offset {offset}");
             let end = bases.iter().rposition(|other| other == base).unwrap() as Offset + 1;
-            assert_eq!(fetched.next_offset(), end, "nothing behind the batch of {offset}");
+            assert_eq!(fetched.next_offset(), end, "expected only the batch that contains offset {offset}");
         }
     };
     let name = tp(0);
     check(&broker.partition(&name).unwrap());
     drop(producer);
     broker.close().unwrap();
-    check(&store.open().partition(&name).unwrap()); // by the index files
+    check(&store.open().partition(&name).unwrap()); // now through the index files
 }

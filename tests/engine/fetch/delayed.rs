@@ -1,4 +1,4 @@
-//! Fetches of one partition that wait, polled by hand on a disk and a clock that do what they are told.
+//! Delayed fetches of one partition, polled manually on a simulated disk and clock.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -12,7 +12,7 @@ use crate::support::{Simulated, Store, Wakes, block_on, fast, parked, ready, sen
 
 const FOR_EVER: Duration = Duration::MAX;
 
-/// A topic whose records are seen at once, in segments of one batch of 1000 bytes each or in a single one.
+/// Creates a topic whose records are visible immediately. If `many` is set, each 1000-byte batch gets its own segment.
 fn with_segments(many: bool) -> (Simulated, Arc<Partition>) {
     with(fast().internal_segment_bytes(if many { 1500 } else { 1 << 20 }))
 }
@@ -27,7 +27,7 @@ fn at_least(bytes: usize) -> FetchOptions {
     FetchOptions::new().min_bytes(bytes)
 }
 
-/// `Ok` with this many bytes.
+/// Asserts that the fetch has completed with `bytes` bytes.
 #[track_caller]
 fn assert_bytes(poll: Poll<thalweg::Result<Fetched>>, bytes: usize) {
     assert_eq!(ready(poll).unwrap().len(), bytes);
@@ -37,16 +37,16 @@ fn unknown() -> ErrorKind {
     ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: Some(0) }
 }
 
-/// Answered at once with a max wait of 0, a min bytes of 0, enough bytes, or an error; else not.
+/// The reasons are a zero `max_wait`, a zero `min_bytes`, enough data, and an error.
 #[test]
-fn the_first_attempt_answers_where_there_is_no_reason_to_wait() {
+fn fetch_completes_on_first_poll_unless_it_must_wait() {
     let (simulated, partition) = with_segments(false);
     let poll = |offset, options: FetchOptions| Wakes::new().poll(&mut partition.fetch_async(offset, &options));
     let waiting = || FetchOptions::new().max_wait(FOR_EVER);
     assert_bytes(poll(0, FetchOptions::new()), 0);
     assert_bytes(poll(0, at_least(usize::MAX)), 0);
     assert_bytes(poll(0, waiting().min_bytes(0)), 0);
-    assert_bytes(poll(0, waiting().max_bytes(0)), 0); // min bytes counts as that
+    assert_bytes(poll(0, waiting().max_bytes(0)), 0); // min_bytes is capped at max_bytes
     assert!(poll(0, waiting()).is_pending());
     for offset in [1, -1, i64::MAX] {
         let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start: 0, high_watermark: 0, log_end: 0 };
@@ -63,20 +63,20 @@ fn the_first_attempt_answers_where_there_is_no_reason_to_wait() {
 }
 
 #[test]
-fn a_fetch_that_waits_ends_when_the_topic_is_deleted() {
+fn waiting_fetch_fails_when_topic_is_deleted() {
     for found in [0, 1] {
         let (simulated, partition) = with_segments(false);
         (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
         let (mut future, wakes) = parked(&partition, 0, at_least(5000));
         simulated.broker.delete_topic("t").unwrap();
         assert_eq!(wakes.count(), 1);
-        assert_eq!(ready(wakes.poll(&mut future)).unwrap_err().kind(), &unknown(), "{found} batches there");
+        assert_eq!(ready(wakes.poll(&mut future)).unwrap_err().kind(), &unknown(), "with {found} batches");
     }
 }
 
-/// It returns what there is, if there is something, and why there will not be more, if not.
+/// The fetch returns the available data, or `Closed` if there is none.
 #[test]
-fn a_fetch_that_waits_ends_when_the_broker_is_closed() {
+fn waiting_fetch_completes_when_broker_closes() {
     for found in [0, 1] {
         let (simulated, partition) = with_segments(false);
         (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
@@ -88,16 +88,16 @@ fn a_fetch_that_waits_ends_when_the_broker_is_closed() {
             0 => assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::Closed),
             _ => assert_eq!(outcome.unwrap().len(), 1000),
         }
-        // And nobody begins to wait any more.
+        // A new fetch fails instead of waiting.
         let outcome = partition.fetch(10 * found, &at_least(1).max_wait(FOR_EVER));
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::Closed);
-        // Who does not wait reads as ever.
+        // A fetch without a wait still returns data.
         assert_eq!(partition.fetch(0, &at_least(5000)).unwrap().len() as i64, 1000 * found);
     }
 }
 
 #[test]
-fn a_fetch_that_waits_ends_when_the_log_fails() {
+fn waiting_fetch_completes_when_log_fails() {
     for found in [0, 1] {
         let (simulated, partition) = with(TopicConfig::new());
         (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
@@ -120,9 +120,8 @@ fn a_fetch_that_waits_ends_when_the_log_fails() {
     }
 }
 
-/// A reader between high watermark and log end waits for its own records.
 #[test]
-fn a_reader_above_the_high_watermark_waits_until_it_has_passed() {
+fn fetch_above_high_watermark_waits_until_its_offset_is_visible() {
     for segment_bytes in [1 << 20, 1500] {
         let (simulated, partition) = with(TopicConfig::new().internal_segment_bytes(segment_bytes));
         send_batch(&simulated.broker, 0, 1000);
@@ -137,20 +136,19 @@ fn a_reader_above_the_high_watermark_waits_until_it_has_passed() {
             let records = ready(wakes.poll(&mut future)).unwrap().decode(true).unwrap();
             assert!(records.iter().map(|record| record.offset()).eq(offset..20));
         }
-        assert_eq!(wakes_at_the_end.count(), 0, "the high watermark came to its offset, nothing more");
+        assert_eq!(wakes_at_the_end.count(), 0, "the high watermark has only reached this reader's offset");
         assert!(wakes_at_the_end.poll(&mut at_the_end).is_pending());
         send_batch(&simulated.broker, 0, 1000);
-        assert_eq!(wakes_at_the_end.count(), 0, "not durable yet");
+        assert_eq!(wakes_at_the_end.count(), 0, "the batch is not durable yet");
         simulated.show();
         assert_eq!(wakes_at_the_end.count(), 1);
         assert_bytes(wakes_at_the_end.poll(&mut at_the_end), 1000);
     }
 }
 
-/// Bytes are counted, in the same segment and over later ones alike; nobody is woken before there
-/// are enough, and then once.
+/// Bytes count the same whether they arrive in the current segment or in later ones.
 #[test]
-fn who_waits_is_woken_once_and_not_before_there_is_enough() {
+fn waiting_fetch_is_woken_once_when_min_bytes_is_reached() {
     for (many_segments, offset, min_bytes) in [false, true]
         .into_iter()
         .flat_map(|many| [0, 5, 10, 13].map(|offset| (many, offset)))
@@ -159,7 +157,7 @@ fn who_waits_is_woken_once_and_not_before_there_is_enough() {
         let (simulated, partition) = with_segments(many_segments);
         send_batch(&simulated.broker, 0, 1000);
         send_batch(&simulated.broker, 0, 1000);
-        let first = offset / 10 * 1000; // the whole first batch counts, also where the offset lies inside it
+        let first = offset / 10 * 1000; // the whole first batch counts, even if the offset is inside it
         let from_offset = |count: usize| count * 1000 - first;
         let options = at_least(min_bytes).max_wait(FOR_EVER);
         let (mut future, wakes) = (partition.fetch_async(offset as i64, &options), Wakes::new());
@@ -181,9 +179,8 @@ fn who_waits_is_woken_once_and_not_before_there_is_enough() {
     }
 }
 
-/// A task that polls in between, for other reasons, is told that there is not enough, and still woken later.
 #[test]
-fn polls_in_between_change_nothing() {
+fn spurious_polls_do_not_lose_wakeup() {
     let (simulated, partition) = with_segments(true);
     let (mut future, wakes) = parked(&partition, 0, at_least(3000));
     for _ in 0..2 {
@@ -196,9 +193,8 @@ fn polls_in_between_change_nothing() {
     assert_bytes(wakes.poll(&mut future), 3000);
 }
 
-/// More than the limit of the partition does not count.
 #[test]
-fn what_the_limit_of_the_partition_keeps_back_does_not_count() {
+fn bytes_beyond_partition_limit_do_not_count_toward_min_bytes() {
     let (simulated, partition) = with_segments(false);
     let options = at_least(3000).max_partition_bytes(1500).max_wait(Duration::from_millis(500));
     let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
@@ -208,15 +204,15 @@ fn what_the_limit_of_the_partition_keeps_back_does_not_count() {
     }
     let before = wakes.count();
     (0..20).for_each(|_| send_batch(&simulated.broker, 0, 1000));
-    assert_eq!(wakes.count(), before, "nobody is woken for what does not help");
+    assert_eq!(wakes.count(), before, "appends beyond the limit must not wake the task");
     simulated.pass(Duration::from_secs(1));
     assert_eq!(wakes.count(), before + 1);
     assert_bytes(wakes.poll(&mut future), 1000);
 }
 
-/// What does not fit within a limit was not missing: waiting would not make the answer larger.
+/// Waiting longer could not make the result larger.
 #[test]
-fn a_batch_that_does_not_fit_ends_the_wait() {
+fn batch_exceeding_max_bytes_completes_waiting_fetch() {
     let (simulated, partition) = with_segments(false);
     let (mut future, wakes) = parked(&partition, 0, at_least(1400).max_bytes(1500));
     send_batch(&simulated.broker, 0, 1000);
@@ -228,7 +224,7 @@ fn a_batch_that_does_not_fit_ends_the_wait() {
 
 /// After a roll, the high watermark still lies in the old segment (KAFKA-3159).
 #[test]
-fn a_roll_alone_wakes_nobody() {
+fn segment_roll_alone_wakes_no_fetch() {
     let age = Duration::from_secs(60);
     let (simulated, partition) = with(fast().segment_roll_timer(true).segment_age(age));
     send_batch(&simulated.broker, 0, 1000);
@@ -237,7 +233,7 @@ fn a_roll_alone_wakes_nobody() {
     let before = simulated.broker.stats().segments;
     Background::of(&simulated.broker).tick();
     simulated.show();
-    assert_eq!(simulated.broker.stats().segments, before + 1, "it rolled");
+    assert_eq!(simulated.broker.stats().segments, before + 1, "the segment should have rolled");
     assert_eq!(wakes.count(), 0);
     assert!(wakes.poll(&mut future).is_pending());
     let (mut begun_behind, wakes_behind) = parked(&partition, 10, at_least(1500));
@@ -249,9 +245,8 @@ fn a_roll_alone_wakes_nobody() {
     assert_bytes(wakes_behind.poll(&mut begun_behind), 2000);
 }
 
-/// The log start moves above the offset: the fetch ends now, and says so.
 #[test]
-fn deleting_the_records_that_a_fetch_waits_behind_ends_it() {
+fn waiting_fetch_fails_when_log_start_passes_its_offset() {
     for many_segments in [false, true] {
         let (simulated, partition) = with_segments(many_segments);
         (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
@@ -262,7 +257,7 @@ fn deleting_the_records_that_a_fetch_waits_behind_ends_it() {
         assert_eq!(wakes_below.count(), 1);
         let kind = ErrorKind::OffsetOutOfRange { requested: 19, log_start: 25, high_watermark: 30, log_end: 30 };
         assert_eq!(ready(wakes_below.poll(&mut below)).unwrap_err().kind(), &kind);
-        // The others look again, and go on waiting for as much as before.
+        // The other fetches check again, and keep waiting for the same number of bytes.
         assert!(wakes_inside.poll(&mut inside).is_pending());
         assert!(wakes_at_the_end.poll(&mut at_the_end).is_pending());
         partition.delete_records(30).unwrap(); // the log is empty now
@@ -278,9 +273,8 @@ fn deleting_the_records_that_a_fetch_waits_behind_ends_it() {
     }
 }
 
-/// The same by retention.
 #[test]
-fn retention_that_takes_what_a_fetch_waits_behind_ends_it() {
+fn waiting_fetch_fails_when_retention_deletes_its_offset() {
     let (simulated, partition) = with_segments(true);
     (0..5).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let (mut future, wakes) = parked(&partition, 0, at_least(50_000));
@@ -292,14 +286,13 @@ fn retention_that_takes_what_a_fetch_waits_behind_ends_it() {
     assert!(matches!(error.kind(), ErrorKind::OffsetOutOfRange { requested: 0, .. }), "{error}");
 }
 
-/// Not before the deadline, and then with what there is.
 #[test]
-fn the_deadline_ends_the_wait_with_what_there_is() {
+fn fetch_returns_available_data_exactly_at_max_wait() {
     for (batches, bytes) in [(0, 0), (2, 2000)] {
         let (simulated, partition) = with_segments(true);
         let options = at_least(5000).max_wait(Duration::from_millis(500));
         let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
-        simulated.pass(Duration::from_secs(60)); // the time begins with the first poll
+        simulated.pass(Duration::from_secs(60)); // max_wait starts at the first poll
         assert!(wakes.poll(&mut future).is_pending());
         (0..batches).for_each(|_| send_batch(&simulated.broker, 0, 1000));
         simulated.pass(Duration::from_millis(480));
@@ -311,9 +304,8 @@ fn the_deadline_ends_the_wait_with_what_there_is() {
     }
 }
 
-/// Looking again does not begin the time anew.
 #[test]
-fn the_deadline_stays_what_it_was_when_the_fetch_looks_again() {
+fn retrying_fetch_does_not_restart_max_wait() {
     let (simulated, partition) = with_segments(true);
     let options = at_least(5000).max_wait(Duration::from_millis(500));
     let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
@@ -321,18 +313,17 @@ fn the_deadline_stays_what_it_was_when_the_fetch_looks_again() {
     for round in 1..=4 {
         send_batch(&simulated.broker, 0, 1000);
         simulated.pass(Duration::from_millis(110));
-        partition.delete_records(0).unwrap(); // has everybody look again
+        partition.delete_records(0).unwrap(); // wakes all waiting fetches
         assert_eq!(wakes.count(), round);
         assert!(wakes.poll(&mut future).is_pending());
     }
-    simulated.pass(Duration::from_millis(70)); // half a second in all
+    simulated.pass(Duration::from_millis(70)); // 500 ms in total
     assert_eq!(wakes.count(), 5);
     assert_bytes(wakes.poll(&mut future), 4000);
 }
 
-/// Who does not want to wait any more is in nobody's list.
 #[test]
-fn a_dropped_fetch_is_woken_by_nothing_and_holds_nothing() {
+fn dropped_fetch_unregisters_and_releases_its_references() {
     let (simulated, partition) = with_segments(true);
     let handles = Arc::strong_count(&partition);
     for _ in 0..100 {
@@ -347,29 +338,27 @@ fn a_dropped_fetch_is_woken_by_nothing_and_holds_nothing() {
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!((wakes_dropped.count(), wakes_kept.count()), (0, 1));
     assert_bytes(wakes_kept.poll(&mut kept), 1000);
-    // One that was never polled does not begin anything.
+    // A future that was never polled registers nothing.
     drop(partition.fetch_async(20, &at_least(1).max_wait(FOR_EVER)));
     drop(kept);
     assert_eq!(Arc::strong_count(&partition), handles);
 }
 
-/// A future may be polled by another task than before: that one is woken.
 #[test]
-fn the_task_that_polled_last_is_woken() {
+fn fetch_wakes_most_recent_waker() {
     let (simulated, partition) = with_segments(false);
     let (mut future, first) = parked(&partition, 0, at_least(1));
     let second = Wakes::new();
     assert!(second.poll(&mut future).is_pending());
-    assert_eq!(Arc::strong_count(&first), 1, "the first one is forgotten");
+    assert_eq!(Arc::strong_count(&first), 1, "the first waker should have been released");
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!((first.count(), second.count()), (0, 1));
-    // And another one yet may take the answer.
+    // Any task can then collect the result.
     assert_bytes(first.poll(&mut future), 1000);
 }
 
-/// The append comes between two polls of one that was not parked yet, or before it looks: nothing is lost.
 #[test]
-fn what_comes_before_the_first_poll_is_found() {
+fn append_before_first_poll_is_returned() {
     let (simulated, partition) = with_segments(false);
     let mut future = partition.fetch_async(0, &at_least(1).max_wait(FOR_EVER));
     send_batch(&simulated.broker, 0, 1000);
@@ -378,10 +367,10 @@ fn what_comes_before_the_first_poll_is_found() {
     assert_eq!(wakes.count(), 0);
 }
 
-/// Many readers of either kind, against many writers: every reader gets every byte, and waits for at least
-/// so many at a time.
+/// Blocking and async readers race with several writers. Each reader must get every byte, at least `min_bytes` at a
+/// time.
 #[test]
-fn no_wake_up_is_lost_under_load() {
+fn no_fetch_wakeup_is_lost_under_load() {
     const WRITERS: usize = 3;
     const BATCHES: usize = 400;
     let store = Store::new();
@@ -394,7 +383,7 @@ fn no_wake_up_is_lost_under_load() {
         while sum < total {
             let options = at_least(min_bytes.min(total - sum)).max_wait(Duration::from_secs(60));
             let fetched = fetch(offset, &options).unwrap();
-            assert!(fetched.len() >= min_bytes.min(total - sum), "before there was enough, or after the deadline");
+            assert!(fetched.len() >= min_bytes.min(total - sum), "the fetch returned early or timed out");
             sum += fetched.len();
             offset = fetched.next_offset();
         }
@@ -418,15 +407,14 @@ fn no_wake_up_is_lost_under_load() {
     });
 }
 
-/// One batch of 200 bytes.
+/// Appends one batch of 200 bytes.
 fn send_small(broker: &thalweg::Broker) {
     let record = thalweg::ProducerRecord::new("t", &[7; 130]).partition(0).timestamp(1000);
     crate::support::producer(broker).send(record).unwrap().wait().unwrap();
 }
 
-/// A blocking call is ended by what ends a future.
 #[test]
-fn a_blocking_fetch_is_ended_by_records_deletion_and_close() {
+fn blocking_fetch_completes_on_append_deletion_and_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -434,7 +422,7 @@ fn a_blocking_fetch_is_ended_by_records_deletion_and_close() {
         let partition = Arc::clone(&partition);
         thread::spawn(move || partition.fetch(offset, &at_least(min_bytes).max_wait(FOR_EVER)))
     };
-    // Whether the thread waits already makes no difference to what it returns.
+    // The results are the same whether or not the thread is already waiting.
     let records = in_thread(0, 400);
     send_small(&broker);
     send_small(&broker);
@@ -452,14 +440,14 @@ fn a_blocking_fetch_is_ended_by_records_deletion_and_close() {
     assert_eq!(closed.join().unwrap().unwrap_err().kind(), &ErrorKind::Closed);
 }
 
-/// A thousand fetches, each for as many bytes as it wants: every append wakes exactly those who have enough.
+/// A thousand fetches wait, each with a different `min_bytes`.
 #[test]
-fn every_append_wakes_those_who_have_enough_now_and_nobody_else() {
+fn append_wakes_exactly_the_satisfied_fetches() {
     const BATCHES: usize = 20;
     let (simulated, partition) = with_segments(true);
     let mut waiting: Vec<_> = (1..=50 * BATCHES)
         .map(|number| {
-            let min_bytes = 20 * number; // fifty of them become enough with each batch
+            let min_bytes = 20 * number; // each batch satisfies 50 fetches
             let (future, wakes) = parked(&partition, 0, at_least(min_bytes));
             (min_bytes, future, wakes)
         })
@@ -475,9 +463,9 @@ fn every_append_wakes_those_who_have_enough_now_and_nobody_else() {
     }
 }
 
-/// Records that a change of the topic's durability shows are records that came.
+/// Lowering the durability makes unsynced records visible.
 #[test]
-fn a_change_of_the_topic_that_shows_records_wakes_who_waits_for_them() {
+fn lowering_durability_wakes_fetches_for_unsynced_records() {
     let (simulated, partition) = with(TopicConfig::new());
     let (mut future, wakes) = parked(&partition, 0, at_least(1000));
     send_batch(&simulated.broker, 0, 1000);
@@ -488,16 +476,15 @@ fn a_change_of_the_topic_that_shows_records_wakes_who_waits_for_them() {
     assert_bytes(wakes.poll(&mut future), 1000);
 }
 
-/// What the next segment has is not waited for.
 #[test]
-fn one_segment_at_a_time_the_end_of_a_segment_is_enough() {
+fn end_of_sealed_segment_completes_fetch_when_crossing_is_disabled() {
     let simulated = Simulated::new(BrokerConfig::new().fetch_cross_segments(false));
     simulated.broker.create_topic("t", 1, fast().internal_segment_bytes(2500)).unwrap();
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let options = at_least(3000).max_wait(FOR_EVER);
     assert_bytes(Wakes::new().poll(&mut partition.fetch_async(0, &options)), 2000);
-    // In the last one there is more to come, and it comes into that segment or behind it.
+    // In the active segment the fetch waits, whether the next batch goes into that segment or a new one.
     let (mut future, wakes) = parked(&partition, 20, at_least(2000));
     send_batch(&simulated.broker, 0, 1000);
     assert_eq!(wakes.count(), 1);

@@ -1,4 +1,4 @@
-//! Slices that are held while the log under them goes.
+//! Fetched data that a reader holds while its segments are deleted.
 
 use std::fs;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use thalweg::{Broker, FetchOptions, Fetched, Partition, Records, TopicConfig};
 
 use crate::support::{Store, fast, send_batch, tp};
 
-/// Segments of two batches each.
+/// Returns a configuration with two 1000-byte batches per segment.
 fn small() -> TopicConfig {
     fast().internal_segment_bytes(2000).retention(None)
 }
 
-/// What a reader can hold, each beside a copy of its bytes.
+/// Every kind of handle to fetched data, with copies of the bytes for comparison.
 struct Held {
     fetched: Fetched,
     records: Records,
@@ -37,13 +37,13 @@ impl Held {
     fn check(&self) {
         assert_eq!(self.slices, self.copies);
         assert!(self.fetched.slices().eq(self.copies.iter().map(|copy| Bytes::copy_from_slice(copy))));
-        assert_eq!(self.fetched.decode(true).unwrap().len(), 100); // the checksums hold
+        assert_eq!(self.fetched.decode(true).unwrap().len(), 100); // also verifies the checksums
         assert!(self.records.iter().map(|record| record.offset()).eq(0..100));
         assert!(self.records.iter().all(|record| record.value().unwrap().iter().all(|byte| *byte == 7)));
         assert!(self.value.iter().all(|byte| *byte == 7));
     }
 
-    /// Lets go of one after the other; with the last one the space has come back.
+    /// Drops the handles one by one, and asserts that the segments stay mapped until the last one is dropped.
     fn release(self, store: &Store, broker: Option<&Broker>) {
         let pinned = || broker.map_or(1, |broker| broker.stats().pinned_bytes);
         self.check();
@@ -52,7 +52,10 @@ impl Held {
         assert!(!holds_segments() || maps_deleted(store) && 0 < pinned());
         assert!(self.records.iter().count() == 100);
         drop(self.records);
-        assert!(!holds_segments() || maps_deleted(store) && 0 < pinned(), "the segment of one value");
+        assert!(
+            !holds_segments() || maps_deleted(store) && 0 < pinned(),
+            "the shared value should still pin its segment"
+        );
         assert_eq!(self.value[0], 7);
         drop(self.value);
         assert!(!maps_deleted(store), "unmapped");
@@ -60,7 +63,7 @@ impl Held {
     }
 }
 
-/// Whether this process maps a file of the store that has no name any more.
+/// Returns whether this process maps a deleted segment of `store`.
 fn maps_deleted(store: &Store) -> bool {
     let dir = store.dir.path().to_str().unwrap();
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
@@ -72,7 +75,7 @@ fn logs(store: &Store) -> usize {
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "log")).count()
 }
 
-/// Ten batches in five segments, held.
+/// Writes ten batches in five segments, and fetches all of them.
 fn held(store: &Store) -> (Broker, Arc<Partition>, Held) {
     let broker = store.open_with_topic(1, small());
     (0..10).for_each(|_| send_batch(&broker, 0, 1000));
@@ -82,9 +85,9 @@ fn held(store: &Store) -> (Broker, Arc<Partition>, Held) {
     (broker, partition, held)
 }
 
-/// The negative control of the others: what is not deleted is not unmapped, and what nobody holds is.
+/// The control case for the other tests in this module.
 #[test]
-fn without_a_reader_nothing_stays() {
+fn deleted_segments_are_unmapped_without_readers() {
     let store = Store::new();
     let (_broker, partition, held) = held(&store);
     drop(held);
@@ -94,7 +97,7 @@ fn without_a_reader_nothing_stays() {
 }
 
 #[test]
-fn slices_outlive_a_roll() {
+fn slices_outlive_segment_roll() {
     let store = Store::new();
     let (broker, _, held) = held(&store);
     (0..20).for_each(|_| send_batch(&broker, 0, 1000));
@@ -122,9 +125,8 @@ fn slices_outlive_deleted_records() {
     held.release(&store, Some(&broker));
 }
 
-/// A new topic of the same name has other files.
 #[test]
-fn slices_outlive_the_topic_and_another_one_of_its_name() {
+fn slices_outlive_topic_recreation() {
     let store = Store::new();
     let (broker, partition, held) = held(&store);
     broker.delete_topic("t").unwrap();
@@ -136,9 +138,8 @@ fn slices_outlive_the_topic_and_another_one_of_its_name() {
     assert_eq!(broker.partition(&tp(0)).unwrap().fetch(0, &FetchOptions::new()).unwrap().len(), 4800);
 }
 
-/// Nobody unmaps or cuts what is held, and another broker may take its place.
 #[test]
-fn slices_outlive_the_broker_and_the_next_one() {
+fn slices_outlive_broker_restart_and_deletion() {
     let store = Store::new();
     let (broker, partition, held) = held(&store);
     broker.close().unwrap();
@@ -152,9 +153,8 @@ fn slices_outlive_the_broker_and_the_next_one() {
     held.release(&store, None);
 }
 
-/// What a waiting fetch found at first is not held while it waits.
 #[test]
-fn a_fetch_that_waits_holds_no_segment() {
+fn waiting_fetch_pins_no_segment() {
     let store = Store::new();
     let (broker, partition, held) = held(&store);
     drop(held);
@@ -166,14 +166,13 @@ fn a_fetch_that_waits_holds_no_segment() {
     drop(future);
 }
 
-/// Whether what is fetched is a part of a map: a copy holds no segment.
+/// Returns whether fetched data points into memory maps. In `pread` mode it is a copy, which pins nothing.
 fn holds_segments() -> bool {
     crate::read_mode() == thalweg::ReadMode::Mmap
 }
 
-/// What is held is told by its age, too.
 #[test]
-fn the_age_of_what_is_held_is_told() {
+fn stats_report_age_of_oldest_pin() {
     let simulated = crate::support::Simulated::with_topic(1, small());
     (0..4).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let partition = simulated.broker.partition(&tp(0)).unwrap();

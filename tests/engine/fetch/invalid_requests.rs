@@ -1,4 +1,4 @@
-//! Fetches that nobody should ask for: every one has a defined result, and none panics.
+//! Fetches with extreme arguments or stale handles. Each has a defined result, and none panics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::support::{Simulated, Store, Wakes, fast, ready, send_batch, tp};
 
 const SIZES: [usize; 6] = [0, 1, 1000, i32::MAX as usize, i64::MAX as usize, usize::MAX];
 
-/// Absurd sizes and waits, with offsets in the log, at its ends and far away.
+/// Combines extreme sizes and waits with offsets inside the log, at its ends and far outside it.
 #[test]
-fn every_budget_and_wait_has_a_result() {
+fn every_combination_of_extreme_fetch_options_has_defined_result() {
     let simulated = Simulated::with_topic(1, fast());
     (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let partition = simulated.broker.partition(&tp(0)).unwrap();
@@ -41,9 +41,9 @@ fn every_budget_and_wait_has_a_result() {
                 let counts = if found < there { found.max(limit) } else { found };
                 let is_enough = min_bytes.min(max_bytes).min(broker_max) <= counts;
                 if poll.is_pending() {
-                    assert!(!is_enough && !wait.is_zero(), "{what} waits");
+                    assert!(!is_enough && !wait.is_zero(), "{what} should not wait");
                 } else {
-                    assert!(is_enough || wait <= Duration::from_nanos(1), "{what} does not wait");
+                    assert!(is_enough || wait <= Duration::from_nanos(1), "{what} should wait");
                     assert_eq!(ready(poll).unwrap().len(), found, "{what}");
                 }
             }
@@ -51,9 +51,8 @@ fn every_budget_and_wait_has_a_result() {
     }
 }
 
-/// A time that is nearly nothing is over at the second look.
 #[test]
-fn a_wait_of_nearly_nothing_ends() {
+fn one_nanosecond_max_wait_expires() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -65,9 +64,8 @@ fn a_wait_of_nearly_nothing_ends() {
     assert!(fetcher.fetch()[0].as_ref().unwrap().is_empty());
 }
 
-/// A partition of a deleted topic stays what it is, also when there is another topic of its name.
 #[test]
-fn a_partition_held_across_deletion_and_re_creation_is_unknown() {
+fn partition_handle_stays_invalid_after_topic_is_recreated() {
     let simulated = Simulated::with_topic(1, fast());
     send_batch(&simulated.broker, 0, 1000);
     let old = simulated.broker.partition(&tp(0)).unwrap();
@@ -85,9 +83,8 @@ fn a_partition_held_across_deletion_and_re_creation_is_unknown() {
     assert!(simulated.broker.partition(&tp(0)).unwrap().fetch(0, &FetchOptions::new()).unwrap().is_empty());
 }
 
-/// An offset that was in the log when the reader chose it.
 #[test]
-fn a_reader_held_across_deleted_records_is_out_of_range() {
+fn fetcher_position_below_new_log_start_is_out_of_range() {
     let simulated = Simulated::with_topic(1, fast());
     (0..2).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let partition = simulated.broker.partition(&tp(0)).unwrap();
@@ -99,17 +96,16 @@ fn a_reader_held_across_deleted_records_is_out_of_range() {
         let ErrorKind::OffsetOutOfRange { requested: 3, log_start, log_end: 20, .. } = *error.kind() else {
             panic!("{error}")
         };
-        assert_eq!(log_start, 20, "where to go on");
+        assert_eq!(log_start, 20, "the error should report where to resume");
     }
     fetcher.seek(&tp(0), 20).unwrap();
     assert!(Wakes::new().poll(&mut fetcher.fetch_async()).is_pending());
-    fetcher.seek(&tp(0), -5).unwrap(); // shows when it is fetched
+    fetcher.seek(&tp(0), -5).unwrap(); // an invalid offset fails only when it is fetched
     assert!(fetcher.fetch()[0].is_err());
 }
 
-/// A broker that is dropped instead of closed ends its waits, too.
 #[test]
-fn a_dropped_broker_ends_waits() {
+fn dropping_broker_fails_waiting_fetches() {
     let disk = SimulatedDisk::new();
     let store = Store::new();
     let broker = disk.open_broker(store.dir.path(), BrokerConfig::new().read_mode(crate::read_mode())).unwrap();
@@ -121,9 +117,9 @@ fn a_dropped_broker_ends_waits() {
     assert_eq!(ready(wakes.poll(&mut future)).unwrap_err().kind(), &ErrorKind::Closed);
 }
 
-/// A reader of another process's directory: who would have to wait as a task is told that it cannot.
+/// No notification arrives when another process appends, so an async fetch that would have to wait fails instead.
 #[test]
-fn a_reader_beside_the_broker_waits_with_a_thread_only() {
+fn read_only_partition_supports_only_blocking_waits() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_batch(&broker, 0, 1000);
@@ -138,7 +134,7 @@ fn a_reader_beside_the_broker_waits_with_a_thread_only() {
     fetcher.add(Arc::clone(&partition), 10).unwrap();
     let error = ready(Wakes::new().poll(&mut fetcher.fetch_async())).remove(0).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");
-    // A thread finds what the other one appends.
+    // A blocking fetch sees the owner's appends.
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| partition.fetch(10, &waiting).unwrap().len());
         let many = scope.spawn(|| fetcher.fetch().remove(0).unwrap().len());
@@ -147,9 +143,9 @@ fn a_reader_beside_the_broker_waits_with_a_thread_only() {
     });
 }
 
-/// A partition that another process writes, behind one that is written here: nobody would tell the task.
+/// The read-only partition comes after a local one in the fetcher. Nothing would wake the task for it.
 #[test]
-fn a_task_does_not_wait_for_a_partition_beside_the_broker_behind_others() {
+fn async_fetcher_fails_read_only_partition_instead_of_waiting() {
     let (here, elsewhere) = (Simulated::with_topic(1, fast()), Store::new());
     let broker = elsewhere.open();
     broker.create_topic("other", 1, fast()).unwrap();

@@ -1,4 +1,4 @@
-//! Offsets by time, compared with a walk over all records.
+//! `Partition::list_offset`, compared with a linear scan of all records.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::support::{Simulated, Store, fast, tp};
 
 const START: Timestamp = 1_700_000_000_000;
 
-/// The naive twin: all records from the log start on.
+/// A model of the log: its start offset and the timestamp of every record.
 struct Twin {
     log_start: Offset,
     timestamps: Vec<Timestamp>,
@@ -61,7 +61,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn answers_are_those_of_a_walk(
+    fn list_offset_matches_linear_scan(
         steps in vec((0..40i64, 1..4usize), 1..60),
         batch_size in prop_oneof![Just(0), Just(400)],
         interval in prop_oneof![Just(0u64), Just(200), Just(4096)],
@@ -73,7 +73,7 @@ proptest! {
         let mut twin = Twin { log_start: 0, timestamps: Vec::new() };
         for (number, (time, count)) in steps.into_iter().enumerate() {
             for _ in 0..count {
-                // Forward on the whole, back and forth in detail, some of them equal.
+                // Timestamps rise overall, but are locally out of order and sometimes equal.
                 let timestamp = START + number as i64 * 5 + time;
                 producer.send(ProducerRecord::new("t", &[7; 30]).timestamp(timestamp)).unwrap().detach();
                 twin.timestamps.push(timestamp);
@@ -91,7 +91,7 @@ proptest! {
 }
 
 #[test]
-fn an_empty_log_has_no_record_at_any_time() {
+fn timestamp_lookup_in_empty_log_returns_none() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -100,12 +100,12 @@ fn an_empty_log_has_no_record_at_any_time() {
 }
 
 #[test]
-fn a_time_that_only_deleted_records_had_is_looked_for_in_later_segments() {
+fn timestamp_lookup_skips_deleted_records_into_later_segment() {
     let store = Store::new();
     let broker = store
         .open_with_topic(1, fast().internal_segment_bytes(1 << 20).segment_age(std::time::Duration::from_millis(50)));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
-    // Two segments: the newest record of the first is below the log start, its segment is not.
+    // There are two segments. The first stays, but its record with the largest timestamp is deleted.
     for timestamp in [START + 40, START, START + 100, START + 45] {
         producer.send(ProducerRecord::new("t", "v").timestamp(timestamp)).unwrap().wait().unwrap();
     }
@@ -130,9 +130,9 @@ fn found(partition: &Partition, spec: OffsetSpec) -> Option<(Timestamp, Offset)>
     partition.list_offset(spec).unwrap().map(|found| (found.timestamp, found.offset))
 }
 
-/// The first record that carries the largest time, and not the end of its batch (KAFKA-16310).
+/// The result is that record's offset, not the last offset of its batch (KAFKA-16310).
 #[test]
-fn the_largest_time_is_that_of_the_first_record_with_it() {
+fn max_timestamp_returns_first_record_with_largest_timestamp() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -140,10 +140,10 @@ fn the_largest_time_is_that_of_the_first_record_with_it() {
     send_at(&broker, &[START, START + 7, START + 9, START + 9, START + 3]);
     assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 9, 2)));
     send_at(&broker, &[START + 9, START + 1]);
-    assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 9, 2)), "of two batches the first one");
+    assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 9, 2)), "the earlier batch wins a tie");
     send_at(&broker, &[START + 1, START + 10]);
     assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 10, 8)));
-    // The first one that is left.
+    // Only records at or above the log start count.
     partition.delete_records(3).unwrap();
     send_at(&broker, &[START + 10]);
     assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), Some((START + 10, 8)));
@@ -153,9 +153,9 @@ fn the_largest_time_is_that_of_the_first_record_with_it() {
     assert_eq!(found(&partition, OffsetSpec::MaxTimestamp), None);
 }
 
-/// The lowest offset that qualifies, though later ones have earlier times; its own time is told.
+/// The result carries that record's own timestamp, even if later records have earlier ones.
 #[test]
-fn times_may_be_out_of_order() {
+fn timestamp_lookup_returns_lowest_matching_offset_when_out_of_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_at(&broker, &[START + 50, START + 10, START + 30]);
@@ -178,9 +178,9 @@ fn times_may_be_out_of_order() {
     assert_eq!(found(&partition, OffsetSpec::Timestamp(START + 31)), Some((START + 60, 4)));
 }
 
-/// A time that only records below the log start have, in the same batch or the same segment.
+/// The deleted record shares a batch and a segment with records that remain.
 #[test]
-fn a_time_below_the_log_start_is_none() {
+fn timestamp_lookup_ignores_records_below_log_start() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_at(&broker, &[START + 90, START + 20, START + 10]);
@@ -194,10 +194,10 @@ fn a_time_below_the_log_start_is_none() {
     assert_eq!(found(&partition, OffsetSpec::EarliestLocal), Some((NO_TIMESTAMP, 1)));
 }
 
-/// The bound of readers is the high watermark, at either isolation level, since a log here has no transaction
-/// that is undecided; a result at or above it is no answer, and not the bound instead.
+/// A match at or above the high watermark gives `None`, not the high watermark. This log has no open transaction, so
+/// both isolation levels have the same bound.
 #[test]
-fn what_cannot_be_read_yet_is_no_answer() {
+fn timestamp_lookup_ignores_records_above_high_watermark() {
     for segment_bytes in [1 << 20, 300] {
         let simulated = Simulated::with_topic(1, TopicConfig::new().internal_segment_bytes(segment_bytes));
         let producer = simulated.broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
@@ -222,9 +222,8 @@ fn what_cannot_be_read_yet_is_no_answer() {
     }
 }
 
-/// Without tiered storage there is nothing at these targets, whatever is in the log.
 #[test]
-fn nothing_is_tiered() {
+fn tiered_storage_offset_specs_return_none() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();

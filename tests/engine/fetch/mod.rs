@@ -13,6 +13,5 @@ mod multi_partition;
 mod page_cache;
 mod read_mode;
 mod single_partition;
-mod sync_wakers;
 mod tokio_tasks;
 mod wakers;

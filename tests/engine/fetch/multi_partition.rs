@@ -1,4 +1,4 @@
-//! Fetches of several partitions.
+//! Fetching several partitions with a `Fetcher`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn waiting(min_bytes: usize) -> FetchOptions {
 
 type Answers = Vec<thalweg::Result<thalweg::Fetched>>;
 
-/// The lengths of the answers; an error is `None`.
+/// Returns the size of each result in bytes, or `None` for an error.
 fn lens(answers: &Answers) -> Vec<Option<usize>> {
     answers.iter().map(|answer| answer.as_ref().ok().map(|fetched| fetched.len())).collect()
 }
@@ -36,19 +36,19 @@ fn numbers(fetcher: &Fetcher) -> Vec<i32> {
     fetcher.positions().map(|(partition, _)| partition.partition()).collect()
 }
 
-/// Moves on behind what was fetched.
+/// Moves each partition's position past the fetched data.
 fn go_on(fetcher: &mut Fetcher, answers: &Answers) {
     for fetched in answers.iter().flatten() {
         fetcher.seek(fetched.partition(), fetched.next_offset()).unwrap();
     }
 }
 
-/// The guarantee of one batch belongs to the first partition that has data, and only to it.
+/// Only the first partition with data is guaranteed a batch that exceeds the limits.
 #[test]
-fn the_first_partition_with_data_gets_a_batch_whatever_the_limits() {
+fn first_partition_with_data_gets_one_batch_despite_limits() {
     let simulated = Simulated::with_topic(4, fast());
     [1, 2, 2].into_iter().for_each(|partition| send_batch(&simulated.broker, partition, 1000));
-    // 0 has nothing, 1 and 2 do, and 3 is asked for what it does not have: neither uses the guarantee up.
+    // Partition 0 is empty, 1 and 2 have data, and 3 is out of range. Neither 0 nor 3 uses up the guarantee.
     for (order, expected) in [
         ([(0, 0), (1, 0), (2, 0)], [Some(0), Some(1000), Some(0)]),
         ([(2, 0), (1, 0), (0, 0)], [Some(1000), Some(0), Some(0)]),
@@ -68,10 +68,10 @@ fn the_first_partition_with_data_gets_a_batch_whatever_the_limits() {
     }
 }
 
-/// `remaining` is what is left of the fetch, `partition max bytes` bounds each; what does not fit is empty and
-/// no error; partitions for which nothing is left still tell their ends.
+/// A partition whose batch does not fit gets an empty result, not an error, and still reports its log start and high
+/// watermark.
 #[test]
-fn later_partitions_get_what_is_left() {
+fn later_partitions_share_remaining_byte_budget() {
     let simulated = Simulated::with_topic(3, fast());
     for partition in [0, 0, 0, 1, 1, 1, 2, 2] {
         send_batch(&simulated.broker, partition, 1000);
@@ -83,7 +83,7 @@ fn later_partitions_get_what_is_left() {
         (5999, 8000, [3000, 2000, 0]),
         (5000, 8000, [3000, 2000, 0]),
         (3000, 8000, [3000, 0, 0]),
-        (2999, 8000, [2000, 0, 0]), // less than a batch is left for everybody else
+        (2999, 8000, [2000, 0, 0]), // less than one batch is left for the other partitions
         (8000, 2000, [2000, 2000, 2000]),
         (5500, 2000, [2000, 2000, 1000]),
         (8000, 999, [1000, 0, 0]),
@@ -92,16 +92,16 @@ fn later_partitions_get_what_is_left() {
     ] {
         let options = FetchOptions::new().max_bytes(max_bytes).max_partition_bytes(of_partition);
         let answers = fetcher(&simulated.broker, options, &order).fetch();
-        assert_eq!(lens(&answers), expected.map(Some), "{max_bytes}, {of_partition} of each");
+        assert_eq!(lens(&answers), expected.map(Some), "max_bytes {max_bytes}, max_partition_bytes {of_partition}");
         let ends = answers.iter().map(|answer| answer.as_ref().unwrap());
         let ends: Vec<_> = ends.map(|fetched| (fetched.log_start(), fetched.high_watermark())).collect();
         assert_eq!(ends, [(0, 30), (0, 30), (3, 20)]);
     }
 }
 
-/// In order, and who gave records or an error goes to the end, in the same order.
+/// Partitions that returned records or an error move to the end, and keep their relative order.
 #[test]
-fn who_was_served_goes_to_the_end() {
+fn served_partitions_move_to_end_of_fetch_order() {
     let simulated = Simulated::with_topic(5, fast());
     [1, 3, 4].into_iter().for_each(|partition| send_batch(&simulated.broker, partition, 1000));
     let places = [(0, 0), (1, 0), (2, 99), (3, 0), (4, 0)];
@@ -112,16 +112,16 @@ fn who_was_served_goes_to_the_end() {
         Ok(fetched) => fetched.partition().partition(),
         Err(error) => error.partition().unwrap().partition(),
     };
-    assert_eq!(answers.iter().map(of).collect::<Vec<_>>(), [0, 1, 2, 3, 4], "as they were served");
+    assert_eq!(answers.iter().map(of).collect::<Vec<_>>(), [0, 1, 2, 3, 4], "results should be in fetch order");
     assert_eq!(numbers(&all), [0, 4, 1, 2, 3]);
-    // Nothing was taken: it comes again, to whom it is now.
+    // The positions did not move, so the same data is fetched in the new order.
     assert_eq!(lens(&all.fetch()), [Some(0), Some(1000), Some(1000), None, Some(0)]);
     assert_eq!(numbers(&all), [0, 3, 4, 1, 2]);
 }
 
-/// One partition that alone fills the budget, and N-1 with a record now and then.
+/// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn every_trickling_partition_is_served_within_as_many_fetches_as_there_are_partitions() {
+fn fetcher_serves_every_partition_within_one_rotation() {
     const PARTITIONS: i32 = 6;
     for (hot, first) in (0..PARTITIONS).flat_map(|hot| [(hot, 0), (hot, 3)]) {
         let simulated = Simulated::with_topic(PARTITIONS, fast());
@@ -131,7 +131,7 @@ fn every_trickling_partition_is_served_within_as_many_fetches_as_there_are_parti
         (0..200).for_each(|_| send_batch(&simulated.broker, hot, 1000));
         let mut hot_bytes = 0;
         for round in 0..8 {
-            // Now all of them at once, now one of them.
+            // Alternately write to all quiet partitions and to one of them.
             let sent: Vec<_> = if round % 2 == 0 { trickling.clone() } else { vec![trickling[round / 2]] };
             sent.iter().for_each(|partition| send_batch(&simulated.broker, *partition, 1000));
             let mut served = Vec::new();
@@ -140,16 +140,16 @@ fn every_trickling_partition_is_served_within_as_many_fetches_as_there_are_parti
                 served.extend(answers.iter().flatten().filter(|f| !f.is_empty()).map(|f| f.partition().partition()));
                 go_on(&mut fetcher, &answers);
             }
-            assert!(sent.iter().all(|partition| served.contains(partition)), "{sent:?}, but {served:?}");
+            assert!(sent.iter().all(|partition| served.contains(partition)), "sent to {sent:?}, but served {served:?}");
             hot_bytes += served.iter().filter(|partition| **partition == hot).count();
         }
-        assert!(hot_bytes >= 8, "and the hot one has its turns, too: {hot_bytes}");
+        assert!(hot_bytes >= 8, "the busy partition must be served too: {hot_bytes}");
     }
 }
 
-/// The same of a consumer.
+/// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn a_consumer_serves_every_trickling_partition_within_as_many_fetches_as_there_are_partitions() {
+fn consumer_serves_every_partition_within_one_rotation() {
     const PARTITIONS: i32 = 5;
     for hot in 0..PARTITIONS {
         let simulated = Simulated::with_topic(PARTITIONS, fast());
@@ -165,15 +165,15 @@ fn a_consumer_serves_every_trickling_partition_within_as_many_fetches_as_there_a
             for _ in 0..PARTITIONS {
                 served.extend(consumer.poll(Duration::ZERO).unwrap().iter().map(|record| record.partition()));
             }
-            assert!(sent.iter().all(|partition| served.contains(partition)), "{sent:?}, but {served:?}");
+            assert!(sent.iter().all(|partition| served.contains(partition)), "sent to {sent:?}, but served {served:?}");
             assert!(served.contains(&hot));
         }
     }
 }
 
-/// An error ends the wait, whatever the others have; the list may be empty.
+/// A fetcher without partitions also returns immediately.
 #[test]
-fn an_error_of_one_partition_answers_at_once_and_takes_nothing_from_the_others() {
+fn partition_error_completes_fetch_immediately_with_other_results() {
     let simulated = Simulated::with_topic(3, fast());
     send_batch(&simulated.broker, 1, 1000);
     for (third, is_ready) in [(99, true), (-1, true), (0, false)] {
@@ -192,9 +192,8 @@ fn an_error_of_one_partition_answers_at_once_and_takes_nothing_from_the_others()
     assert!(ready(Wakes::new().poll(&mut nothing.fetch_async())).is_empty());
 }
 
-/// Bytes of all partitions count together, and the wait ends once.
 #[test]
-fn bytes_of_all_partitions_count_together() {
+fn min_bytes_counts_all_partitions_and_wakes_once() {
     for (min_bytes, batches) in [(1, 1), (1000, 1), (1001, 2), (3000, 3), (3500, 4), (10_000, 10)] {
         let simulated = Simulated::with_topic(3, fast().internal_segment_bytes(1500));
         send_batch(&simulated.broker, 1, 1000);
@@ -213,16 +212,15 @@ fn bytes_of_all_partitions_count_together() {
     }
 }
 
-/// What a partition cannot give any more for its limit is not waited for from it, but from the others.
 #[test]
-fn a_partition_at_its_limit_counts_with_that() {
+fn partition_counts_toward_min_bytes_only_up_to_its_limit() {
     let simulated = Simulated::with_topic(2, fast());
     (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
     let mut fetcher = fetcher(&simulated.broker, waiting(3500).max_partition_bytes(2000), &[(0, 0), (1, 0)]);
     let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
     assert!(wakes.poll(&mut future).is_pending());
     (0..5).for_each(|_| send_batch(&simulated.broker, 0, 1000));
-    assert_eq!(wakes.count(), 0, "more of the same does not help");
+    assert_eq!(wakes.count(), 0, "bytes beyond the partition's limit must not count");
     send_batch(&simulated.broker, 1, 1000);
     assert_eq!(wakes.count(), 0);
     send_batch(&simulated.broker, 1, 1000);
@@ -230,9 +228,9 @@ fn a_partition_at_its_limit_counts_with_that() {
     assert_eq!(lens(&ready(wakes.poll(&mut future))), [Some(2000), Some(2000)]);
 }
 
-/// A partition that goes, fails or is closed ends the wait, with that error in its place.
+/// Covers topic deletion, record deletion, a failed sync and closing the broker.
 #[test]
-fn the_end_of_one_partition_ends_the_wait_and_is_told_in_its_place() {
+fn partition_failure_completes_waiting_fetch_with_its_error() {
     let ways: [fn(&Simulated); 4] = [
         |simulated| simulated.broker.delete_topic("t").unwrap(),
         |simulated| assert!(simulated.broker.partition(&tp(1)).unwrap().delete_records(10).is_ok()),
@@ -269,16 +267,15 @@ fn the_end_of_one_partition_ends_the_wait_and_is_told_in_its_place() {
             | (1, [Ok(1000), Err(ErrorKind::OffsetOutOfRange { requested: 5, log_start: 10, .. }), Ok(0)])
             | (2, [Ok(1000), Err(ErrorKind::Storage { .. }), Ok(0)])
             | (3, [Ok(1000), Ok(1000), Err(ErrorKind::Closed)]) => {}
-            // Without maps nothing can be read after a close.
+            // In `pread` mode, nothing can be read after the broker has closed.
             (3, [Err(ErrorKind::Closed), ..]) if crate::read_mode() == thalweg::ReadMode::Pread => {}
             other => panic!("{other:?}"),
         }
     }
 }
 
-/// The deadline of a fetch of several partitions.
 #[test]
-fn the_deadline_ends_the_wait_for_several_partitions() {
+fn max_wait_completes_multi_partition_fetch() {
     let simulated = Simulated::with_topic(2, fast());
     let options = FetchOptions::new().min_bytes(5000).max_wait(Duration::from_millis(500));
     let mut fetcher = fetcher(&simulated.broker, options, &[(0, 0), (1, 0)]);
@@ -293,15 +290,14 @@ fn the_deadline_ends_the_wait_for_several_partitions() {
     assert_eq!(lens(&ready(wakes.poll(&mut future))), [Some(0), Some(1000)]);
 }
 
-/// Dropped, it is in no list, and the fetcher is what it was.
 #[test]
-fn a_dropped_fetch_of_several_partitions_changes_nothing() {
+fn dropped_fetcher_future_unregisters_and_changes_nothing() {
     let simulated = Simulated::with_topic(2, fast());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0), (1, 0)]);
     let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
     assert!(wakes.poll(&mut future).is_pending());
     drop(future);
-    assert_eq!(Arc::strong_count(&wakes), 1, "the task is kept by nobody");
+    assert_eq!(Arc::strong_count(&wakes), 1, "the waker should have been released");
     send_batch(&simulated.broker, 1, 1000);
     assert_eq!(wakes.count(), 0);
     assert_eq!(numbers(&fetcher), [0, 1]);
@@ -309,9 +305,9 @@ fn a_dropped_fetch_of_several_partitions_changes_nothing() {
     assert_eq!(numbers(&fetcher), [0, 1]);
 }
 
-/// [`thalweg::fetch::Waker::wake`] ends the wait that is under way, as a future and as a blocking call.
+/// Covers both the future and the blocking call.
 #[test]
-fn a_wake_up_ends_the_wait_that_is_under_way() {
+fn fetcher_waker_interrupts_current_wait() {
     let simulated = Simulated::with_topic(2, fast());
     send_batch(&simulated.broker, 0, 1000);
     let mut fetcher = fetcher(&simulated.broker, waiting(5000), &[(0, 0), (1, 0)]);
@@ -322,7 +318,7 @@ fn a_wake_up_ends_the_wait_that_is_under_way() {
     assert_eq!(wakes.count(), 1);
     assert_eq!(lens(&ready(wakes.poll(&mut future))), [Some(1000), Some(0)]);
     drop(future);
-    // Once: the next one waits again.
+    // The wake-up is consumed, so the next fetch waits again.
     let mut future = fetcher.fetch_async();
     assert!(wakes.poll(&mut future).is_pending());
     drop(future);
@@ -331,7 +327,7 @@ fn a_wake_up_ends_the_wait_that_is_under_way() {
     let broker = store.open_with_topic(1, fast());
     let mut fetcher = self::fetcher(&broker, waiting(1), &[(0, 0)]);
     for _ in 0..100 {
-        // Whether the other thread waits already makes no difference.
+        // The result is the same whether the wake-up comes before or during the wait.
         let waker = fetcher.waker();
         thread::scope(|scope| {
             scope.spawn(move || waker.wake());
@@ -345,9 +341,8 @@ fn a_wake_up_ends_the_wait_that_is_under_way() {
     }
 }
 
-/// [`thalweg::fetch::Waker::wake`]: when nobody waits, "the next one that would wait", and only that one.
 #[test]
-fn a_wake_up_that_nobody_waits_for_is_for_the_next_fetch_that_would_wait() {
+fn pending_wakeup_interrupts_only_next_waiting_fetch() {
     let simulated = Simulated::with_topic(1, fast());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     send_batch(&simulated.broker, 0, 1000);
@@ -363,9 +358,8 @@ fn a_wake_up_that_nobody_waits_for_is_for_the_next_fetch_that_would_wait() {
     assert!(Wakes::new().poll(&mut fetcher.fetch_async()).is_pending());
 }
 
-/// A wake-up that comes together with the records has ended its wait: the next fetch waits again.
 #[test]
-fn a_wake_up_beside_enough_records_is_used_up() {
+fn wakeup_coinciding_with_records_is_consumed() {
     let simulated = Simulated::with_topic(1, fast());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     let waker = fetcher.waker();
@@ -379,23 +373,22 @@ fn a_wake_up_beside_enough_records_is_used_up() {
     assert!(wakes.poll(&mut fetcher.fetch_async()).is_pending());
 }
 
-/// A partition is there once; one that was not added cannot be moved or removed.
 #[test]
-fn a_partition_twice_and_one_that_is_not_there() {
+fn fetcher_rejects_duplicate_and_unknown_partitions() {
     let simulated = Simulated::with_topic(2, fast());
     let mut fetcher = fetcher(&simulated.broker, FetchOptions::new(), &[(0, 7)]);
     let again = simulated.broker.partition(&tp(0)).unwrap();
     let error = fetcher.add(Arc::clone(&again), 0).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
     assert_eq!(error.partition(), Some(&tp(0)));
-    assert_eq!(fetcher.positions().collect::<Vec<_>>(), [(&tp(0), 7)], "as it was");
+    assert_eq!(fetcher.positions().collect::<Vec<_>>(), [(&tp(0), 7)], "the position should be unchanged");
     let error = fetcher.seek(&tp(1), 0).unwrap_err();
     let kind = ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: Some(1) };
     assert_eq!(error.kind(), &kind);
     assert!(!fetcher.remove(&tp(1)));
     assert!(fetcher.remove(&tp(0)));
     fetcher.add(again, 0).unwrap();
-    // A topic of the same name is another one: its partition takes the place when the old one is removed.
+    // The partition of a recreated topic can be added only after the old one is removed.
     simulated.broker.delete_topic("t").unwrap();
     simulated.broker.create_topic("t", 1, fast()).unwrap();
     send_batch(&simulated.broker, 0, 1000);
@@ -407,9 +400,8 @@ fn a_partition_twice_and_one_that_is_not_there() {
     assert_eq!(lens(&fetcher.fetch()), [Some(1000)]);
 }
 
-/// Fetches of several partitions against several writers: everybody gets everything, in the order of the offsets.
 #[test]
-fn everything_is_read_once_and_in_order_under_load() {
+fn fetcher_reads_every_record_once_in_order_under_load() {
     const PARTITIONS: i32 = 3;
     const BATCHES: i64 = 150;
     let store = Store::new();
@@ -425,7 +417,10 @@ fn everything_is_read_once_and_in_order_under_load() {
                 let mut next = [0; PARTITIONS as usize];
                 while next.iter().sum::<i64>() < 10 * BATCHES * i64::from(PARTITIONS) {
                     let answers = if is_async { block_on(fetcher.fetch_async()) } else { fetcher.fetch() };
-                    assert!(answers.iter().flatten().any(|fetched| !fetched.is_empty()), "a minute is over");
+                    assert!(
+                        answers.iter().flatten().any(|fetched| !fetched.is_empty()),
+                        "the fetch timed out after a minute"
+                    );
                     for fetched in answers.iter().flatten() {
                         let records = fetched.decode(true).unwrap();
                         let next = &mut next[fetched.partition().partition() as usize];
@@ -443,7 +438,7 @@ fn everything_is_read_once_and_in_order_under_load() {
     });
 }
 
-/// A task that wakes the fetcher when it goes: an application's code, which runs where its last waker is dropped.
+/// A task waker that interrupts the fetcher when it is dropped.
 struct WakesWhenDropped(thalweg::fetch::Waker);
 
 impl Wake for WakesWhenDropped {
@@ -456,11 +451,11 @@ impl Drop for WakesWhenDropped {
     }
 }
 
-/// No lock is held while a waker is dropped, as none is while one is called: it may come back.
+/// Dropping a waker runs application code, so the fetcher must not hold a lock while it does so.
 #[test]
-fn a_task_that_goes_when_its_waker_is_replaced_may_come_back() {
+fn drop_of_replaced_waker_can_reenter_fetcher() {
     let (ended, has_ended) = std::sync::mpsc::channel();
-    // Its own thread, so that a deadlock is a failure.
+    // A separate thread turns a deadlock into a test failure.
     thread::spawn(move || {
         let simulated = Simulated::with_topic(1, fast());
         let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
@@ -468,14 +463,14 @@ fn a_task_that_goes_when_its_waker_is_replaced_may_come_back() {
         let mut future = fetcher.fetch_async();
         let first = Waker::from(Arc::new(WakesWhenDropped(waker)));
         assert!(Pin::new(&mut future).poll(&mut Context::from_waker(&first)).is_pending());
-        drop(first); // the fetch has the last one now
+        drop(first); // the future now holds the last reference
         let second = Wakes::new();
         let mut is_pending = second.poll(&mut future).is_pending();
         if is_pending {
             is_pending = second.poll(&mut future).is_pending();
         }
-        assert!(!is_pending, "the first task woke the fetcher when it went");
+        assert!(!is_pending, "dropping the first waker should have interrupted the fetch");
         ended.send(()).unwrap();
     });
-    has_ended.recv_timeout(Duration::from_secs(20)).expect("no deadlock");
+    has_ended.recv_timeout(Duration::from_secs(20)).expect("the poll should not deadlock");
 }

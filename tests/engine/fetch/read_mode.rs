@@ -1,4 +1,4 @@
-//! What `read.mode` changes, and what it does not.
+//! The differences between the `read.mode` settings `mmap` and `pread`.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use thalweg::{Broker, BrokerConfig, FetchOptions, Fetched, ReadMode, ReadOnlyBro
 use crate::read_mode;
 use crate::support::{Store, all_values, fast, open, send_each, tp};
 
-/// Names of `.log` files of the store that this process has mapped.
+/// Returns the lines of `/proc/self/maps` for segments of `store`.
 #[cfg(target_os = "linux")]
 fn maps(store: &Store) -> Vec<String> {
     let dir = store.dir.path().to_str().unwrap().to_owned();
@@ -25,7 +25,7 @@ fn fetch(broker: &Broker, offset: i64) -> Fetched {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn segments_are_mapped_in_one_mode_and_in_no_other() {
+fn segments_are_mapped_only_in_mmap_mode() {
     let store = Store::new();
     let broker = store.open_with_topic(1, small());
     let is_right = |what: &str| {
@@ -37,7 +37,7 @@ fn segments_are_mapped_in_one_mode_and_in_no_other() {
     is_right("the active segment");
     broker.close().unwrap();
     drop(active);
-    assert_eq!(maps(&store), [""; 0], "nothing is left");
+    assert_eq!(maps(&store), [""; 0], "all maps should be released");
 
     let broker = store.open();
     let sealed = fetch(&broker, 0);
@@ -48,7 +48,7 @@ fn segments_are_mapped_in_one_mode_and_in_no_other() {
     is_right("all of them");
     broker.close().unwrap();
     drop((sealed, partition));
-    assert_eq!(maps(&store), [""; 0], "nothing is left");
+    assert_eq!(maps(&store), [""; 0], "all maps should be released");
 
     let broker = store.open();
     let reader = crate::support::open_read_only(store.dir.path()).unwrap();
@@ -63,9 +63,9 @@ fn segments_are_mapped_in_one_mode_and_in_no_other() {
     is_right("after recovery");
 }
 
-/// Negative control of the test above: both modes in one process, on one directory.
+/// Uses both modes in one process, on one directory.
 #[test]
-fn both_modes_show_the_same() {
+fn both_read_modes_return_same_bytes() {
     let store = Store::new();
     let broker = store.open_with_topic(1, small());
     let values: Vec<_> = (0..50u8).map(|value| vec![value; 40]).collect();
@@ -85,9 +85,9 @@ fn both_modes_show_the_same() {
     assert_eq!(all_values(&broker), values);
 }
 
-/// What was fetched stays what it was, whatever becomes of the files; where it is a copy, the disk gets its space back.
+/// In `pread` mode the data is a copy, so it pins no disk space.
 #[test]
-fn what_was_fetched_outlives_its_segments() {
+fn fetched_data_outlives_segments_in_both_read_modes() {
     let store = Store::new();
     let broker = store.open_with_topic(1, small());
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
@@ -104,9 +104,9 @@ fn what_was_fetched_outlives_its_segments() {
 }
 
 #[test]
-fn a_file_that_somebody_cuts_is_an_error_where_nothing_is_mapped() {
+fn externally_truncated_segment_is_io_error_in_pread_mode() {
     if read_mode() == ReadMode::Mmap {
-        return; // the process would get a signal
+        return; // the process would get SIGBUS
     }
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());

@@ -1,4 +1,4 @@
-//! What a fetch of one partition returns: a table of cases, and all there is beside it.
+//! The result of fetching one partition: a table of cases, and an exhaustive comparison with a model.
 
 use std::fs;
 use std::ops::Range;
@@ -9,15 +9,15 @@ use thalweg::{BrokerConfig, ErrorKind, FetchOptions, Fetched, Fetcher, Offset, P
 
 use crate::support::{Simulated, Wakes, parked, ready, send_batch, tp};
 
-/// End offset and size of the batches of the table: 0-9, 10-19, 20-29.
+/// The end offset and size of each batch in the log. The batches hold offsets 0-9, 10-19 and 20-29.
 const BATCHES: [(Offset, usize); 3] = [(10, 1000), (20, 1000), (30, 5000)];
 
-/// Where a batch ends, in bytes.
+/// Returns the byte position at which `batch` ends.
 fn byte_end(batch: usize) -> usize {
     BATCHES[..=batch].iter().map(|(_, size)| size).sum()
 }
 
-/// The log of the table in partition `t-0`, and another batch in `t-1`.
+/// A broker with [`BATCHES`] in partition `t-0`, and one more batch in `t-1`.
 struct Table {
     simulated: Simulated,
     partition: Arc<Partition>,
@@ -29,7 +29,7 @@ struct Table {
 impl Table {
     fn new(segments: usize, broker: BrokerConfig, high_watermark: Offset, log_start: Offset) -> Self {
         let simulated = Simulated::new(broker);
-        // The third batch does not fit behind the two others, or everything fits.
+        // With two segments, the third batch does not fit after the first two.
         let topic = TopicConfig::new().internal_segment_bytes(if segments == 2 { 5000 } else { 1 << 20 });
         simulated.broker.create_topic("t", 2, topic).unwrap();
         send_batch(&simulated.broker, 1, 1000);
@@ -41,7 +41,7 @@ impl Table {
             }
         }
         let partition = simulated.broker.partition(&tp(0)).unwrap();
-        // Behind its batches a file may have room.
+        // A segment may have a preallocated tail after its batches.
         let files: &[_] = if segments == 2 { &[(0, 2000), (20, 5000)] } else { &[(0, 7000)] };
         let batches = |(base, size): &(Offset, usize)| {
             fs::read(simulated.store.file(&format!("{base:020}.log"))).unwrap().into_iter().take(*size)
@@ -56,7 +56,7 @@ impl Table {
         table
     }
 
-    /// Fetches behind another partition that has taken the guarantee of one batch.
+    /// Fetches after another partition, which uses up the guarantee of at least one batch.
     fn fetch_as_second(&self, offset: Offset, cap: usize) -> thalweg::Result<Fetched> {
         let mut fetcher = Fetcher::new(FetchOptions::new().max_partition_bytes(cap));
         fetcher.add(self.simulated.broker.partition(&tp(1)).unwrap(), 0).unwrap();
@@ -71,7 +71,7 @@ impl Table {
         if is_first { self.partition.fetch(offset, &options) } else { self.fetch_as_second(offset, cap) }
     }
 
-    /// Compares everything that an answer says.
+    /// Fetches and compares every property of the result with `expected`.
     fn check(&self, row: &str, (offset, cap, is_first): (Offset, usize, bool), expected: &Expected) {
         let answer = self.fetch(offset, cap, is_first);
         let log_start = self.partition.log_start().unwrap();
@@ -84,7 +84,7 @@ impl Table {
                 let next = if range.is_empty() { offset } else { behind.unwrap().1.0 };
                 assert_eq!((fetched.offset(), fetched.next_offset()), (offset, next), "{row}");
                 assert_eq!((fetched.high_watermark(), fetched.log_start()), (self.high_watermark, log_start), "{row}");
-                // The reader skips what lies below, and gets all the rest.
+                // Decoding skips the records below the offset, and returns all the others.
                 let records = fetched.decode(true).unwrap();
                 assert!(records.iter().map(|record| record.offset()).eq(offset..next), "{row}");
             }
@@ -100,7 +100,7 @@ impl Table {
 
 #[derive(Debug)]
 enum Expected {
-    /// Of the whole log.
+    /// A byte range of the whole log.
     Bytes(Range<usize>),
     OutOfRange,
 }
@@ -109,7 +109,7 @@ use Expected::{Bytes, OutOfRange};
 
 const NOTHING: Expected = Bytes(0..0);
 
-/// Any cap.
+/// Byte limits for rows whose result does not depend on the limit.
 const ANY: &[usize] = &[0, 1, 999, 1000, 4999, 5000, 1 << 20, usize::MAX];
 
 struct Row {
@@ -119,11 +119,11 @@ struct Row {
     high_watermark: Offset,
     log_start: Offset,
     expected: Expected,
-    /// Whether a fetch with time waits.
+    /// Whether the fetch would wait if it had a `max_wait`.
     waits: bool,
 }
 
-/// Three batches of 1000, 1000 and 5000 bytes: what is asked for, and what comes.
+/// Returns the table of requests and expected results, for batches of 1000, 1000 and 5000 bytes.
 fn rows() -> Vec<Row> {
     let row = |offsets, caps, is_first, high_watermark, log_start, expected| Row {
         offsets,
@@ -152,7 +152,7 @@ fn rows() -> Vec<Row> {
 }
 
 #[test]
-fn every_row_of_the_table_in_one_segment_and_in_two() {
+fn fetch_matches_case_table_in_one_and_two_segments() {
     for (segments, row) in [1, 2].into_iter().flat_map(|segments| rows().into_iter().map(move |row| (segments, row))) {
         let table = Table::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
         for (offset, cap) in row.offsets.iter().flat_map(|offset| row.caps.iter().map(move |cap| (*offset, *cap))) {
@@ -165,7 +165,7 @@ fn every_row_of_the_table_in_one_segment_and_in_two() {
     }
 }
 
-/// What a fetch returns, worked out from the batches.
+/// Computes the expected result of a fetch from [`BATCHES`].
 fn model(
     table: &Table,
     log_start: Offset,
@@ -190,12 +190,12 @@ fn model(
     if from == to { NOTHING } else { Bytes(from..to) }
 }
 
-/// Every offset with every cap that matters, under every high watermark and log start.
+/// Compares fetches with the model, for every offset and every relevant limit, high watermark and log start.
 fn check_all(segments: usize, crosses_segments: bool) {
     for high_watermark in [0, 10, 20, 30] {
         for log_start in [0, 1, 10, 15, 20, 29, 30].into_iter().filter(|start| *start <= high_watermark) {
             if segments == 2 && log_start >= 20 {
-                continue; // the first segment is gone: the same as one
+                continue; // the first segment is deleted, which is the one-segment case
             }
             let config = BrokerConfig::new().fetch_cross_segments(crosses_segments);
             let table = Table::new(segments, config, high_watermark, log_start);
@@ -214,34 +214,32 @@ fn check_all(segments: usize, crosses_segments: bool) {
 }
 
 #[test]
-fn every_offset_cap_and_high_watermark_in_one_segment() {
+fn fetch_matches_model_in_one_segment() {
     check_all(1, true);
 }
 
-/// The answer goes on in the next segment.
 #[test]
-fn every_offset_cap_and_high_watermark_in_two_segments() {
+fn fetch_matches_model_across_two_segments() {
     check_all(2, true);
 }
 
-/// What Kafka does.
+/// This is Kafka's behaviour.
 #[test]
-fn every_offset_cap_and_high_watermark_one_segment_at_a_time() {
+fn fetch_stops_at_segment_end_when_crossing_is_disabled() {
     check_all(2, false);
     let table = Table::new(2, BrokerConfig::new().fetch_cross_segments(false), 30, 0);
     table.check("to the end of the segment", (0, usize::MAX, true), &Bytes(0..2000));
     table.check("then the next one", (20, usize::MAX, true), &Bytes(2000..7000));
 }
 
-/// The effective cap is the smaller one of the broker's and the fetch's.
 #[test]
-fn the_brokers_limit_is_the_limit_of_all_fetches() {
+fn broker_fetch_max_bytes_caps_every_fetch() {
     for (limit, expected) in [(1024, 1000), (2047, 2000), (6999, 2000), (7000, 7000)] {
         let table = Table::new(1, BrokerConfig::new().fetch_max_bytes(limit), 30, 0);
         assert_eq!(table.partition.fetch(0, &FetchOptions::new()).unwrap().len(), expected, "limit {limit}");
-        // The first batch comes in any case.
+        // The first batch is always returned.
         assert_eq!(table.partition.fetch(20, &FetchOptions::new()).unwrap().len(), 5000, "limit {limit}");
-        // And min bytes counts as that: the fetch does not wait for what it would never get.
+        // `min_bytes` is capped too, so the fetch does not wait for bytes that it could never return.
         let options = FetchOptions::new().min_bytes(usize::MAX).max_wait(Duration::MAX);
         let mut future = table.partition.fetch_async(0, &options);
         ready(Wakes::new().poll(&mut future)).unwrap();

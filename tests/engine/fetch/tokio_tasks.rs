@@ -1,4 +1,4 @@
-//! Fetches as tasks of a runtime that knows nothing of this crate: raced, given up, moved between threads.
+//! Fetch futures on the tokio runtime: raced, cancelled and moved between threads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Store, fast, send_batch, tp};
 
-/// On the thread of the test.
+/// Returns a runtime that runs on the test's thread.
 fn on_one_thread() -> Runtime {
     Builder::new_current_thread().enable_time().build().unwrap()
 }
@@ -28,7 +28,7 @@ fn with_partition(store: &Store) -> (Arc<Broker>, Arc<Partition>) {
 }
 
 #[test]
-fn futures_go_to_any_thread() {
+fn fetch_futures_are_send() {
     fn is_send<T: Send>() {}
     fn is_sync<T: Sync>() {}
     is_send::<FetchFuture>();
@@ -38,16 +38,15 @@ fn futures_go_to_any_thread() {
     is_sync::<thalweg::fetch::Waker>();
 }
 
-/// A fetch that lost a race, or that a timeout gave up, took nothing and is in nobody's way.
 #[test]
-fn a_fetch_may_be_given_up_at_any_time() {
+fn cancelled_fetch_loses_no_records() {
     let store = Store::new();
     let (broker, partition) = with_partition(&store);
     on_one_thread().block_on(async {
         for round in 0..100 {
             tokio::select! {
                 biased;
-                _ = partition.fetch_async(0, &waiting()) => panic!("there is nothing"),
+                _ = partition.fetch_async(0, &waiting()) => panic!("the partition should be empty"),
                 () = tokio::task::yield_now() => {}
             }
             if round % 50 == 0 {
@@ -57,16 +56,15 @@ fn a_fetch_may_be_given_up_at_any_time() {
         }
         send_batch(&broker, 0, 1000);
         assert_eq!(partition.fetch_async(0, &waiting()).await.unwrap().len(), 1000);
-        // The timeout is longer than the wait.
+        // `max_wait` expires before tokio's timeout.
         let options = FetchOptions::new().max_wait(Duration::from_millis(5));
         let fetch = partition.fetch_async(10, &options);
         assert!(tokio::time::timeout(Duration::from_secs(60), fetch).await.unwrap().unwrap().is_empty());
     });
 }
 
-/// The same fetcher goes on after its future was given up, with its offsets and its order.
 #[test]
-fn a_fetcher_goes_on_where_it_was_when_a_fetch_was_given_up() {
+fn fetcher_keeps_positions_and_order_after_cancellation() {
     let store = Store::new();
     let (broker, _) = with_partition(&store);
     let mut fetcher = Fetcher::new(waiting().min_bytes(1500));
@@ -77,7 +75,7 @@ fn a_fetcher_goes_on_where_it_was_when_a_fetch_was_given_up() {
         for _ in 0..2 {
             tokio::select! {
                 biased;
-                _ = fetcher.fetch_async() => panic!("there is too little"),
+                _ = fetcher.fetch_async() => panic!("min_bytes should not be reached yet"),
                 () = tokio::task::yield_now() => {}
             }
             send_batch(&broker, 1, 1000);
@@ -87,9 +85,8 @@ fn a_fetcher_goes_on_where_it_was_when_a_fetch_was_given_up() {
     });
 }
 
-/// A wait is ended by the close of the broker, by the deletion of the topic, and by a wake-up from another task.
 #[test]
-fn tasks_that_wait_are_told_when_it_is_over() {
+fn waiting_tasks_complete_on_wakeup_topic_deletion_and_close() {
     let store = Store::new();
     let (broker, partition) = with_partition(&store);
     broker.create_topic("other", 1, fast()).unwrap();
@@ -111,9 +108,9 @@ fn tasks_that_wait_are_told_when_it_is_over() {
     });
 }
 
-/// Many tasks, one partition: each gets all of it, in order, while fetches are given up all the time.
+/// Some of the tasks cancel and restart their fetches continually.
 #[test]
-fn every_task_reads_everything() {
+fn every_concurrent_task_reads_all_records_in_order() {
     const BATCHES: usize = 200;
     let store = Store::new();
     let (broker, partition) = with_partition(&store);

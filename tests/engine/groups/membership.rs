@@ -137,7 +137,7 @@ fn static_member_rejoining_within_session_keeps_partitions() {
         one.close().unwrap();
         settle(&mut [&mut two]);
         settle(&mut [&mut again, &mut two]);
-        assert_eq!(told.take(), ["a revoked 0", "c assigned 0"], "the other one notices nothing");
+        assert_eq!(told.take(), ["a revoked 0", "c assigned 0"], "the other member must not be rebalanced");
         // After its session timeout, a static member is removed like any other.
         again.close().unwrap();
         simulated.pass(if is_classic { 46 } else { 45 } * SECOND);

@@ -14,3 +14,4 @@ mod misuse;
 mod partitioning;
 mod retries;
 mod send;
+mod sync_wakers;

@@ -1,4 +1,4 @@
-//! Flipped bits: what is read is what was sent, or an error that says where.
+//! Flipped bits in segments: a read returns either the records that were sent or an error with the file and position.
 
 use std::fs;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use crate::support::{Store, consumer, fast, poll_values, producer, send_each, tp
 
 const LOG: &str = "00000000000000000000.log";
 
-/// The value of the record at an offset.
+/// Returns the value of the record at `offset`.
 fn value(offset: i64) -> Vec<u8> {
     vec![offset as u8; 20 + offset as usize % 7]
 }
 
-/// Reads from every offset on, in several sizes: a record that comes is the one that was sent, and each answer moves on.
-/// Returns how many reads ended in an error.
+/// Reads from every offset with several fetch sizes, and asserts that each fetch advances and returns only correct
+/// records. Returns the number of reads that ended in an error.
 fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
     let mut errors = 0;
     for start in partition.log_start()?..end {
@@ -25,10 +25,10 @@ fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
                 let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(max_bytes));
                 match fetched.and_then(|fetched| fetched.decode(true)) {
                     Ok(records) => {
-                        assert!(records.next_offset() > offset, "a fetch at {offset} neither moves on nor fails");
+                        assert!(records.next_offset() > offset, "a fetch at {offset} neither advances nor fails");
                         assert!(
                             records.iter().map(|record| record.offset()).eq(offset..records.next_offset()),
-                            "a hole"
+                            "offsets should be contiguous"
                         );
                         records.iter().for_each(|record| assert_eq!(record.value().unwrap(), value(record.offset())));
                         offset = records.next_offset();
@@ -48,7 +48,7 @@ fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
 
 /// Defends D6.
 #[test]
-fn no_flipped_bit_gives_a_wrong_record() {
+fn no_bit_flip_yields_wrong_record() {
     const COUNT: i64 = 20;
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(600).index_interval_bytes(200));
@@ -82,15 +82,12 @@ fn no_flipped_bit_gives_a_wrong_record() {
         }
     }
     assert!(found > 500 && refused > 50, "{found} found by reading, {refused} by opening");
-    assert!(
-        harmless <= 4 * COUNT,
-        "only the leader epoch, of 4 bytes a batch, says nothing about the records: {harmless}"
-    );
+    assert!(harmless <= 4 * COUNT, "only flips in the leader epoch, 4 bytes per batch, may go undetected: {harmless}");
     println!("{found} flips found by reading, {refused} by opening, {harmless} harmless");
 }
 
 #[test]
-fn a_base_offset_that_moved_is_found_without_the_index_files() {
+fn corrupt_base_offset_is_detected_without_index_files() {
     for sealed in [false, true] {
         for bit in 0..6 {
             let store = Store::new();
@@ -121,7 +118,7 @@ fn a_base_offset_that_moved_is_found_without_the_index_files() {
 }
 
 #[test]
-fn a_size_that_grew_ends_in_an_error_and_not_in_a_loop() {
+fn corrupt_batch_length_fails_poll_instead_of_looping() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..300).map(|_| [7; 1000]));
@@ -142,7 +139,7 @@ fn a_size_that_grew_ends_in_an_error_and_not_in_a_loop() {
 }
 
 #[test]
-fn damage_hides_no_record_before_it_whatever_the_limit() {
+fn records_before_corruption_are_readable_with_any_fetch_limit() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().index_interval_bytes(500));
     send_each(&broker, (0..50).map(|_| [7; 40]));
@@ -174,7 +171,7 @@ fn damage_hides_no_record_before_it_whatever_the_limit() {
 }
 
 #[test]
-fn a_commit_that_moved_is_not_believed() {
+fn corrupt_base_offset_in_offsets_topic_fails_only_its_groups() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut committing = consumer(&broker, "my-group"); // partition 12 of 50
@@ -190,11 +187,15 @@ fn a_commit_that_moved_is_not_believed() {
     let broker = store.open();
     let error = consumer(&broker, "my-group").committed(&[tp(0)]).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
-    assert_eq!(consumer(&broker, "another").committed(&[tp(0)]).unwrap()[0].1, None, "other partitions are served");
+    assert_eq!(
+        consumer(&broker, "another").committed(&[tp(0)]).unwrap()[0].1,
+        None,
+        "groups in other partitions should still work"
+    );
 }
 
 #[test]
-fn segments_that_are_gone_from_the_beginning_are_missed() {
+fn missing_first_segment_is_reported_as_corruption() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
     send_each(&broker, (0..30).map(value));
@@ -206,13 +207,13 @@ fn segments_that_are_gone_from_the_beginning_are_missed() {
         assert_eq!((partition.log_start().unwrap(), partition.log_end().unwrap()), (0, 30));
         let error = partition.fetch(0, &Default::default()).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CorruptRecord { offset: 0, .. }), "{error}");
-        assert!(!partition.fetch(29, &Default::default()).unwrap().is_empty(), "the rest can be read");
+        assert!(!partition.fetch(29, &Default::default()).unwrap().is_empty(), "later segments should be readable");
         broker.close().unwrap();
     }
 }
 
 #[test]
-fn a_committed_offset_behind_the_end_stays_after_a_clean_close() {
+fn committed_offset_past_log_end_is_kept_after_clean_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 1000.into())]).unwrap();
@@ -222,7 +223,7 @@ fn a_committed_offset_behind_the_end_stays_after_a_clean_close() {
 }
 
 #[test]
-fn consumers_and_producers_of_a_closed_broker_touch_nothing() {
+fn clients_of_closed_broker_cannot_affect_reopened_directory() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut old = consumer(&broker, "g");

@@ -1,4 +1,4 @@
-//! What opening does about damage, cell by cell of the table in the log's recovery: the states are made of real files.
+//! Recovery's decision table, tested cell by cell with real files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,44 +13,45 @@ const FAIL: OnCorruption = OnCorruption::Fail;
 const TRUNCATE: OnCorruption = OnCorruption::Truncate;
 const QUARANTINE: OnCorruption = OnCorruption::Quarantine;
 
-/// What is wrong with the files.
+/// The kind of damage to the segment files.
 #[derive(Clone, Copy, Debug)]
 enum Found {
-    /// The last batch of a segment ends early.
+    /// The last batch of a segment is incomplete.
     Torn,
     /// A bit of a batch in the middle of a segment is flipped.
     Damaged,
     /// A segment is missing.
     Gap,
-    /// The last segment ends a batch early.
+    /// The last segment lacks its last batch.
     Short,
     /// The first segment is missing.
     StartMissing,
 }
 
-/// Where, and what vouches for it.
+/// The position of the damage, and the checkpoint that covers it.
 #[derive(Clone, Copy, Debug)]
 enum Where {
-    /// The last segment (for a gap: any), with the first checkpoint of the log, as after a crash.
+    /// Past the recovery point, as after a crash: the last segment (any segment, for a gap), with the log's initial
+    /// checkpoint.
     Behind,
-    /// The last segment, closed in order.
+    /// Below the recovery point: the last segment, after a clean shutdown.
     Below,
-    /// The last segment, without checkpoint.
+    /// The last segment, without a checkpoint.
     ImportedEnd,
-    /// The second segment, without checkpoint.
+    /// The second segment, without a checkpoint.
     ImportedMiddle,
-    /// The last segment, with a log start behind it.
+    /// The last segment, which lies entirely below the log start.
     BelowStart,
 }
 
-/// What opening did.
+/// The action that recovery takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Done {
-    /// The log ends earlier and goes on, with as many side files.
+    /// The log is truncated and accepts appends. The value is the number of quarantine files.
     Cut(usize),
-    /// The log begins later and goes on.
+    /// The log start moves forward, and the log accepts appends.
     MovedStart,
-    /// It can be read but for the damage, and takes no records.
+    /// The log is readable except for the damage, and rejects appends.
     ReadOnly,
 }
 
@@ -58,7 +59,7 @@ fn value(offset: Offset) -> Vec<u8> {
     vec![offset as u8; 40]
 }
 
-/// A log of several segments that is damaged, and the first offset that cannot be there any more.
+/// Creates a damaged log of several segments. Returns it with the first offset that is lost.
 fn damaged(found: Found, place: Where, on_corruption: OnCorruption) -> (Store, Offset) {
     let store = Store::new();
     let config = fast().internal_segment_bytes(1000).on_corruption(on_corruption);
@@ -79,7 +80,7 @@ fn damaged(found: Found, place: Where, on_corruption: OnCorruption) -> (Store, O
         }
         Where::ImportedEnd | Where::ImportedMiddle => fs::remove_file(&checkpoint).unwrap(),
         Where::BelowStart => {
-            // Earlier versions kept the segment that was appended to.
+            // Earlier releases kept the active segment after all its records were deleted.
             fs::remove_file(segments(&store).pop().unwrap()).unwrap();
             fs::write(&active, records).unwrap();
         }
@@ -104,7 +105,7 @@ fn damaged(found: Found, place: Where, on_corruption: OnCorruption) -> (Store, O
         }
         Found::Damaged => {
             let mut content = content.clone();
-            // After a close in order only the last batch is looked at.
+            // After a clean shutdown, recovery checks only the last batch.
             let at = if matches!(place, Where::Below) { batches(log) - 1 } else { 1 };
             content[at * batch + 80] ^= 1;
             fs::write(log, content).unwrap();
@@ -162,7 +163,7 @@ fn check_cell(found: Found, place: Where, on_corruption: OnCorruption, expected:
             assert!(all_values(&broker).into_iter().eq(kept), "{cell}");
             assert!(
                 epoch_of(&store).starts_with("1 "),
-                "{cell}: mode os may have acknowledged it: {}",
+                "{cell}: the epoch must advance, because mode os may have acknowledged the lost records: {}",
                 epoch_of(&store)
             );
             broker.close().unwrap();
@@ -179,7 +180,10 @@ fn check_cell(found: Found, place: Where, on_corruption: OnCorruption, expected:
         Done::ReadOnly => {
             let damage = recovery.damage.as_ref().unwrap_or_else(|| panic!("{cell}: {}", broker.recovery()));
             assert!(recovery.cut.is_none() && damage.file().is_some() && damage.file_pos().is_some(), "{cell}");
-            assert!(damage.to_string().contains("on.corruption"), "the way out: {damage}");
+            assert!(
+                damage.to_string().contains("on.corruption"),
+                "the error should name the setting that resolves it: {damage}"
+            );
             let refused = sent.unwrap_err();
             assert!(matches!(refused.kind(), ErrorKind::CorruptRecord { .. }), "{cell}: {refused}");
             if !matches!(place, Where::BelowStart) {
@@ -187,13 +191,14 @@ fn check_cell(found: Found, place: Where, on_corruption: OnCorruption, expected:
             }
             broker.close().unwrap();
             let after: Vec<_> = segments(&store).iter().map(|log| (log.clone(), fs::read(log).unwrap())).collect();
-            assert!(after == before && side_files(&store).is_empty(), "{cell}: nothing is changed");
-            assert!(!store.open().recovery().clean, "a damaged log is not left as a clean one");
+            assert!(after == before && side_files(&store).is_empty(), "{cell}: no file may change");
+            assert!(!store.open().recovery().clean, "a damaged log must not be marked as cleanly closed");
         }
     }
 }
 
-/// Everything below the damage can be read, the damage is an error, and so is nothing behind it.
+/// Asserts that the offsets from `from` to the end of their segment fail with `CorruptRecord`, and that all others are
+/// readable.
 fn read_around(broker: &Broker, from: Offset, logs: &[(PathBuf, Vec<u8>)], cell: &str) {
     let partition = broker.partition(&tp(0)).unwrap();
     let to = logs.iter().map(|(log, _)| base(log)).find(|base| *base > from).unwrap_or(COUNT);
@@ -210,7 +215,7 @@ fn read_around(broker: &Broker, from: Offset, logs: &[(PathBuf, Vec<u8>)], cell:
 }
 
 #[test]
-fn every_cell_that_files_can_be_in() {
+fn recovery_follows_decision_table_at_log_ends() {
     use Done::{Cut, MovedStart, ReadOnly};
     let rows = [
         (Found::Torn, Where::Behind, [Cut(0), Cut(0), Cut(0)]),
@@ -232,8 +237,8 @@ fn every_cell_that_files_can_be_in() {
 }
 
 #[test]
-fn cells_with_segments_behind() {
-    // As many side files as segments behind the damage, and the end of its own segment where that is kept.
+fn recovery_follows_decision_table_for_middle_segments() {
+    // There is one quarantine file per later segment, and one for the damaged segment's tail if that is kept.
     let (store, _) = damaged(Found::Damaged, Where::ImportedMiddle, FAIL);
     let count = segments(&store).len();
     for (found, place, cells) in [
@@ -248,7 +253,7 @@ fn cells_with_segments_behind() {
 }
 
 #[test]
-fn a_torn_batch_that_was_never_promised_leaves_the_epoch() {
+fn truncating_unacknowledged_batch_keeps_leader_epoch() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, ["a"]);
@@ -260,5 +265,5 @@ fn a_torn_batch_that_was_never_promised_leaves_the_epoch() {
     fs::write(&log, content).unwrap();
     let broker = store.open();
     assert_eq!(broker.recovery().cut_bytes(), 30);
-    assert_eq!(epoch_of(&store), "0 0", "mode fsync acknowledges nothing that is not synced");
+    assert_eq!(epoch_of(&store), "0 0", "mode fsync acknowledges only synced records, so the epoch stays");
 }

@@ -1,4 +1,5 @@
-//! Damaged small files: never taken for missing ones, and what they decided stays as it was.
+//! Corrupt metadata files. Recovery never mistakes them for missing files, and restores their contents from second
+//! copies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use thalweg::{ErrorKind, TopicConfig, verify};
 use crate::recovery::open::segments;
 use crate::support::*;
 
-/// What can become of a small file, and its name.
+/// A way to damage a file, with its description.
 type Spoil = (&'static str, fn(&Path));
 
 const SPOIL: [Spoil; 4] = [
@@ -25,7 +26,7 @@ const SPOIL: [Spoil; 4] = [
 
 /// Defends D9.
 #[test]
-fn deleted_records_stay_deleted_when_the_checkpoint_is_damaged() {
+fn deleted_records_stay_deleted_when_checkpoint_is_damaged() {
     for is_clean in [true, false] {
         for (what, spoil) in SPOIL {
             let store = Store::new();
@@ -46,16 +47,19 @@ fn deleted_records_stay_deleted_when_the_checkpoint_is_damaged() {
             send_each(&broker, ["goes on"]);
             broker.close().unwrap();
             let broker = store.open();
-            assert!(broker.recovery().partitions[0].damaged_files.is_empty(), "{what}: it is whole again");
+            assert!(
+                broker.recovery().partitions[0].damaged_files.is_empty(),
+                "{what}: the checkpoint should have been restored"
+            );
             assert_eq!(broker.partition(&tp(0)).unwrap().log_start().unwrap(), 7);
             assert!(broker.recovery().clean && broker.recovery().is_whole(), "{what}: {}", broker.recovery());
         }
     }
 }
 
-/// Directories of versions that wrote no second copy.
+/// Earlier releases wrote no second copy.
 #[test]
-fn without_a_second_copy_the_damage_is_told() {
+fn damaged_checkpoint_without_copy_is_reported() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..20_u8).map(|value| [value]));
@@ -65,7 +69,7 @@ fn without_a_second_copy_the_damage_is_told() {
     fs::remove_file(&copy).unwrap();
     let broker = store.open();
     assert_eq!(broker.partition(&tp(0)).unwrap().log_start().unwrap(), 7);
-    assert_eq!(fs::read(&copy).unwrap(), fs::read(&file).unwrap(), "each open brings it up to date");
+    assert_eq!(fs::read(&copy).unwrap(), fs::read(&file).unwrap(), "open should recreate the copy");
     broker.close().unwrap();
     fs::remove_file(&copy).unwrap();
     SPOIL[0].1(&file);
@@ -76,7 +80,7 @@ fn without_a_second_copy_the_damage_is_told() {
 
 /// Defends D8.
 #[test]
-fn a_topic_stays_what_it_is_when_its_file_is_damaged() {
+fn damaged_topic_file_is_restored_from_copy() {
     for (what, spoil) in &SPOIL[..3] {
         let store = Store::new();
         let broker = store.open_with_topic(2, fast());
@@ -91,7 +95,7 @@ fn a_topic_stays_what_it_is_when_its_file_is_damaged() {
         assert!(broker.recovery().to_string().contains("t.topic: "), "{what}: {}", broker.recovery());
         let found = broker.topic("t").unwrap();
         assert_eq!((found.id(), found.partitions(), found.config()), (topic.id(), 2, topic.config()), "{what}");
-        assert_eq!(fs::read(&file).unwrap(), whole, "{what}: it is whole again");
+        assert_eq!(fs::read(&file).unwrap(), whole, "{what}: the topic file should have been restored");
         broker.delete_topic("t").unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         broker.close().unwrap();
@@ -100,7 +104,7 @@ fn a_topic_stays_what_it_is_when_its_file_is_damaged() {
 }
 
 #[test]
-fn a_topic_that_was_being_deleted_does_not_come_back() {
+fn interrupted_deletion_completes_despite_damaged_topic_file() {
     let store = Store::new();
     store.open_with_topic(1, fast()).close().unwrap();
     store.set_state("deleting");
@@ -113,10 +117,10 @@ fn a_topic_that_was_being_deleted_does_not_come_back() {
     assert!(store.names_of_topic().is_empty(), "{:?}", store.names_of_topic());
 }
 
-/// What files have behind their name that only hold an inode.
+/// The characters in the suffixes of files that exist only to reserve an inode.
 const SPARE: [char; 11] = ['.', '0', '1', '2', '3', '4', '5', '6', '7', '8', '9'];
 
-/// All but the logs, which are not small, their indexes, which are compared with them, and files whose names alone count.
+/// Returns all metadata files under `dir`. Excludes segments, indexes, and files whose contents do not matter.
 fn small_files(dir: &Path) -> Vec<PathBuf> {
     let others = [".log", "index", ".lock", ".kafka_cleanshutdown", ".reserve"];
     let mut files = Vec::new();
@@ -131,7 +135,7 @@ fn small_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_small_file_that_is_damaged_is_reported_and_nothing_is_lost() {
+fn every_damaged_metadata_file_is_reported_without_data_loss() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..20_u8).map(|value| [value]));
@@ -149,18 +153,18 @@ fn every_small_file_that_is_damaged_is_reported_and_nothing_is_lost() {
             assert!(all_values(&broker).into_iter().eq((7..20_u8).map(|value| vec![value])), "{file:?}");
             broker.close().unwrap();
             if ["meta.properties", "producer-ids"].iter().any(|name| file.ends_with(name)) {
-                continue; // until somebody needs them
+                continue; // these are rewritten only when they are needed
             }
             let broker = store.open();
             let text = broker.recovery().to_string();
-            assert!(!text.contains(&*file.to_string_lossy()), "it is whole again: {text}");
+            assert!(!text.contains(&*file.to_string_lossy()), "the file should have been restored: {text}");
             broker.close().unwrap();
         }
     }
 }
 
 #[test]
-fn a_segment_of_zeros_is_reported_as_that() {
+fn all_zero_segment_is_reported_as_zeros() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
     send_each(&broker, (0..50_u8).map(|value| [value; 40]));
@@ -171,7 +175,7 @@ fn a_segment_of_zeros_is_reported_as_that() {
     let broker = store.open();
     let text = broker.recovery().to_string();
     assert!(text.contains(&format!("{}: all of its {len} bytes are zeros", last.display())), "{text}");
-    assert!(broker.recovery().partitions[0].damage.is_some(), "it was durable");
+    assert!(broker.recovery().partitions[0].damage.is_some(), "the segment was durable, so this is corruption");
     broker.close().unwrap();
     let path = store.dir.path().join("t.topic");
     let text = fs::read_to_string(&path).unwrap().replace("on.corruption=fail", "on.corruption=truncate");
@@ -181,9 +185,9 @@ fn a_segment_of_zeros_is_reported_as_that() {
     assert_eq!(broker.recovery().cut_bytes(), len, "{}", broker.recovery());
 }
 
-/// Versions that do not know the copy leave it as it was.
+/// Releases that predate the copy do not update it.
 #[test]
-fn a_copy_that_is_older_than_the_topic_hides_no_partition() {
+fn stale_topic_file_copy_hides_no_partition() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     broker.close().unwrap();
@@ -200,9 +204,9 @@ fn a_copy_that_is_older_than_the_topic_hides_no_partition() {
     assert_eq!(broker.partition(&tp(3)).unwrap().log_end().unwrap(), 1);
 }
 
-/// A file that is whole, and of another topic, whose settings would have records removed.
+/// The file is valid, and its cleanup policy would delete records.
 #[test]
-fn the_file_of_another_topic_is_not_believed() {
+fn topic_file_of_another_topic_is_not_trusted() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["a"]);
@@ -213,5 +217,8 @@ fn the_file_of_another_topic_is_not_believed() {
     assert_eq!(broker.topic("t").unwrap().partitions(), 2);
     assert!(broker.recovery().to_string().contains("another topic's"), "{}", broker.recovery());
     broker.close().unwrap();
-    assert!(!store.open().recovery().to_string().contains("another topic's"), "it is written anew");
+    assert!(
+        !store.open().recovery().to_string().contains("another topic's"),
+        "the topic file should have been restored"
+    );
 }

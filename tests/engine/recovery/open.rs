@@ -1,4 +1,4 @@
-//! Opening directories: new ones, used ones, torn ones, and those of others.
+//! Opening data directories: new, cleanly closed, torn, corrupt and foreign ones.
 
 use std::fs;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::support::{Store, all_values, fast, open, overwrite, producer, send_ea
 const LOG: &str = "00000000000000000000.log";
 
 impl Store {
-    /// Opens the store as a process would that comes after one that was killed.
+    /// Opens the directory without its clean-shutdown marker, as after a killed process.
     pub(crate) fn open_after_kill(&self) -> Broker {
         let _ = fs::remove_file(self.dir.path().join(".kafka_cleanshutdown"));
         self.open()
@@ -19,7 +19,7 @@ impl Store {
 }
 
 #[test]
-fn a_new_directory_is_made_with_its_parents() {
+fn open_creates_directory_and_its_parents() {
     let store = Store::new();
     let path = store.dir.path().join("a/b/c");
     let broker = open(&path).unwrap();
@@ -29,9 +29,9 @@ fn a_new_directory_is_made_with_its_parents() {
     assert!(!broker.recovery().created && broker.recovery().clean);
 }
 
-/// As the handlers of a web service do, which has no broker of its own to close.
+/// The threads share the broker through an `Arc`, like the handlers of a web service, so none of them can call `close`.
 #[test]
-fn a_broker_that_others_use_is_closed_for_all() {
+fn shutdown_closes_shared_broker_for_all_threads() {
     let store = Store::new();
     let broker = Arc::new(store.open_with_topic(1, fast()));
     let users: Vec<_> = (0..3)
@@ -64,7 +64,7 @@ fn a_broker_that_others_use_is_closed_for_all() {
         thread::yield_now();
     }
     broker.shutdown().unwrap();
-    let again = store.open(); // the others still hold the former one
+    let again = store.open(); // the other threads still hold the old broker
     let sent: usize = users.into_iter().map(|user| user.join().unwrap()).sum();
     broker.shutdown().unwrap();
     println!("{}", broker.stats());
@@ -75,7 +75,7 @@ fn a_broker_that_others_use_is_closed_for_all() {
 }
 
 #[test]
-fn paths_that_cannot_be_a_data_directory() {
+fn open_rejects_empty_invalid_and_non_directory_paths() {
     let store = Store::new();
     let error = open("").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
@@ -86,14 +86,14 @@ fn paths_that_cannot_be_a_data_directory() {
     assert_eq!(error.file(), Some(file.as_path()));
     assert!(open(store.dir.path().join("nul\0")).is_err());
     if cfg!(target_os = "linux") {
-        let error = open("/proc/thalweg").unwrap_err(); // not even root may create that
+        let error = open("/proc/thalweg").unwrap_err(); // even root cannot create this
         assert!(matches!(error.kind(), ErrorKind::Io { .. }), "{error}");
     }
 }
 
 #[test]
 #[cfg(unix)]
-fn a_directory_that_may_not_be_written_is_refused() {
+fn open_rejects_unwritable_directory() {
     use std::os::unix::fs::PermissionsExt;
 
     let store = Store::new();
@@ -101,7 +101,7 @@ fn a_directory_that_may_not_be_written_is_refused() {
     fs::create_dir(&path).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o555)).unwrap();
     if fs::write(path.join("probe"), "x").is_ok() {
-        println!("skipped: this user may write everywhere");
+        println!("skipped: this user ignores file permissions");
         return;
     }
     let error = open(&path).unwrap_err();
@@ -110,7 +110,7 @@ fn a_directory_that_may_not_be_written_is_refused() {
 
 /// Defends D18.
 #[test]
-fn a_directory_is_open_once_and_the_pid_is_told() {
+fn second_open_fails_with_pid_of_lock_holder() {
     let store = Store::new();
     let broker = store.open();
     let error = open(store.dir.path()).unwrap_err();
@@ -122,7 +122,7 @@ fn a_directory_is_open_once_and_the_pid_is_told() {
 }
 
 #[test]
-fn a_foreign_directory_is_left_as_it_is() {
+fn open_rejects_foreign_directory_without_modifying_it() {
     let store = Store::new();
     fs::write(store.dir.path().join("holiday.jpg"), "x").unwrap();
     let error = open(store.dir.path()).unwrap_err();
@@ -132,7 +132,7 @@ fn a_foreign_directory_is_left_as_it_is() {
 
 /// Defends D14.
 #[test]
-fn a_first_open_that_was_cut_short_does_not_count() {
+fn interrupted_first_open_is_treated_as_new_directory() {
     let store = Store::new();
     fs::write(store.dir.path().join(".lock"), "4711\n").unwrap();
     fs::write(store.dir.path().join("thalweg.tmp"), "versi").unwrap();
@@ -141,7 +141,7 @@ fn a_first_open_that_was_cut_short_does_not_count() {
 
 /// Defends D13.
 #[test]
-fn a_close_makes_everything_durable_and_the_next_open_scans_nothing() {
+fn open_after_clean_close_scans_nothing() {
     let store = Store::new();
     for round in 0..3 {
         let broker = if round == 0 { store.open_with_topic(2, fast()) } else { store.open() };
@@ -154,7 +154,7 @@ fn a_close_makes_everything_durable_and_the_next_open_scans_nothing() {
 }
 
 #[test]
-fn a_dropped_broker_is_a_closed_one() {
+fn dropping_broker_closes_it_cleanly() {
     let store = Store::new();
     send_each(&store.open_with_topic(1, fast()), ["a"]);
     let broker = store.open();
@@ -163,7 +163,7 @@ fn a_dropped_broker_is_a_closed_one() {
 }
 
 #[test]
-fn after_an_unclean_end_the_log_is_walked_and_goes_on() {
+fn unclean_shutdown_scans_log_and_resumes_appends() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(500));
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
@@ -180,22 +180,25 @@ fn after_an_unclean_end_the_log_is_walked_and_goes_on() {
 
 /// Defends D6 and D15.
 #[test]
-fn a_torn_tail_is_cut_and_reported_at_every_length() {
+fn torn_tail_of_any_length_is_truncated_and_reported() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["first", "second"]);
     let whole = broker.partition(&tp(0)).unwrap().size().unwrap();
     broker.close().unwrap();
     let content = fs::read(store.file(LOG)).unwrap();
-    let first = content.len() / 2; // both batches have nearly the same size: that of "first" is one byte less
+    let first = content.len() / 2; // approximate: the batch of "first" is one byte shorter than the other
     let first = (first - 2..first + 2).find(|at| content[at + 16] == 2 && content[at + 7] == 1).unwrap();
     for len in first + 1..whole as usize {
         fs::write(store.file(LOG), &content[..len]).unwrap();
-        fs::remove_file(store.file("thalweg-checkpoint")).unwrap(); // a kill leaves none that speaks of these bytes
+        fs::remove_file(store.file("thalweg-checkpoint")).unwrap(); // after a kill, no checkpoint would cover these bytes
         let broker = store.open_after_kill();
         match &broker.recovery().partitions[0].cut {
             Some(cut) => assert_eq!((cut.file_pos, cut.bytes, cut.log_end), (first as u64, (len - first) as u64, 1)),
-            None => assert!(content[first..len].iter().all(|byte| *byte == 0), "{len}: that is no room"),
+            None => assert!(
+                content[first..len].iter().all(|byte| *byte == 0),
+                "{len}: only a tail of zeros may go unreported"
+            ),
         }
         assert_eq!(all_values(&broker), [b"first"]);
         assert_eq!(fs::metadata(store.file(LOG)).unwrap().len(), first as u64);
@@ -205,7 +208,7 @@ fn a_torn_tail_is_cut_and_reported_at_every_length() {
 }
 
 #[test]
-fn a_tail_of_zeros_is_room_and_other_garbage_is_kept_in_a_side_file() {
+fn zero_tail_is_dropped_and_garbage_tail_is_quarantined() {
     for (tail, is_room) in [(vec![0; 10_000], true), (vec![0xab; 10_000], false)] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast());
@@ -227,7 +230,7 @@ fn a_tail_of_zeros_is_room_and_other_garbage_is_kept_in_a_side_file() {
     }
 }
 
-/// The segments of partition `t-0`, oldest first.
+/// Returns the segment paths of partition `t-0`, oldest first.
 pub(crate) fn segments(store: &Store) -> Vec<std::path::PathBuf> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut logs: Vec<_> =
@@ -236,7 +239,7 @@ pub(crate) fn segments(store: &Store) -> Vec<std::path::PathBuf> {
     logs
 }
 
-/// A store with 50 records in several segments, as a power cut leaves it whose checkpoint is still the first one.
+/// Creates a log of 50 records in several segments, with its initial checkpoint, as a power cut could leave it.
 pub(crate) fn with_first_checkpoint() -> Store {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
@@ -248,12 +251,16 @@ pub(crate) fn with_first_checkpoint() -> Store {
     store
 }
 
-/// Opens the store, whose log is torn, and checks that it goes on from there, also after the next kill.
+/// Opens a torn log and asserts that it accepts appends after the truncation, and that these survive another kill.
+/// `kept` is the expected number of quarantine files.
 fn goes_on_after_a_cut(store: &Store, kept: usize) -> thalweg::Cut {
     let broker = store.open_after_kill();
     let cut = broker.recovery().partitions[0].cut.clone().unwrap();
     let end = cut.log_end;
-    assert!(all_values(&broker).into_iter().eq((0..end as u8).map(|value| vec![value; 40])), "no gap");
+    assert!(
+        all_values(&broker).into_iter().eq((0..end as u8).map(|value| vec![value; 40])),
+        "the remaining records should be contiguous"
+    );
     assert_eq!(cut.kept_in.len(), kept, "{cut}");
     assert!(cut.kept_in.iter().all(|path| path.exists()));
     assert_eq!(send_each(&broker, (0..40).map(|_| [99; 40]))[0], end);
@@ -265,12 +272,12 @@ fn goes_on_after_a_cut(store: &Store, kept: usize) -> thalweg::Cut {
 }
 
 #[test]
-fn a_tear_before_the_last_segment_ends_the_log_there() {
+fn torn_sealed_segment_truncates_all_later_segments() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
     fs::write(&logs[1], &content[..content.len() - 1]).unwrap();
-    fs::write(logs.last().unwrap(), []).unwrap(); // created by the roll, and nothing more of it arrived
+    fs::write(logs.last().unwrap(), []).unwrap(); // the roll created the file, but no data reached the disk
     let behind: u64 = logs[2..].iter().map(|path| fs::metadata(path).unwrap().len()).sum();
     let cut = goes_on_after_a_cut(&store, logs.len() - 3);
     assert_eq!(cut.file, logs[1]);
@@ -279,32 +286,32 @@ fn a_tear_before_the_last_segment_ends_the_log_there() {
 
 /// Defends D6.
 #[test]
-fn a_segment_that_ends_too_early_leaves_no_gap() {
+fn short_segment_truncates_log_instead_of_leaving_gap() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
     let batch = 12 + u32::from_be_bytes(content[8..12].try_into().unwrap()) as usize;
-    fs::write(&logs[1], &content[..2 * batch]).unwrap(); // whole batches, but not all
+    fs::write(&logs[1], &content[..2 * batch]).unwrap(); // two whole batches of several
     let cut = goes_on_after_a_cut(&store, logs.len() - 2);
     assert!(cut.reason.contains("next segment"), "{cut}");
 }
 
 #[test]
-fn a_size_that_grew_is_not_taken_for_a_torn_end() {
+fn corrupt_batch_length_is_quarantined_not_discarded_as_torn() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     logs[1..].iter().for_each(|path| fs::remove_file(path).unwrap());
     let mut content = fs::read(&logs[0]).unwrap();
-    content[8] ^= 0x40; // the first batch seems to reach beyond the end of the file
+    content[8] ^= 0x40; // the first batch now seems to extend past the end of the file
     fs::write(&logs[0], &content).unwrap();
     let broker = store.open_after_kill();
     let cut = broker.recovery().partitions[0].cut.clone().unwrap();
     assert_eq!((cut.file_pos, cut.bytes), (0, content.len() as u64));
-    assert_eq!(fs::read(&cut.kept_in[0]).unwrap(), content, "the batches behind are not thrown away");
+    assert_eq!(fs::read(&cut.kept_in[0]).unwrap(), content, "the following batches must be quarantined too");
 }
 
 #[test]
-fn a_second_recovery_keeps_the_first_side_file() {
+fn second_recovery_does_not_overwrite_quarantine_file() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["first"]);
@@ -325,23 +332,23 @@ fn a_second_recovery_keeps_the_first_side_file() {
 
 /// Defends D14.
 #[test]
-fn a_recovery_that_was_cut_short_goes_on() {
+fn interrupted_recovery_resumes_on_next_open() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
     fs::write(&logs[1], &content[..content.len() - 1]).unwrap();
-    // The last segment was set aside, and then the power went.
+    // The power failed after recovery had quarantined the last segment.
     let last = logs.last().unwrap();
     fs::rename(last, last.with_extension("log.corrupt")).unwrap();
     goes_on_after_a_cut(&store, logs.len() - 3);
 }
 
 #[test]
-fn a_log_without_checkpoint_may_have_gaps_and_loses_nothing() {
+fn log_without_checkpoint_keeps_records_after_offset_gap() {
     for damage_checkpoint in [false, true] {
         let store = with_first_checkpoint();
         let logs = segments(&store);
-        fs::remove_file(&logs[1]).unwrap(); // a gap, as compaction leaves it
+        fs::remove_file(&logs[1]).unwrap(); // leaves a gap, as compaction does
         if damage_checkpoint {
             let mut checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
             checkpoint[20] ^= 1;
@@ -362,7 +369,7 @@ fn a_log_without_checkpoint_may_have_gaps_and_loses_nothing() {
 }
 
 #[test]
-fn damage_in_a_log_without_checkpoint_changes_nothing() {
+fn corrupt_log_without_checkpoint_is_left_unchanged() {
     let store = with_first_checkpoint();
     fs::remove_file(store.file("thalweg-checkpoint")).unwrap();
     let logs = segments(&store);
@@ -372,13 +379,13 @@ fn damage_in_a_log_without_checkpoint_changes_nothing() {
     let broker = store.open_after_kill();
     assert!(broker.recovery().partitions[0].damage.is_some());
     let partition = broker.partition(&tp(0)).unwrap();
-    assert!(partition.fetch(0, &Default::default()).is_ok(), "what is whole can be read");
+    assert!(partition.fetch(0, &Default::default()).is_ok(), "intact batches should be readable");
     assert_eq!(segments(&store), logs);
     assert_eq!(fs::read(&logs[1]).unwrap(), content);
 }
 
 #[test]
-fn a_sealed_segment_that_is_short_or_missing_is_an_error_when_it_is_read() {
+fn short_or_missing_sealed_segment_fails_on_read() {
     for missing in [false, true] {
         let store = Store::new();
         let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
@@ -406,7 +413,7 @@ fn a_sealed_segment_that_is_short_or_missing_is_an_error_when_it_is_read() {
         };
         assert_eq!(error.kind(), &ErrorKind::CorruptRecord { offset, reason: error_reason(&error) });
         assert!(error.to_string().contains("missing"), "{error}");
-        // Behind the hole everything is there.
+        // All records after the hole are readable.
         let base = logs[2].file_stem().unwrap().to_str().unwrap().parse().unwrap();
         let records = partition.fetch(base, &Default::default()).unwrap().decode(true).unwrap();
         assert_eq!(records.next_offset(), 50);
@@ -421,7 +428,7 @@ fn error_reason(error: &Error) -> String {
 }
 
 #[test]
-fn an_index_entry_that_disagrees_with_the_log_is_not_believed() {
+fn corrupt_offset_index_entry_is_not_trusted() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().index_interval_bytes(0).internal_segment_bytes(4000));
     send_each(&broker, (0..100u8).map(|value| [value; 40]));
@@ -440,14 +447,14 @@ fn an_index_entry_that_disagrees_with_the_log_is_not_believed() {
                 let first = records.decode(true).unwrap().iter().next().map(|record| record.offset());
                 assert_eq!(first, Some(offset), "byte {byte}, bit {bit}");
             }
-            fs::write(store.dir.path().join(".kafka_cleanshutdown"), "").unwrap(); // the next open is as after a close
+            fs::write(store.dir.path().join(".kafka_cleanshutdown"), "").unwrap(); // makes the next open a clean one
             drop(broker);
         }
     }
 }
 
 #[test]
-fn a_log_that_lost_what_its_checkpoint_promised_does_not_take_records() {
+fn log_shorter_than_its_checkpoint_rejects_appends() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
@@ -471,7 +478,7 @@ fn a_log_that_lost_what_its_checkpoint_promised_does_not_take_records() {
 }
 
 #[test]
-fn a_log_that_is_not_what_the_checkpoint_says_is_walked_after_a_clean_close() {
+fn short_log_after_clean_close_is_reported_as_corrupt() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["first", "second"]);
@@ -479,16 +486,20 @@ fn a_log_that_is_not_what_the_checkpoint_says_is_walked_after_a_clean_close() {
     let content = fs::read(store.file(LOG)).unwrap();
     fs::write(store.file(LOG), &content[..content.len() - 1]).unwrap();
     let broker = store.open();
-    assert!(!broker.recovery().is_whole(), "below the recovery point it is damage, not a torn end");
+    assert!(!broker.recovery().is_whole(), "a short log below the recovery point is corruption, not a torn tail");
     let error = broker.partition(&tp(0)).unwrap().fetch(1, &Default::default()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { offset: 1, .. }), "{error}");
     assert_eq!(error.file(), Some(store.file(LOG).as_path()));
-    assert_eq!(fs::metadata(store.file(LOG)).unwrap().len(), content.len() as u64 - 1, "nothing was cut");
+    assert_eq!(
+        fs::metadata(store.file(LOG)).unwrap().len(),
+        content.len() as u64 - 1,
+        "the segment must not be truncated"
+    );
 }
 
 /// Defends D16.
 #[test]
-fn damage_in_one_partition_leaves_the_others_working() {
+fn corrupt_partition_leaves_other_partitions_writable() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     send_each(&broker, ["first", "second"]);
@@ -506,22 +517,22 @@ fn damage_in_one_partition_leaves_the_others_working() {
     assert_eq!((sent.partition, sent.offset), (tp(1), 1));
     broker.close().unwrap();
     fs::write(store.dir.path().join(".kafka_cleanshutdown"), "").unwrap();
-    assert!(!store.open().recovery().is_whole(), "damage is not forgotten by a close");
+    assert!(!store.open().recovery().is_whole(), "the corruption must still be reported after a close");
 }
 
 #[test]
-fn a_missing_partition_directory_is_an_error_of_that_partition() {
+fn missing_partition_directory_fails_only_that_partition() {
     let store = Store::new();
     store.open_with_topic(2, fast()).close().unwrap();
     fs::remove_dir_all(store.dir.path().join("t-0")).unwrap();
     let broker = store.open();
     assert!(broker.partition(&tp(0)).unwrap().log_end().is_err());
     assert_eq!(broker.partition(&tp(1)).unwrap().log_end().unwrap(), 0);
-    assert!(!store.dir.path().join("t-0").exists(), "it is not made anew, which would hide the loss");
+    assert!(!store.dir.path().join("t-0").exists(), "recreating the directory would hide the data loss");
 }
 
 #[test]
-fn index_files_are_a_cache() {
+fn missing_or_corrupt_index_files_lose_no_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().index_interval_bytes(0).internal_segment_bytes(2000));
     send_each(&broker, (0..100u8).map(|value| [value; 40]));
@@ -551,7 +562,7 @@ fn index_files_are_a_cache() {
 }
 
 #[test]
-fn logs_that_come_without_settings_become_topics() {
+fn logs_without_topic_file_are_adopted() {
     let store = Store::new();
     let broker = store.open_with_topic(2, TopicConfig::new());
     send_each(&broker, ["a"]);
@@ -568,7 +579,7 @@ fn logs_that_come_without_settings_become_topics() {
 }
 
 #[test]
-fn unknown_names_are_left_alone() {
+fn unknown_files_and_directories_are_left_alone() {
     let store = Store::new();
     store.open_with_topic(1, TopicConfig::new()).close().unwrap();
     fs::write(store.dir.path().join("notes.txt"), "mine").unwrap();
@@ -583,7 +594,7 @@ fn unknown_names_are_left_alone() {
 }
 
 #[test]
-fn a_sealed_segment_that_is_damaged_keeps_the_rest_readable() {
+fn corrupt_batch_in_sealed_segment_leaves_later_batches_readable() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(1000));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));

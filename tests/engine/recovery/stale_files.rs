@@ -1,4 +1,4 @@
-//! Stale, incomplete and misplaced files: opening neither loses records because of them nor believes them.
+//! Stale, incomplete and misplaced files. Recovery neither trusts them nor loses records because of them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -93,7 +93,7 @@ fn time_index_with_lost_entries_hides_no_record() {
             producer.send(ProducerRecord::new("t", &[0; 200]).timestamp(time)).unwrap().wait().unwrap();
         }
         broker.close().unwrap();
-        // The entry that a writer makes after it has forgotten the maximum.
+        // Append the entry that a writer would add after it had lost track of the maximum timestamp.
         let mut index = fs::read(first_file(&store, "timeindex")).unwrap();
         index.truncate(kept * ENTRY_LEN);
         index.extend(1099_i64.to_be_bytes().into_iter().chain(99_i32.to_be_bytes()));
@@ -135,7 +135,7 @@ fn last_block_is_rewritten_only_if_an_earlier_release_closed_the_log() {
 
 #[test]
 fn checkpoint_of_another_log_hides_no_record() {
-    // Without an owner, the second copy or the positions of the batches expose it.
+    // Without owner entries, the second copy or the batch positions reveal the mismatch.
     for (has_owner, value_len, files, left) in
         [(true, 5, 1, 17), (true, 5, 2, 20), (false, 5, 1, 17), (false, 2, 2, 20)]
     {

@@ -62,7 +62,7 @@ fn everything_expires_despite_nightly_jumps_and_nothing_expires_early() {
 }
 
 #[test]
-fn wrong_jump_between_nightly_ones_gets_its_own_day() {
+fn erroneous_clock_jump_between_nightly_ones_restarts_grace_period() {
     let (disk, store) = (SimulatedDisk::new(), Store::new());
     let broker = open(&disk, &store);
     write(&broker);

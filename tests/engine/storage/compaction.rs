@@ -1,4 +1,4 @@
-//! Topics that keep the last value of every key.
+//! Log compaction.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use thalweg::{
 
 use crate::support::{Simulated, Store, open, open_read_only, overwrite, tp};
 
-/// Brokers that compact when they are told to.
+/// Returns a configuration that disables background compaction.
 fn by_hand() -> BrokerConfig {
     BrokerConfig::new().log_cleaner_backoff(Duration::MAX)
 }
@@ -28,7 +28,7 @@ fn producer(broker: &Broker) -> Producer {
     broker.producer(ProducerConfig::new().batch_size(200)).unwrap()
 }
 
-/// Sends `count` values for ten keys, and returns the last of each.
+/// Sends `count` values for ten keys, and returns the last value of each key.
 fn send(broker: &Broker, topic: &str, count: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let producer = producer(broker);
     let mut latest = BTreeMap::new();
@@ -41,9 +41,9 @@ fn send(broker: &Broker, topic: &str, count: usize) -> BTreeMap<Vec<u8>, Vec<u8>
     latest
 }
 
-/// The last value of every key for one who reads from `offset` to the end, and the number of records on the way.
+/// Reads from `offset` to the end. Returns the last value of each key, and the number of records read.
 fn latest_from(partition: &Partition, offset: Offset) -> Latest {
-    latest_unless_deleted(partition, offset).expect("no record is deleted meanwhile")
+    latest_unless_deleted(partition, offset).expect("the log start should not move during the read")
 }
 
 type Latest = (BTreeMap<Vec<u8>, Vec<u8>>, usize);
@@ -80,7 +80,7 @@ fn latest(broker: &Broker) -> (BTreeMap<Vec<u8>, Vec<u8>>, usize) {
 }
 
 #[test]
-fn it_happens_by_itself() {
+fn compaction_runs_in_background() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::from_millis(1)));
     broker.create_topic("t", 1, compacted()).unwrap();
@@ -97,7 +97,7 @@ fn it_happens_by_itself() {
 }
 
 #[test]
-fn only_logs_that_need_it_are_compacted_and_the_dirtiest_first() {
+fn only_logs_above_dirty_ratio_are_compacted_in_background() {
     let simulated = Simulated::new(by_hand());
     let broker = &simulated.broker;
     for (topic, ratio) in [("a", 0.99), ("b", 0.5), ("c", 0.5)] {
@@ -109,13 +109,16 @@ fn only_logs_that_need_it_are_compacted_and_the_dirtiest_first() {
     let size = |topic: &str| broker.partition(&TopicPartition::new(topic, 0)).unwrap().size().unwrap();
     let before = ["a", "b", "c", "deletes"].map(size);
     let compact = || {
-        Background::of(broker).flush(); // finished segments become durable
+        Background::of(broker).flush(); // makes the sealed segments durable
         Background::of(broker).compact();
     };
     compact();
-    assert!(before.iter().zip(["a", "b", "c"].map(size)).all(|(before, now)| now < *before / 2), "all is new");
+    assert!(
+        before.iter().zip(["a", "b", "c"].map(size)).all(|(before, now)| now < *before / 2),
+        "fully dirty logs should be compacted"
+    );
     assert_eq!(size("deletes"), before[3]);
-    // A little more is not enough for those that want nearly all to be new.
+    // A few new records do not reach the dirty ratio of topic `a`.
     for topic in ["a", "b"] {
         send(broker, topic, 60);
     }
@@ -124,11 +127,11 @@ fn only_logs_that_need_it_are_compacted_and_the_dirtiest_first() {
     assert_eq!(size("a"), before[0]);
     assert!(size("b") < before[1]);
     assert!(broker.compact_now().unwrap().records_removed > 0);
-    assert!(size("a") < before[0], "by call it is compacted all the same");
+    assert!(size("a") < before[0], "compact_now should ignore the dirty ratio");
 }
 
 #[test]
-fn what_is_too_young_stays_and_what_waits_for_too_long_does_not() {
+fn compaction_honors_min_and_max_compaction_lag() {
     let simulated = Simulated::new(by_hand());
     let broker = &simulated.broker;
     let hour = Duration::from_secs(3600);
@@ -149,7 +152,7 @@ fn what_is_too_young_stays_and_what_waits_for_too_long_does_not() {
 }
 
 #[test]
-fn a_log_that_cannot_be_compacted_is_named_and_keeps_no_other_from_it() {
+fn failed_compaction_is_reported_and_does_not_block_other_logs() {
     let simulated = Simulated::new(by_hand().log_cleaner_backoff(Duration::from_secs(10)));
     let broker = &simulated.broker;
     for topic in ["t", "u"] {
@@ -174,7 +177,7 @@ fn a_log_that_cannot_be_compacted_is_named_and_keeps_no_other_from_it() {
     let error = broker.compact_now().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
     assert_eq!(error.file(), Some(path.as_path()));
-    // It is tried again after a while, and not before; appends go on.
+    // Appends still work, and compaction is retried only after a backoff.
     send(broker, "t", 10);
     fs::write(&path, whole).unwrap();
     Background::of(broker).compact();
@@ -185,7 +188,7 @@ fn a_log_that_cannot_be_compacted_is_named_and_keeps_no_other_from_it() {
 }
 
 #[test]
-fn a_partition_that_is_deleted_is_not_named_any_more() {
+fn compaction_failure_is_cleared_when_topic_is_deleted() {
     let simulated = Simulated::new(by_hand());
     let broker = &simulated.broker;
     broker.create_topic("t", 1, compacted()).unwrap();
@@ -202,12 +205,12 @@ fn a_partition_that_is_deleted_is_not_named_any_more() {
     assert!(broker.stats().compaction.failed.is_empty());
 }
 
-/// Compaction may pause for minutes between two batches.
+/// Throttled compaction can sleep for minutes between two batches.
 #[test]
-fn who_deletes_a_topic_or_closes_the_broker_waits_for_no_pause() {
+fn topic_deletion_and_close_interrupt_throttled_compaction() {
     let store = Store::new();
     let broker = store.open_with(BrokerConfig::new().log_cleaner_io_max_bytes_per_second(Some(1)));
-    #[expect(clippy::disallowed_methods, reason = "what is promised is a time")]
+    #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
     let began = Instant::now();
     for topic in ["t", "u"] {
         broker.create_topic(topic, 1, compacted()).unwrap();
@@ -228,7 +231,7 @@ fn who_deletes_a_topic_or_closes_the_broker_waits_for_no_pause() {
 }
 
 #[test]
-fn compact_and_delete_go_together() {
+fn compact_and_delete_policy_applies_both() {
     let simulated = Simulated::new(by_hand());
     let broker = &simulated.broker;
     let day = Duration::from_secs(86_400);
@@ -237,7 +240,7 @@ fn compact_and_delete_go_together() {
     send(broker, "t", 200);
     broker.compact_now().unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
-    assert_eq!(partition.delete_records(30).unwrap(), 30, "allowed, since records go by age, too");
+    assert_eq!(partition.delete_records(30).unwrap(), 30, "this policy should allow delete_records");
     simulated.pass(2 * day);
     let expected = send(broker, "t", 100);
     broker.enforce_retention().unwrap();
@@ -246,9 +249,8 @@ fn compact_and_delete_go_together() {
     assert_eq!(latest_from(&partition, partition.log_start().unwrap()).0, expected);
 }
 
-/// Everybody at once: who appends, who reads, who reads from another process, who deletes records, topics, and copies.
 #[test]
-fn nobody_is_disturbed() {
+fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
     let store = Store::new();
     let broker = store.open_with(by_hand());
     let config = compacted().cleanup_policy(CleanupPolicy::CompactAndDelete).retention(None);
@@ -279,7 +281,7 @@ fn nobody_is_disturbed() {
                 let end = reads_only.high_watermark().unwrap();
                 // Each key has ten values after this offset. Only a reader that stalls for several rounds finds it deleted.
                 let Some((found, _)) = latest_unless_deleted(&reads_only, end - 100) else { continue };
-                assert_eq!(found.len(), 10, "from {} on", end - 100);
+                assert_eq!(found.len(), 10, "reading from offset {}", end - 100);
                 reads += 1;
             }
             reads
@@ -323,9 +325,9 @@ fn start_of(broker: &Broker) -> Offset {
     broker.partition(&tp(0)).unwrap().log_start().unwrap()
 }
 
-/// What is left where the process ends in the middle of a replacement, for one who only reads.
+/// The process has crashed while it replaced segments with a compacted `.swap` file.
 #[test]
-fn who_only_reads_sees_a_replacement_that_was_cut_short_as_its_owner_will() {
+fn read_only_broker_sees_interrupted_swap_as_recovery_would() {
     let store = Store::new();
     let broker = store.open_with(by_hand());
     broker.create_topic("t", 1, compacted()).unwrap();
@@ -335,7 +337,7 @@ fn who_only_reads_sees_a_replacement_that_was_cut_short_as_its_owner_will() {
     let after = logs(&store);
     let (_, count) = latest(&broker);
     broker.close().unwrap();
-    // The first of the new segments is there under the name that it had then, with some of those that it stands for.
+    // Restore the first compacted segment under its `.swap` name, with some of the segments that it replaces.
     let (name, new) = after.first_key_value().unwrap();
     fs::write(store.file(&format!("{name}.swap")), new).unwrap();
     fs::write(store.file(name), &before[name]).unwrap();
@@ -348,15 +350,15 @@ fn who_only_reads_sees_a_replacement_that_was_cut_short_as_its_owner_will() {
             if at < left { fs::write(path, &before[*name]).unwrap() } else { _ = fs::remove_file(path) }
         }
         let reader = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
-        assert_eq!(latest_from(&reader, 0), (expected.clone(), count), "{left} are left");
+        assert_eq!(latest_from(&reader, 0), (expected.clone(), count), "with {left} old segments remaining");
     }
     assert_eq!(latest(&store.open_with(by_hand())), (expected, count));
     assert_eq!(logs(&store).keys().collect::<Vec<_>>(), after.keys().collect::<Vec<_>>());
 }
 
-/// The segment that it stands for is not read besides, however little of the new one can be read.
+/// The reader must not fall back to the replaced segment, however little of the `.swap` file is readable.
 #[test]
-fn who_only_reads_is_told_of_a_replacement_that_is_damaged() {
+fn read_only_broker_reports_corrupt_swap_file() {
     let store = Store::new();
     let broker = store.open_with(by_hand());
     broker.create_topic("t", 1, compacted()).unwrap();
@@ -375,7 +377,7 @@ fn who_only_reads_is_told_of_a_replacement_that_is_damaged() {
     );
 }
 
-/// The segment files, by name.
+/// Returns the contents of the segment files, by name.
 fn logs(store: &Store) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let logs = entries.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -383,10 +385,10 @@ fn logs(store: &Store) -> BTreeMap<String, Vec<u8>> {
     logs.map(|path| (name(&path), fs::read(&path).unwrap())).collect()
 }
 
-/// No checksum covers the first offset of a batch, and the last one is believed before the checksum is compared. Where compaction
-/// may leave gaps, neither hides records or shows them at other offsets.
+/// The checksum does not cover a batch's base offset, and its last offset is used before the checksum is verified. In a
+/// log with compaction gaps, corruption of either must not hide records or show them at other offsets.
 #[test]
-fn a_damaged_header_beside_a_gap_is_an_error() {
+fn corrupt_batch_offsets_next_to_compaction_gap_are_detected() {
     let store = Store::new();
     let broker = Broker::open_with(store.dir.path(), by_hand()).unwrap();
     broker.create_topic("t", 1, compacted().internal_segment_bytes(4000).min_cleanable_dirty_ratio(1.0)).unwrap();

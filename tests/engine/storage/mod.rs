@@ -4,7 +4,6 @@ mod clock_jumps;
 mod compaction;
 mod disk_reserve;
 mod durability;
-mod failing_device;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod moved_directory;
 mod overlay_fs;

@@ -10,7 +10,7 @@ use thalweg::{
 
 use crate::support::{open, send_each};
 
-/// A broker with a record in topic `t`, and a backup of it.
+/// Opens a broker with records in topic `t`, and backs it up before the last record is sent.
 fn with_backup(data: &Path, backup: &Path) -> Broker {
     let broker = open(data).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().segment_bytes(1 << 20)).unwrap();
@@ -25,7 +25,7 @@ fn send(broker: &Broker) -> Result<()> {
     sent.wait().map(drop)
 }
 
-/// What is there is what the backup had, and it takes records.
+/// Asserts that `data` holds exactly the backup's records, and accepts new ones.
 #[track_caller]
 fn assert_untouched(data: &Path) {
     let found = verify(data).unwrap();
@@ -39,12 +39,12 @@ fn assert_untouched(data: &Path) {
 
 /// Defends D18.
 #[test]
-fn a_backup_that_takes_the_place_of_an_open_directory_stays_as_it_is() {
+fn backup_renamed_over_open_directory_is_not_modified() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup, old] = ["data", "backup", "old"].map(|name| dir.path().join(name));
     let broker = with_backup(&data, &backup);
     fs::rename(&data, &old).unwrap();
-    send(&broker).unwrap(); // renamed is no harm
+    send(&broker).unwrap(); // a rename alone is harmless
     fs::rename(&backup, &data).unwrap();
     let error = send(&broker).unwrap_err();
     let text = format!("{error} {:?}", std::error::Error::source(&error).map(ToString::to_string));
@@ -52,14 +52,14 @@ fn a_backup_that_takes_the_place_of_an_open_directory_stays_as_it_is() {
     broker.create_topic("new", 1, TopicConfig::new()).unwrap_err();
     assert!(broker.close().is_err());
     assert_untouched(&data);
-    // What was acknowledged is where the old directory is.
+    // The acknowledged records are in the renamed directory.
     let broker = open(&old).unwrap();
     assert!(broker.partition(&TopicPartition::new("t", 0)).unwrap().log_end().unwrap() >= 4);
 }
 
 /// Defends D18.
 #[test]
-fn a_link_that_is_switched_leads_an_open_broker_nowhere_else() {
+fn open_broker_does_not_follow_retargeted_symlink() {
     let dir = tempfile::tempdir().unwrap();
     let [data, one, two] = ["data", "one", "two"].map(|name| dir.path().join(name));
     fs::create_dir(&one).unwrap();
@@ -74,7 +74,7 @@ fn a_link_that_is_switched_leads_an_open_broker_nowhere_else() {
 
 /// Defends D18.
 #[test]
-fn a_backup_that_is_copied_into_an_open_directory_stays_as_it_is() {
+fn backup_moved_into_open_directory_is_not_modified() {
     let dir = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
     let broker = with_backup(&data, &backup);
@@ -94,7 +94,7 @@ fn a_backup_that_is_copied_into_an_open_directory_stays_as_it_is() {
 
 /// Defends D18.
 #[test]
-fn a_directory_whose_lock_file_was_removed_is_open_once() {
+fn directory_stays_locked_after_lock_file_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let broker = open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -103,7 +103,7 @@ fn a_directory_whose_lock_file_was_removed_is_open_once() {
     assert!(is_locked(open(dir.path()).unwrap_err()));
     assert!(is_locked(verify(dir.path()).unwrap_err()));
     send_each(&broker, ["a"]);
-    assert!(dir.path().join(".lock").exists(), "others look there");
+    assert!(dir.path().join(".lock").exists(), "the lock file should be recreated for other processes");
     broker.close().unwrap();
     open(dir.path()).unwrap();
 }

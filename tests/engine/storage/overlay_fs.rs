@@ -1,4 +1,4 @@
-//! Reading what a container image brought, while somebody else appends to it.
+//! Reading a log from the lower layer of an overlayfs, as in a container image, while a broker appends to it.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
 
@@ -11,7 +11,7 @@ use thalweg::{
     TopicPartition,
 };
 
-/// An overlay over a directory, while it is there.
+/// An overlayfs mount, unmounted on drop.
 struct Overlay(tempfile::TempDir);
 
 impl Overlay {
@@ -19,9 +19,7 @@ impl Overlay {
         self.0.path().join(name)
     }
 
-    /// # Errors
-    ///
-    /// Why it cannot be mounted here.
+    /// Mounts the overlay, or returns the reason why that is not possible here.
     fn mount(&self) -> Result<(), String> {
         ["upper", "work", "merged"].into_iter().for_each(|name| fs::create_dir(self.path(name)).unwrap());
         let [lower, upper, work] = ["lower", "upper", "work"].map(|name| self.path(name).display().to_string());
@@ -71,13 +69,13 @@ fn open_topic(path: &Path) -> Broker {
 }
 
 #[test]
-fn who_reads_sees_what_is_appended_to_a_file_of_the_image() {
+fn readers_see_appends_after_overlayfs_copy_up() {
     let overlay = Overlay(tempfile::tempdir().unwrap());
     let broker = open_topic(&overlay.path("lower/data"));
     send(&broker, 0..10);
     broker.close().unwrap();
     if let Err(complaint) = overlay.mount() {
-        return println!("skipped: no overlay can be mounted here: {complaint}");
+        return println!("skipped: cannot mount an overlayfs here: {complaint}");
     }
     let (data, name) = (overlay.path("merged/data"), TopicPartition::new("t", 0));
     let reader = ReadOnlyBroker::open(&data).unwrap();
@@ -85,9 +83,9 @@ fn who_reads_sees_what_is_appended_to_a_file_of_the_image() {
     assert_eq!(read_all(&followed), 10);
     let broker = open_topic(&data);
     let own = broker.partition(&name).unwrap();
-    assert_eq!(read_all(&own), 10, "opened for reading before the first write");
+    assert_eq!(read_all(&own), 10, "the segment should be readable before its first write");
     for end in [11, 200, 1000] {
-        send(&broker, read_all(&own)..end); // beyond the last page that the original has
+        send(&broker, read_all(&own)..end); // grows past the last page of the original file
         assert_eq!((read_all(&own), read_all(&followed)), (end, end));
     }
     broker.close().unwrap();

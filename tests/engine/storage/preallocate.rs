@@ -1,4 +1,4 @@
-//! Room that is reserved for the active segment: what the tools and the other calls make of it.
+//! Preallocation of the active segment, as seen by the offline tools, backups and retention.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn values(count: u8) -> Vec<Vec<u8>> {
     (0..count).map(|at| vec![at + 1; 100]).collect()
 }
 
-/// What a kill leaves: a copy of a directory in use.
+/// Copies an open directory, which gives the state that a kill would leave.
 fn copy(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
         let to = to.join(entry.file_name());
@@ -31,7 +31,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn the_tools_take_room_for_what_it_is() {
+fn verify_dump_and_repair_recognize_preallocated_tail() {
     let store = Store::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(10));
@@ -39,7 +39,7 @@ fn the_tools_take_room_for_what_it_is() {
     copy(store.dir.path(), left.dir.path());
     let log = left.file("00000000000000000000.log");
     if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
-        return; // no room is reserved
+        return; // this platform does not preallocate
     }
     assert_eq!(fs::metadata(&log).unwrap().len(), CAPACITY);
 
@@ -63,7 +63,7 @@ fn the_tools_take_room_for_what_it_is() {
 }
 
 #[test]
-fn a_closed_directory_has_no_room_and_nothing_to_be_said_about() {
+fn close_truncates_preallocated_tail() {
     let store = Store::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(80));
@@ -76,7 +76,7 @@ fn a_closed_directory_has_no_room_and_nothing_to_be_said_about() {
 }
 
 #[test]
-fn a_copy_of_a_directory_in_use_has_no_room() {
+fn backup_omits_preallocated_tail() {
     let store = Store::new();
     let broker = store.open_with_topic(1, preallocated());
     send_each(&broker, values(80));
@@ -94,10 +94,10 @@ fn a_copy_of_a_directory_in_use_has_no_room() {
 }
 
 #[test]
-fn room_counts_for_nothing_in_retention() {
+fn preallocated_tail_does_not_count_toward_retention_bytes() {
     let store = Store::new();
     let broker = store.open_with_topic(1, preallocated().retention_bytes(Some(CAPACITY)));
-    send_each(&broker, values(30)); // one segment and a little
+    send_each(&broker, values(30)); // slightly more than one segment
     broker.enforce_retention().unwrap();
     let partition = broker.partition(&tp(0)).unwrap();
     assert!(CAPACITY < partition.size().unwrap() && partition.size().unwrap() < 2 * CAPACITY);

@@ -1,4 +1,4 @@
-//! Reading a directory that somebody else has open.
+//! Reading through a `ReadOnlyBroker` while another broker has the directory open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,13 +12,13 @@ fn value(offset: Offset) -> Vec<u8> {
     format!("{offset:08}").repeat(1 + offset as usize % 9).into_bytes()
 }
 
-/// Reads from `offset` to the end and checks every record; returns where the end is.
+/// Reads and checks every record from `offset` on, and returns the end offset.
 fn read_on(partition: &Partition, mut offset: Offset) -> Offset {
     loop {
         let records = match partition.fetch(offset, &FetchOptions::new().max_bytes(3000)) {
             Ok(fetched) => fetched.decode(true).unwrap(),
             Err(error) => match error.kind() {
-                // The owner deleted what was to be read: go on where the log begins now.
+                // The owner has deleted these records. Continue at the new log start.
                 ErrorKind::OffsetOutOfRange { requested, log_start, .. } if requested < log_start => {
                     offset = *log_start;
                     continue;
@@ -30,7 +30,7 @@ fn read_on(partition: &Partition, mut offset: Offset) -> Offset {
             return offset;
         }
         for record in &records {
-            assert_eq!(record.offset(), offset, "no hole");
+            assert_eq!(record.offset(), offset, "offsets should be contiguous");
             assert_eq!(record.value(), Some(value(offset).as_slice()));
             offset += 1;
         }
@@ -38,7 +38,7 @@ fn read_on(partition: &Partition, mut offset: Offset) -> Offset {
 }
 
 #[test]
-fn what_the_owner_does_is_seen() {
+fn read_only_partition_follows_appends_rolls_and_deletions() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(600).index_interval_bytes(100));
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -46,7 +46,7 @@ fn what_the_owner_does_is_seen() {
     assert_eq!((partition.log_start().unwrap(), partition.high_watermark().unwrap()), (0, 0));
     let mut end = 0;
     for round in 1..=20 {
-        send_each(&broker, (end..end + 7).map(value)); // rolls now and then
+        send_each(&broker, (end..end + 7).map(value)); // rolls a segment in some rounds
         end += 7;
         assert_eq!(partition.log_end().unwrap(), end);
         let start = partition.log_start().unwrap();
@@ -65,13 +65,13 @@ fn what_the_owner_does_is_seen() {
         );
     }
     broker.close().unwrap();
-    assert_eq!(read_on(&partition, end - 5), end, "the owner is gone");
+    assert_eq!(read_on(&partition, end - 5), end, "reads should work after the owner has closed");
     let broker = store.open();
-    assert!(broker.recovery().clean && broker.recovery().cut_bytes() == 0, "nothing was changed by reading");
+    assert!(broker.recovery().clean && broker.recovery().cut_bytes() == 0, "the reader must not modify the directory");
 }
 
 #[test]
-fn nothing_can_be_changed() {
+fn read_only_partition_rejects_delete_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b"]);
@@ -82,7 +82,7 @@ fn nothing_can_be_changed() {
 }
 
 #[test]
-fn topics_come_and_go() {
+fn read_only_broker_follows_topic_creation_and_deletion() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -112,16 +112,16 @@ fn topics_come_and_go() {
 }
 
 #[test]
-fn directories_that_are_none() {
+fn read_only_open_rejects_non_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let error = open_read_only(dir.path()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::NotADataDirectory { .. }), "{error}");
     assert!(open_read_only(dir.path().join("none")).is_err());
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is made");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "no file should be created");
 }
 
 #[test]
-fn a_batch_that_is_being_written_is_not_seen_before_it_is_whole() {
+fn partially_written_batch_is_invisible_to_read_only_broker() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, (0..3).map(value));
@@ -139,9 +139,9 @@ fn a_batch_that_is_being_written_is_not_seen_before_it_is_whole() {
     }
 }
 
-/// The owner appends, rolls, deletes and compacts nothing; readers follow it all the time.
+/// The owner appends, rolls segments and enforces retention.
 #[test]
-fn readers_follow_an_owner_that_never_rests() {
+fn read_only_brokers_keep_up_with_busy_owner() {
     for durability in [Durability::Os, Durability::Fsync] {
         let store = Store::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(2000).index_interval_bytes(200);
@@ -180,7 +180,7 @@ fn append_and_retain(broker: &Broker, count: Offset) -> Offset {
 }
 
 #[test]
-fn segments_that_grow_beyond_the_setting_they_were_opened_with_are_followed() {
+fn read_only_broker_follows_segments_after_segment_bytes_is_raised() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(5_000));
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -203,7 +203,7 @@ fn segments_that_grow_beyond_the_setting_they_were_opened_with_are_followed() {
 }
 
 #[test]
-fn what_was_deleted_is_not_read() {
+fn read_only_fetch_below_new_log_start_is_out_of_range() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let reader = open_read_only(store.dir.path()).unwrap();

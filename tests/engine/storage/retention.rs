@@ -1,4 +1,4 @@
-//! What goes: by request, by age, by size.
+//! Deletion of records: by `delete_records`, by age and by size.
 
 use std::fs;
 use std::time::Duration;
@@ -13,13 +13,13 @@ fn small() -> TopicConfig {
     fast().internal_segment_bytes(1000).retention(None)
 }
 
-/// The `.log` files of partition `t-0`.
+/// Returns the number of segments of partition `t-0`.
 fn segments(store: &Store) -> usize {
     let entries = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     entries.filter(|path| path.extension().is_some_and(|extension| extension == "log")).count()
 }
 
-/// A topic with 50 records of 40 bytes in partition 0, the n-th with timestamp n seconds.
+/// Creates a topic with 50 records of 40 bytes in partition 0. Record n has a timestamp of n seconds.
 fn with_records(store: &Store, config: TopicConfig) -> Broker {
     let broker = store.open_with_topic(1, config);
     let producer = producer(&broker);
@@ -33,7 +33,7 @@ fn with_records(store: &Store, config: TopicConfig) -> Broker {
 
 /// Defends D9.
 #[test]
-fn deleted_records_are_gone_and_stay_gone() {
+fn delete_records_is_durable_across_restarts() {
     let store = Store::new();
     let broker = with_records(&store, small());
     let before = segments(&store);
@@ -48,9 +48,9 @@ fn deleted_records_are_gone_and_stay_gone() {
         &ErrorKind::OffsetOutOfRange { requested: 26, log_start: 27, high_watermark: 50, log_end: 50 }
     );
     let records = partition.fetch(27, &Default::default()).unwrap().decode(true).unwrap();
-    assert_eq!(records.iter().next().unwrap().value().unwrap(), [27; 40], "the start may lie within a segment");
+    assert_eq!(records.iter().next().unwrap().value().unwrap(), [27; 40], "the log start may lie inside a segment");
     drop(partition);
-    // As a kill would leave it: nothing is written after the call returned.
+    // Simulate a kill: restore the checkpoint as it was when the call returned.
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
     broker.close().unwrap();
     fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap();
@@ -64,7 +64,7 @@ fn deleted_records_are_gone_and_stay_gone() {
 }
 
 #[test]
-fn without_a_cleanup_policy_records_go_by_request_only() {
+fn keep_policy_deletes_records_only_on_request() {
     let store = Store::new();
     let config = small().retention(Some(Duration::from_millis(1))).retention_bytes(Some(1));
     drop(with_records(&store, config.cleanup_policy(CleanupPolicy::Keep)));
@@ -75,7 +75,7 @@ fn without_a_cleanup_policy_records_go_by_request_only() {
 }
 
 #[test]
-fn everything_can_be_deleted_and_offsets_go_on() {
+fn offsets_continue_after_all_records_are_deleted() {
     let store = Store::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -89,7 +89,7 @@ fn everything_can_be_deleted_and_offsets_go_on() {
 
 /// Defends D9.
 #[test]
-fn the_segment_that_is_appended_to_goes_with_its_last_record() {
+fn active_segment_is_deleted_with_its_last_record() {
     for config in [small(), fast(), fast().preallocate(true)] {
         let store = Store::new();
         let broker = with_records(&store, config);
@@ -101,11 +101,15 @@ fn the_segment_that_is_appended_to_goes_with_its_last_record() {
         assert_eq!((broker.stats().bytes, segments(&store)), (0, 1));
         let files = fs::read_dir(store.dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
         let logs = files.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
-        assert_eq!(logs.map(|path| fs::metadata(path).unwrap().len()).sum::<u64>(), 0, "nor is there room for more");
+        assert_eq!(
+            logs.map(|path| fs::metadata(path).unwrap().len()).sum::<u64>(),
+            0,
+            "no preallocated space should remain"
+        );
         assert_eq!(reader.decode(true).unwrap().iter().next().unwrap().value().unwrap(), [49; 40]);
         partition.delete_records(50).unwrap();
         assert_eq!(broker.enforce_retention().unwrap(), 0);
-        // As a kill would leave it.
+        // Simulate a kill.
         let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
         drop((partition, broker));
         fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap();
@@ -117,7 +121,7 @@ fn the_segment_that_is_appended_to_goes_with_its_last_record() {
 }
 
 #[test]
-fn what_cannot_be_deleted() {
+fn delete_records_rejects_out_of_range_offset_and_compacted_topic() {
     let store = Store::new();
     let broker = with_records(&store, small());
     for requested in [-1, 51, i64::MAX, i64::MIN] {
@@ -131,7 +135,7 @@ fn what_cannot_be_deleted() {
 }
 
 #[test]
-fn a_reader_keeps_what_it_has_fetched() {
+fn fetched_records_stay_readable_after_deletion() {
     let store = Store::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -144,7 +148,7 @@ fn a_reader_keeps_what_it_has_fetched() {
 }
 
 #[test]
-fn by_size_a_partition_stays_at_least_as_large_as_its_limit() {
+fn size_retention_never_shrinks_log_below_retention_bytes() {
     let store = Store::new();
     let broker = with_records(&store, small().retention_bytes(Some(2500)));
     let size = || broker.partition(&tp(0)).unwrap().size().unwrap();
@@ -157,20 +161,20 @@ fn by_size_a_partition_stays_at_least_as_large_as_its_limit() {
 }
 
 #[test]
-fn by_age_whole_segments_go_and_the_active_one_with_them() {
+fn time_retention_deletes_all_expired_segments_including_active() {
     let store = Store::new();
     let broker = with_records(&store, small().retention(Some(Duration::from_secs(3600))));
     assert!(broker.enforce_retention().unwrap() > 0);
-    assert!(all_values(&broker).is_empty(), "all records are of 1970");
+    assert!(all_values(&broker).is_empty(), "all records have timestamps from 1970");
     assert_eq!(segments(&store), 1);
     assert_eq!(send_each(&broker, ["now"]), [50]);
-    assert_eq!(broker.enforce_retention().unwrap(), 0, "a new record stays");
+    assert_eq!(broker.enforce_retention().unwrap(), 0, "a recent record must not be deleted");
     broker.close().unwrap();
     assert_eq!(all_values(&store.open_after_kill()), [b"now"]);
 }
 
 #[test]
-fn a_record_of_the_future_keeps_its_segment_and_those_behind() {
+fn future_timestamp_retains_its_segment_and_later_ones() {
     let store = Store::new();
     let limits = small().retention(Some(Duration::from_secs(3600))).message_timestamp_after_max(Duration::MAX);
     let broker = store.open_with_topic(1, limits);
@@ -184,13 +188,13 @@ fn a_record_of_the_future_keeps_its_segment_and_those_behind() {
 }
 
 #[test]
-fn without_a_limit_or_with_another_policy_nothing_goes() {
+fn retention_deletes_nothing_without_limit_or_delete_policy() {
     for config in [
         small(),
         small().cleanup_policy(CleanupPolicy::Compact).retention(Some(Duration::ZERO)).retention_bytes(Some(0)),
     ] {
         let store = Store::new();
-        let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::MAX)); // which compacts nothing
+        let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::MAX)); // disables background compaction
         broker.create_topic("t", 1, config).unwrap();
         let producer = producer(&broker);
         for _ in 0..50 {
@@ -202,7 +206,7 @@ fn without_a_limit_or_with_another_policy_nothing_goes() {
 }
 
 #[test]
-fn a_consumer_goes_on_at_the_new_start() {
+fn consumer_resets_to_new_log_start() {
     let store = Store::new();
     let broker = with_records(&store, small());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).max_poll_records(5);
@@ -214,7 +218,7 @@ fn a_consumer_goes_on_at_the_new_start() {
 }
 
 #[test]
-fn retention_under_appends_and_reads() {
+fn retention_is_safe_under_concurrent_appends_and_reads() {
     let store = Store::new();
     let broker = store.open_with_topic(1, small().retention_bytes(Some(3000)));
     std::thread::scope(|scope| {
@@ -249,7 +253,7 @@ fn retention_under_appends_and_reads() {
 }
 
 #[test]
-fn after_the_close_nothing_is_deleted() {
+fn delete_records_after_close_fails_and_changes_nothing() {
     let store = Store::new();
     let broker = with_records(&store, small());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -260,9 +264,9 @@ fn after_the_close_nothing_is_deleted() {
 }
 
 #[test]
-fn imported_logs_keep_everything_however_old() {
+fn adopted_log_has_unlimited_retention() {
     let store = Store::new();
-    with_records(&store, fast().internal_segment_bytes(1000)).close().unwrap(); // of 1970
+    with_records(&store, fast().internal_segment_bytes(1000)).close().unwrap(); // timestamps from 1970
     fs::remove_file(store.dir.path().join("t.topic")).unwrap();
     let broker = store.open();
     assert_eq!(broker.recovery().adopted, ["t"]);

@@ -1,4 +1,4 @@
-//! A store that has as many bytes as it may have.
+//! `store.max.bytes`, and the policies that apply when the data directory reaches it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use crate::support::{Store, all_values, consumer, fast, poll_values, tp};
 const LIMIT: u64 = 20_000;
 
 fn limited(policy: StoreFullPolicy) -> BrokerConfig {
-    // Compaction makes room as well, at moments of its own.
+    // Background compaction would also free space, at unpredictable times.
     BrokerConfig::new().store_max_bytes(Some(LIMIT)).store_full_policy(policy).log_cleaner_backoff(Duration::MAX)
 }
 
@@ -20,7 +20,7 @@ fn small() -> TopicConfig {
     fast().internal_segment_bytes(1000).retention(None)
 }
 
-/// A producer that writes each record at once.
+/// Creates a producer that writes each record immediately.
 fn eager(broker: &Broker, max_block: Duration) -> Producer {
     broker.producer(ProducerConfig::new().batch_size(0).max_block(max_block)).unwrap()
 }
@@ -29,14 +29,14 @@ fn send(producer: &Producer, topic: &str, timestamp: i64) -> Result<Ack> {
     producer.send(ProducerRecord::new(topic, &[7; 100]).key("k").partition(0).timestamp(timestamp))
 }
 
-/// Sends to `topic` until a record is refused.
+/// Sends to `topic` until a record is rejected, and returns the error.
 fn fill(producer: &Producer, topic: &str) -> thalweg::Error {
     for timestamp in 1..1000 {
         if let Err(error) = send(producer, topic, timestamp).unwrap().wait() {
             return error;
         }
     }
-    panic!("nothing was refused");
+    panic!("no record was rejected");
 }
 
 fn assert_full(error: &thalweg::Error, broker: &Broker) {
@@ -47,7 +47,7 @@ fn assert_full(error: &thalweg::Error, broker: &Broker) {
 
 /// Defends D12.
 #[test]
-fn a_record_without_room_is_refused_until_records_are_deleted() {
+fn full_store_rejects_records_until_some_are_deleted() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
     broker.create_topic("t", 1, small()).unwrap();
@@ -57,14 +57,14 @@ fn a_record_without_room_is_refused_until_records_are_deleted() {
     assert!(full <= LIMIT && LIMIT - full < 200, "{full}");
     let partition = broker.partition(&tp(0)).unwrap();
     let end = partition.log_end().unwrap();
-    // One that is small enough for the rest is taken, and one that never fits is told so.
+    // A record that fits into the remaining space is accepted. One that can never fit gets a non-retriable error.
     producer.send(ProducerRecord::new("t", "")).unwrap().wait().map(drop).unwrap_or_else(|error| {
         assert!(LIMIT - full < 80, "{error}");
     });
     let before = broker.stats().bytes;
     let error = producer.send(ProducerRecord::new("t", &[7; LIMIT as usize])).unwrap().wait().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }) && !error.is_retriable(), "{error}");
-    // Whoever consumes can say so.
+    // Consumers can still commit.
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
     assert_eq!(poll_values(&mut consumer, end as usize)[0].1, 0);
@@ -77,16 +77,16 @@ fn a_record_without_room_is_refused_until_records_are_deleted() {
     broker.create_topic("t", 1, small()).unwrap();
     fill(&producer, "t");
     broker.close().unwrap();
-    // The next open knows how full it is.
+    // The usage is known again after a restart.
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
     assert_full(&send(&eager(&broker, Duration::ZERO), "t", 1).unwrap().wait().unwrap_err(), &broker);
 }
 
 #[test]
-fn a_store_whose_records_were_all_deleted_has_room() {
+fn deleting_all_records_of_active_segments_frees_store() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::Refuse));
-    // All lies in segments that are appended to.
+    // All records are in active segments.
     broker.create_topic("t", 1, fast().retention(None)).unwrap();
     broker.create_topic("u", 1, fast().retention(None)).unwrap();
     let producer = eager(&broker, Duration::ZERO);
@@ -104,7 +104,7 @@ fn a_store_whose_records_were_all_deleted_has_room() {
 }
 
 #[test]
-fn a_limit_of_one_record_that_is_larger_than_the_whole_store() {
+fn record_larger_than_store_limit_is_rejected_without_eviction() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, fast()).unwrap();
@@ -113,11 +113,11 @@ fn a_limit_of_one_record_that_is_larger_than_the_whole_store() {
     let error = producer.send(ProducerRecord::new("t", &[7; LIMIT as usize])).unwrap().wait().unwrap_err();
     let limit = LIMIT as usize;
     assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { limit: found, .. } if *found == limit), "{error}");
-    assert_eq!(all_values(&broker).len(), 1, "nothing was dropped for it");
+    assert_eq!(all_values(&broker).len(), 1, "no record should be evicted");
 }
 
 #[test]
-fn who_waits_for_room_gets_it_from_a_deletion() {
+fn blocked_senders_resume_after_delete_records() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::Block));
     broker.create_topic("t", 1, small()).unwrap();
@@ -136,7 +136,7 @@ fn who_waits_for_room_gets_it_from_a_deletion() {
         while !waits.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
-        // The background goes on meanwhile, as do other producers that need no room.
+        // Blocked senders must not block other work, such as deleting records.
         let partition = broker.partition(&tp(0)).unwrap();
         let before = partition.log_end().unwrap();
         assert_eq!(partition.delete_records(before).unwrap(), before);
@@ -147,7 +147,7 @@ fn who_waits_for_room_gets_it_from_a_deletion() {
 }
 
 #[test]
-fn who_waits_for_room_is_told_of_the_end() {
+fn blocked_sender_fails_when_broker_closes() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::Block));
     broker.create_topic("t", 1, small()).unwrap();
@@ -172,7 +172,7 @@ fn log_start(broker: &Broker, topic: &str) -> i64 {
 }
 
 #[test]
-fn the_oldest_records_of_the_store_go() {
+fn drop_oldest_evicts_oldest_records_across_topics() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     let topics = ["old", "new", "compacted"];
@@ -193,15 +193,15 @@ fn the_oldest_records_of_the_store_go() {
         let bytes = broker.stats().bytes;
         if bytes < last {
             drops += 1;
-            assert!(bytes <= LIMIT - LIMIT / 20 + 200, "with some to spare: {bytes}");
+            assert!(bytes <= LIMIT - LIMIT / 20 + 200, "eviction should leave some headroom: {bytes}");
         }
         (largest, last) = (largest.max(bytes), bytes);
     }
     assert!(largest <= LIMIT && largest > LIMIT - 200 && drops > 1, "{largest} {drops}");
     assert!(log_start(&broker, "old") > 0);
     assert_eq!((log_start(&broker, "new"), log_start(&broker, "compacted")), (0, 0));
-    assert_eq!(held.decode(true).unwrap().len(), 30, "readers keep what they have");
-    // On and on: the active segment of the old topic stays as long as sealed ones of others can go.
+    assert_eq!(held.decode(true).unwrap().len(), 30, "fetched data should stay readable");
+    // The old topic's active segment stays while other topics have sealed segments to evict.
     for number in 0..300 {
         send(&producer, "new", 300_000 + number).unwrap().wait().unwrap();
         assert!(broker.stats().bytes <= LIMIT);
@@ -216,11 +216,11 @@ fn the_oldest_records_of_the_store_go() {
 }
 
 #[test]
-fn an_active_segment_goes_when_nothing_else_is_left() {
+fn drop_oldest_evicts_active_segment_as_last_resort() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     for topic in ["a", "b"] {
-        broker.create_topic(topic, 1, fast().retention(None)).unwrap(); // of one segment each
+        broker.create_topic(topic, 1, fast().retention(None)).unwrap(); // one segment each
     }
     let producer = eager(&broker, Duration::ZERO);
     send(&producer, "a", 1).unwrap().wait().unwrap();
@@ -229,13 +229,17 @@ fn an_active_segment_goes_when_nothing_else_is_left() {
         send(&producer, "b", 1000 + count).unwrap().wait().unwrap();
         count += 1;
     }
-    assert_eq!((log_start(&broker, "a"), log_start(&broker, "b")), (1, count - 1), "one is not enough to spare some");
+    assert_eq!(
+        (log_start(&broker, "a"), log_start(&broker, "b")),
+        (1, count - 1),
+        "evicting one segment does not leave enough headroom"
+    );
     send(&producer, "a", 1).unwrap().wait().unwrap();
     assert_eq!(broker.partition(&TopicPartition::new("a", 0)).unwrap().log_end().unwrap(), 2);
 }
 
 #[test]
-fn what_may_not_go_is_not_dropped() {
+fn drop_oldest_never_evicts_compacted_or_internal_topics() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().cleanup_policy(CleanupPolicy::Compact)).unwrap();
@@ -244,13 +248,13 @@ fn what_may_not_go_is_not_dropped() {
     consumer(&broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
     assert_full(&fill(&producer, "t"), &broker);
     assert_eq!(log_start(&broker, "t"), 0);
-    // What goes elsewhere does not help.
+    // A topic that allows eviction is rejected too, because it has nothing to evict.
     assert_full(&send(&producer, "u", 1).unwrap().wait().unwrap_err(), &broker);
     assert_eq!(consumer(&broker, "g").committed(&[tp(0)]).unwrap()[0].1.as_ref().unwrap().offset(), 0);
 }
 
 #[test]
-fn who_sends_faster_than_the_disk_syncs_is_not_refused() {
+fn drop_oldest_accepts_sender_that_outpaces_syncs() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();
@@ -264,7 +268,7 @@ fn who_sends_faster_than_the_disk_syncs_is_not_refused() {
     assert!(partition.log_start().unwrap() > 200 && broker.stats().bytes <= LIMIT);
 }
 
-/// A task that sends when it is woken, inside the call that wakes it.
+/// A waker that sends records from inside `wake`.
 struct SendsWhenWoken {
     producer: Producer,
     woken: AtomicBool,
@@ -280,7 +284,7 @@ impl std::task::Wake for SendsWhenWoken {
 }
 
 #[test]
-fn a_task_that_sends_when_records_are_dropped_does_not_wait_for_itself() {
+fn waker_sending_during_eviction_does_not_deadlock() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();
@@ -291,7 +295,7 @@ fn a_task_that_sends_when_records_are_dropped_does_not_wait_for_itself() {
     for number in 0..150 {
         let mut ack = Box::pin(send(&producer, "t", number).unwrap());
         let _ = Future::poll(ack.as_mut(), &mut context);
-        std::mem::forget(ack); // goes on waiting
+        std::mem::forget(ack); // keeps the waker registered
     }
     while !task.woken.load(Ordering::SeqCst) {
         send(&producer, "t", 1000).unwrap().wait().unwrap();
@@ -299,7 +303,7 @@ fn a_task_that_sends_when_records_are_dropped_does_not_wait_for_itself() {
 }
 
 #[test]
-fn many_who_send_into_a_full_store_at_the_same_time() {
+fn concurrent_senders_exceed_store_limit_by_at_most_one_record_each() {
     let store = Store::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small()).unwrap();
@@ -316,7 +320,7 @@ fn many_who_send_into_a_full_store_at_the_same_time() {
             });
         }
     });
-    // Each of them may have looked before the others wrote.
+    // Each thread may have checked the limit before the others wrote.
     assert!(broker.stats().bytes <= LIMIT + 3 * 200);
     let ends = ["t", "u"].map(|topic| broker.partition(&TopicPartition::new(topic, 0)).unwrap().log_end().unwrap());
     assert_eq!(ends, [300, 300]);

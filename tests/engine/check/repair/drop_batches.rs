@@ -1,4 +1,4 @@
-//! One bad batch costs one batch: the repair that drops unreadable batches, and readers and backups of a damaged log.
+//! The repair that drops only unreadable batches, and readers and backups of a damaged log.
 
 use std::fs;
 use std::ops::Range;
@@ -19,7 +19,7 @@ fn dropping() -> RepairOptions {
     RepairOptions::new().drop_damaged(true)
 }
 
-/// The file and the bytes of each batch of `t-0`, in order.
+/// Returns the file and byte range of each batch of `t-0`, in order.
 fn batches(store: &Store) -> Vec<(PathBuf, Range<usize>)> {
     let mut found = Vec::new();
     for log in logs(store) {
@@ -75,12 +75,12 @@ fn store_of(values: &[Vec<u8>]) -> Store {
 }
 
 #[test]
-fn damage_in_any_field_costs_one_batch() {
+fn corruption_in_any_field_drops_only_that_batch() {
     let values: Vec<_> = (0..COUNT).map(value).collect();
     // Base offset (far and near), length (far and near), magic, last offset delta, payload.
     for byte in [2, 7, 9, 11, 16, 26, 80] {
         let store = store();
-        // The first of the log, the middle and the edges of sealed segments, and the last of the log.
+        // The log's first batch, batches in the middle and at the edges of sealed segments, and the log's last batch.
         let damaged = [0, 10, 20, 28, 57, COUNT - 1];
         let batches = batches(&store);
         for offset in damaged {
@@ -95,7 +95,7 @@ fn damage_in_any_field_costs_one_batch() {
 }
 
 #[test]
-fn zeroed_pages_cost_the_batches_that_they_touch() {
+fn zeroed_pages_drop_only_overlapping_batches() {
     let values: Vec<_> = (0..300).map(|offset| vec![offset as u8 | 1; 100]).collect();
     for has_index in [true, false] {
         let store = store_of(&values);
@@ -156,7 +156,8 @@ fn missing_segment_is_skipped_only_if_the_loss_is_accepted() {
 
 #[test]
 fn lost_marker_never_commits_an_aborted_transaction() {
-    // The outcome of the first transaction, what is overwritten in its marker, whether indexes stay, and whether it shows.
+    // Columns: whether the first transaction commits, the overwritten bytes of its marker, whether the indexes remain,
+    // and whether its record is visible after the repair.
     for (commits, wiped, has_index, shows) in [
         (true, 69..70, true, true),
         (true, 17..21, true, true),
@@ -192,7 +193,7 @@ fn lost_marker_never_commits_an_aborted_transaction() {
 }
 
 #[test]
-fn queue_is_worked_off_across_lost_jobs_and_lost_state() {
+fn queue_drains_after_repair_drops_jobs_and_state() {
     let store = Store::new();
     let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
     let broker = open();

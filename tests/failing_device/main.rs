@@ -1,7 +1,11 @@
-//! A device that fails while a directory on it is in use: what was acknowledged before is there when the device is back,
-//! nothing is acknowledged behind a sync that failed, and the end is no end in order.
+//! A real block device that fails under an open broker. Acknowledged records must survive, nothing may be acknowledged
+//! after a failed sync, and the shutdown must not count as clean.
+//!
+//! This is a separate binary because the tests unmount the device. A child process of another test would briefly
+//! inherit their open files and keep the device busy.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod device;
 
@@ -16,7 +20,7 @@ use thalweg::{
 
 /// Defends D1 and D10.
 #[test]
-fn what_was_synced_is_there_and_nothing_more_is_acknowledged() {
+fn failed_device_keeps_synced_records_and_stops_acknowledgements() {
     for (has_journal, preallocate) in [(true, false), (true, true), (false, false), (false, true)] {
         let Some(device) = mount(has_journal) else { return };
         let broker = open(&device.data(), TopicConfig::new().preallocate(preallocate));
@@ -34,7 +38,8 @@ fn what_was_synced_is_there_and_nothing_more_is_acknowledged() {
         }
         assert_eq!(visible(&broker), 200);
         device.heal();
-        // The system has forgotten what it could not write: a sync that succeeds now says nothing about it.
+        // The kernel has dropped the pages that it could not write, so a later successful sync proves nothing about
+        // them.
         let error = send(&producer, 200).unwrap_err();
         assert!(error.is_storage() && !error.is_retriable(), "{error}");
         assert_eq!(visible(&broker), 200);
@@ -54,11 +59,13 @@ fn what_was_synced_is_there_and_nothing_more_is_acknowledged() {
     }
 }
 
-/// The file system has room, and reserved some of it, but the device has not: only the sync finds out. It takes what it
-/// had before, and later everything again, but what was refused in between the system has forgotten. Only with a journal:
-/// ext4 without one then loses a block that `fdatasync` had confirmed, in a plain loop of writes and syncs as well.
+/// The file system has free space and has reserved some of it, but the device has none, so only the sync fails. The
+/// device later accepts writes again, but the kernel has dropped the pages that failed.
+///
+/// This runs only with a journal. Without one, ext4 then loses a block that `fdatasync` had confirmed, even in a plain
+/// loop of writes and syncs.
 #[test]
-fn a_device_that_has_less_room_than_it_promised_is_noticed_by_the_sync() {
+fn overcommitted_device_is_detected_by_sync() {
     for preallocate in [false, true] {
         let Some(device) = mount(true) else { return };
         let broker = open(&device.data(), TopicConfig::new().preallocate(preallocate));
@@ -86,11 +93,11 @@ fn a_device_that_has_less_room_than_it_promised_is_noticed_by_the_sync() {
     }
 }
 
-/// In mode `interval` the sync in the background is the first to notice.
+/// In mode `interval`, the background sync is the first operation to fail.
 ///
 /// Defends D2.
 #[test]
-fn a_sync_in_the_background_that_fails_ends_the_acknowledgements() {
+fn failed_background_sync_stops_acknowledgements() {
     let Some(device) = mount(true) else { return };
     let config = TopicConfig::new().durability(Durability::Interval).flush_messages(10);
     let broker = open(&device.data(), config.flush_interval(Duration::from_secs(3600)));
@@ -109,11 +116,11 @@ fn a_sync_in_the_background_that_fails_ends_the_acknowledgements() {
     visible(&broker);
 }
 
-/// Mode `os` promises nothing about the device, but the close does.
+/// Mode `os` does not guarantee that records reach the device, but a successful close does.
 ///
 /// Defends D13.
 #[test]
-fn a_close_whose_sync_fails_is_no_close_in_order() {
+fn failed_sync_during_close_leaves_unclean_shutdown() {
     for has_journal in [true, false] {
         let Some(device) = mount(has_journal) else { return };
         let broker = open(&device.data(), TopicConfig::new().durability(Durability::Os));
@@ -131,15 +138,19 @@ fn a_close_whose_sync_fails_is_no_close_in_order() {
     }
 }
 
-/// `None`, and a line that says so, where there is no such device, or nobody asked for it: a kernel can have defects where
-/// devices fail, and Linux 6.18 has been seen to lose a thread in ext4 over this one (`ext4_mb_use_inode_pa`).
-#[expect(clippy::print_stdout, reason = "a test that is skipped says so")]
+/// Mounts a device, or prints a notice and returns `None` if that is impossible or was not requested.
+///
+/// These tests are opt-in because failing devices can trigger kernel bugs. Linux 6.18 has been seen to lose a thread in
+/// ext4 (`ext4_mb_use_inode_pa`) with this device.
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn mount(has_journal: bool) -> Option<Device> {
     if std::env::var_os("THALWEG_FAILING_DEVICE").is_none() {
-        println!("skipped: a device that fails, which not every kernel survives; THALWEG_FAILING_DEVICE=1 asks for it");
+        println!("skipped: a failing device can trigger kernel bugs; set THALWEG_FAILING_DEVICE=1 to run this test");
         return None;
     }
-    Device::mount(has_journal).inspect_err(|complaint| println!("skipped: no device that fails here: {complaint}")).ok()
+    Device::mount(has_journal)
+        .inspect_err(|complaint| println!("skipped: cannot create a failing device here: {complaint}"))
+        .ok()
 }
 
 fn open(data: &Path, config: TopicConfig) -> Broker {
@@ -160,7 +171,7 @@ fn value(offset: Offset) -> Vec<u8> {
     offset.to_string().repeat(30).into_bytes()
 }
 
-/// The end of what can be seen. All of it can be read and is as it was sent.
+/// Returns the high watermark, and asserts that all records below it are readable and unchanged.
 fn visible(broker: &Broker) -> Offset {
     let partition = broker.partition(&name()).unwrap();
     let end = partition.high_watermark().unwrap();

@@ -1,7 +1,7 @@
-//! A block device that can be made to fail, with an ext4 on it. Only root can have one.
+//! A block device with an ext4 file system, which a test can make fail. It requires root.
 //!
-//! It is a loop device whose capacity is set to almost nothing: the system then answers every access that it cannot serve
-//! from its cache with an I/O error, as it does for a disk that was pulled out.
+//! It is a loop device whose capacity is reduced to almost nothing. The kernel then returns an I/O error for every
+//! access that the page cache cannot serve, as it does for an unplugged disk.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,26 +11,24 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tempfile::TempDir;
 
-/// Bytes of the device.
+/// The capacity of the device in bytes.
 const LEN: u64 = 24 << 20;
 
-/// What is left of it when it fails. The rest is kept aside.
+/// The capacity of the failed device. A copy of the full image is kept for `heal`.
 const LEN_FAILED: u64 = 4096;
 
-/// The device, mounted while it is there.
+/// A mounted loop device, unmounted on drop.
 pub(crate) struct Device {
-    /// One device at a time: a process that another test starts has, for a moment, copies of the files that are open here.
+    /// Allows one device at a time. A process spawned by another test briefly inherits the files that are open here.
     _turn: MutexGuard<'static, ()>,
     dir: TempDir,
-    /// Whether the file system has a journal. If so, it refuses all changes once a write to that has failed; without one
-    /// it goes on, as if what could not be written were on the disk.
+    /// Whether ext4 has a journal. With one, it rejects all changes after a journal write has failed. Without one, it
+    /// continues as if the failed writes had reached the disk.
     has_journal: bool,
 }
 
 impl Device {
-    /// # Errors
-    ///
-    /// Why there can be none here.
+    /// Creates and mounts a device, or returns the reason why that is not possible here.
     pub(crate) fn mount(has_journal: bool) -> Result<Self, String> {
         static TURN: Mutex<()> = Mutex::new(());
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,24 +47,24 @@ impl Device {
         self.root().join("data")
     }
 
-    /// From now on nothing can be read from it or written to it. What had not been written yet is lost.
+    /// Makes all reads and writes fail. Data that has not been written back yet is lost.
     pub(crate) fn fail(&self) {
         if !self.has_journal {
-            run(Command::new("sync").arg("-f").arg(self.root())).unwrap(); // it could not be repaired otherwise
+            run(Command::new("sync").arg("-f").arg(self.root())).unwrap(); // otherwise e2fsck could not repair it
         }
         fs::copy(self.image(), self.kept()).unwrap();
         self.set_capacity(LEN_FAILED);
     }
 
-    /// It is there again, as it was when it failed.
+    /// Restores the device to its state at the time of the failure.
     pub(crate) fn heal(&self) {
         let mut image = File::options().write(true).open(self.image()).unwrap();
         io::copy(&mut File::open(self.kept()).unwrap(), &mut image).unwrap();
         self.set_capacity(LEN);
     }
 
-    /// From now on only what has been written before can be written, until [`refill`](Device::refill): a device that
-    /// promised more room than there is behind it.
+    /// Exhausts the backing storage, like an overcommitted thin-provisioned device. Until [`refill`](Device::refill),
+    /// only blocks that were written before can be written.
     pub(crate) fn run_dry(&self) {
         let mut file = File::create(self.kept()).unwrap();
         for step in [1 << 16, 4096] {
@@ -84,11 +82,11 @@ impl Device {
         run(Command::new("losetup").args(["-c", &device])).unwrap();
     }
 
-    /// Lets the system forget what it has in its cache, as a restart does.
+    /// Remounts the file system, which drops its page cache as a reboot would.
     pub(crate) fn remount(&self) {
         run(Command::new("umount").arg(self.root())).unwrap();
         if !self.has_journal {
-            let _ = run(Command::new("e2fsck").arg("-fy").arg(self.image())); // fails if there was something to do
+            let _ = run(Command::new("e2fsck").arg("-fy").arg(self.image())); // exits with an error if it repaired something
         }
         self.mount_again().unwrap();
     }
@@ -114,12 +112,12 @@ impl Drop for Device {
     fn drop(&mut self) {
         let umount = |lazily: &[&str], place: &Path| run(Command::new("umount").args(lazily).arg(place));
         for place in [self.root(), self.dir.path().join("memory")] {
-            let _ = umount(&[], &place).or_else(|_| umount(&["-l"], &place)); // a test that fails may have files open
+            let _ = umount(&[], &place).or_else(|_| umount(&["-l"], &place)); // a failed test may still have files open
         }
     }
 }
 
-/// The first line of what a command prints, or of why it failed.
+/// Runs `command`, and returns the first line of its output or of its error.
 fn run(command: &mut Command) -> Result<String, String> {
     let output = command.stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("{}: {error}", command.get_program().display()))?;

@@ -1,5 +1,5 @@
-//! Wakers of an application run inside the calls that wake them: a sync of several partitions must not hold the turn of one
-//! while it wakes those who wait for another.
+//! Application wakers run inside the call that wakes them. A sync of several partitions must therefore not hold the
+//! sync leadership of one partition while it wakes the waiters of another.
 
 use std::future::Future;
 use std::pin::pin;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use thalweg::simulation::{Background, SimulatedDisk};
 use thalweg::{BrokerConfig, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 
-/// An executor that runs its task where it is woken: the task sends to another topic and waits for that.
+/// A waker that runs its task inline. The task sends to topic `to` and waits for the acknowledgement.
 struct Inline {
     producer: Mutex<Option<Arc<Producer>>>,
     to: &'static str,
@@ -28,9 +28,9 @@ impl Wake for Inline {
 }
 
 #[test]
-fn who_is_woken_by_one_partition_may_wait_for_the_next() {
+fn waker_of_one_topic_can_wait_for_another_topic_in_same_sync() {
     let (ended, has_ended) = channel();
-    // Its own thread, so that a deadlock is a failure.
+    // A separate thread turns a deadlock into a test failure.
     thread::spawn(move || {
         let dir = tempfile::tempdir().unwrap();
         let disk = SimulatedDisk::new();
@@ -48,5 +48,5 @@ fn who_is_woken_by_one_partition_may_wait_for_the_next() {
         Background::of(&broker).flush();
         ended.send(()).unwrap();
     });
-    has_ended.recv_timeout(Duration::from_secs(20)).expect("the sync of both partitions ends");
+    has_ended.recv_timeout(Duration::from_secs(20)).expect("the sync of both partitions should not deadlock");
 }
