@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use thalweg::{Broker, ConsumerConfig, OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
-use thalweg_fuzz::place::{Place, read_topic};
+use thalweg_fuzz::data_dir::{Place, read_topic};
 
 fn main() {
     write(&Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"));

@@ -8,7 +8,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::place::{self, CLEAN_MARK, Log, Place};
+use crate::data_dir::{self, CLEAN_MARK, Log, Place};
 use crate::runner::input::Input;
 
 const TOPIC: &str = "t";
@@ -64,7 +64,7 @@ fn open_with_checkpoint(content: &[u8], clean: bool) {
     for _ in 0..2 {
         let broker = Broker::open(store.place.dir()).unwrap();
         assert_eq!(broker.recovery().cut_bytes(), 0, "{}", broker.recovery());
-        let (log, error) = place::read_partition(&broker, &TopicPartition::new(TOPIC, 0));
+        let (log, error) = data_dir::read_partition(&broker, &TopicPartition::new(TOPIC, 0));
         assert!(log.iter().all(|record| store.log.contains(record)), "records that were never sent");
         if broker.recovery().is_whole() && error.is_none() {
             // A log start that was moved hides what lies below; nothing else may be missing.
@@ -85,7 +85,7 @@ struct Store {
 impl Store {
     fn assert_whole(&self, broker: &Broker) {
         let name = TopicPartition::new(TOPIC, 0);
-        let (log, error) = place::read_partition(broker, &name);
+        let (log, error) = data_dir::read_partition(broker, &name);
         assert_eq!((&log, error), (&self.log, None));
         let partition = broker.partition(&name).unwrap();
         let newest = time_of(RECORDS - 1);
@@ -119,7 +119,7 @@ static STORE: LazyLock<Store> = LazyLock::new(|| {
             let value = number.to_string().repeat(10);
             producer.send(ProducerRecord::new(TOPIC, &value).timestamp(time_of(number))).unwrap().wait().unwrap();
         }
-        log = place::read_topic(broker, TOPIC).unwrap().remove(0);
+        log = data_dir::read_topic(broker, TOPIC).unwrap().remove(0);
     });
     let is_index = |path: &&PathBuf| path.starts_with("t-0") && path.to_string_lossy().ends_with("index");
     let indexes: Vec<_> = place.files.keys().filter(is_index).cloned().collect();

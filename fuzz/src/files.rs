@@ -10,7 +10,7 @@ use thalweg::{
     ProducerRecord, Result, TopicConfig, TopicPartition,
 };
 
-use crate::place::{self, Files, Log, Place};
+use crate::data_dir::{self, Files, Log, Place};
 use crate::runner::input::Input;
 
 const TOPICS: [(&str, i32); 2] = [("left", 2), ("right", 1)];
@@ -64,7 +64,7 @@ fn use_everything(broker: &Broker, touched: &BTreeSet<Option<String>>) -> Result
     for topic in broker.topics() {
         let name = topic.name();
         for number in 0..topic.partitions() {
-            let _ = place::read_partition(broker, &TopicPartition::new(name, number));
+            let _ = data_dir::read_partition(broker, &TopicPartition::new(name, number));
             if touched.contains(&Some(name.to_owned())) {
                 let record = ProducerRecord::new(name, b"one more").partition(number);
                 let _ = producer.send(record).and_then(|ack| ack.wait());
@@ -103,7 +103,7 @@ static TEMPLATE: LazyLock<Template> = LazyLock::new(|| {
                 let record = record.key(b"key").partition(at % partitions).timestamp(1_700_000_000_000 + i64::from(at));
                 producer.send(record).unwrap().wait().unwrap();
             }
-            logs.push(place::read_topic(broker, name).unwrap());
+            logs.push(data_dir::read_topic(broker, name).unwrap());
         }
         let mut consumer = group(broker).unwrap();
         for partition in partitions() {
@@ -140,7 +140,7 @@ impl Template {
     fn assert_intact(&self, broker: &Broker, touched: &BTreeSet<Option<String>>) {
         let is_touched = |topic: &str| touched.contains(&Some(topic.to_owned()));
         for ((topic, _), logs) in TOPICS.iter().zip(&self.logs).filter(|((topic, _), _)| !is_touched(topic)) {
-            assert_eq!(&place::read_topic(broker, topic).unwrap(), logs, "{topic}");
+            assert_eq!(&data_dir::read_topic(broker, topic).unwrap(), logs, "{topic}");
             if !is_touched("__consumer_offsets") {
                 let partitions: Vec<_> = partitions().filter(|partition| partition.topic() == *topic).collect();
                 for (_, committed) in group(broker).unwrap().committed(&partitions).unwrap() {

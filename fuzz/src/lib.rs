@@ -13,7 +13,7 @@ mod compact;
 mod fetch;
 mod files;
 mod ops;
-pub mod place;
+pub mod data_dir;
 mod recover;
 /// Shared with the tests of the crate.
 #[path = "../../tests/long/model/runner/mod.rs"]

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::place::{self, CLEAN_MARK, Place};
+use crate::data_dir::{self, CLEAN_MARK, Place};
 
 const TOPIC: &str = "t";
 const LOG: &str = "t-0/00000000000000000000.log";
@@ -36,7 +36,7 @@ fn recover_log(bytes: &[u8]) {
     assert!(room.iter().all(|byte| *byte == 0), "{recovery}");
     assert!(recovery.cut_bytes() <= bytes.len() as u64);
     let partition = TopicPartition::new(TOPIC, 0);
-    let (mut log, error) = place::read_partition(&broker, &partition);
+    let (mut log, error) = data_dir::read_partition(&broker, &partition);
     let end = broker.partition(&partition).unwrap().log_end().unwrap();
     assert!(!bytes.is_empty() || end == 0);
 
@@ -60,7 +60,7 @@ fn recover_log(bytes: &[u8]) {
         let broker = Broker::open(dir).unwrap();
         let recovery = broker.recovery();
         assert!(recovery.clean == clean && recovery.failed.is_empty() && recovery.cut_bytes() == 0, "{recovery}");
-        assert_eq!(place::read_partition(&broker, &partition), (log.clone(), error.clone()));
+        assert_eq!(data_dir::read_partition(&broker, &partition), (log.clone(), error.clone()));
         broker.close().unwrap();
     }
 }

@@ -76,7 +76,7 @@ mod malformed;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod record;
 mod stream;
-mod thin;
+mod filter;
 mod validate;
 #[cfg(test)]
 mod validate_tests;
@@ -94,11 +94,11 @@ pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};
 pub(crate) use stream::{AT_ONCE, RecordStream};
-pub(crate) use thin::{Thinned, Thinner, Thinning};
+pub(crate) use filter::{Thinned, Thinner, Thinning};
 pub(crate) use validate::{Rejection, Rules, validate};
 pub(crate) use varint::read_varlong;
 
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
-mod twin;
+mod reference_decoder;

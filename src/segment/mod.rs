@@ -42,7 +42,7 @@ mod replacement;
 mod scan;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod segment;
-mod skim;
+mod header_scan;
 mod time_check;
 mod time_index;
 
@@ -59,4 +59,4 @@ pub(crate) use scan::{
     scan_until, scan_whole,
 };
 pub(crate) use segment::{Room, Segment, SegmentPlace, SegmentWriter};
-pub(crate) use skim::{Skim, skim};
+pub(crate) use header_scan::{Skim, skim};

@@ -6,8 +6,8 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::sync_many::SyncMethod;
-use super::sync_point::SyncPoint;
+use super::sync::sync_many::SyncMethod;
+use super::sync::sync_point::SyncPoint;
 use super::system::inode;
 use super::{HeldDirectory, Window};
 use crate::sync::Arc;

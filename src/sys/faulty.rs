@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::RealDisk;
 use super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
-use super::sync_point::SyncPoint;
+use super::sync::sync_point::SyncPoint;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
 use crate::types::Timestamp;
 

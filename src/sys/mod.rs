@@ -14,84 +14,55 @@
 //!
 //! Nothing in here knows what a record is.
 
-mod append_file;
-mod bounded;
 mod desktop_files;
 mod disk;
 mod erased_error;
 #[cfg(test)]
 mod faulty;
-mod file_bytes;
-mod followed_file;
-mod garbage;
-mod handle;
 mod lock;
-#[cfg(test)]
-mod place_io;
 #[cfg(any(not(unix), thalweg_portable))]
 mod portable;
 #[allow(unsafe_code, reason = "one instruction, with the proof beside it")]
 mod prefetch;
-mod replace;
-mod reserve;
-#[allow(unsafe_code, reason = "a submission names a file by its number, with the proof beside it")]
-#[cfg_attr(
-    not(all(
-        target_os = "linux",
-        not(thalweg_portable),
-        any(
-            target_arch = "x86_64",
-            target_arch = "aarch64",
-            target_arch = "riscv64",
-            target_arch = "loongarch64",
-            target_arch = "powerpc64"
-        )
-    )),
-    path = "no_ring.rs"
-)]
-mod ring;
 mod running_mark;
 #[cfg(feature = "simulation")]
 mod simulated;
-mod spare_files;
-mod sync_many;
-mod sync_point;
-mod sync_pool;
-mod sync_times;
 mod system;
 #[allow(unsafe_code, reason = "one instruction, with the proof beside it")]
 mod ticks;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod unix;
-mod whole;
+mod file;
+mod sync;
+mod space;
 
-pub(crate) use append_file::{AppendFile, WriteFailure};
-pub(crate) use bounded::{Evict, Eviction, OpenFiles};
+pub(crate) use file::append_file::{AppendFile, WriteFailure};
+pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
-pub(crate) use file_bytes::FileBytes;
-pub(crate) use followed_file::{FollowedFile, is_sync_refused};
+pub(crate) use file::file_bytes::FileBytes;
+pub(crate) use file::followed_file::{FollowedFile, is_sync_refused};
 pub(crate) use lock::{LockFailure, LockFiles};
 #[cfg(test)]
-pub(crate) use place_io::FileExt;
+pub(crate) use file::positional_io::FileExt;
 pub(crate) use prefetch::{prefetch, prefetch_room};
-pub(crate) use replace::{
+pub(crate) use file::replace::{
     INHERITED_BESIDE, SEGMENT_BESIDE, TEMPORARY, create_temporary, damage_of, replace_by_way_of, replace_with_copy,
     rewrite, write_atomically, write_by_way_of, write_copy,
 };
-pub(crate) use reserve::{Reserve, is_full};
+pub(crate) use space::reserve::{Reserve, is_full};
 pub(crate) use running_mark::{RUNNING, RunningMark};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
-pub(crate) use spare_files::is_reserve;
-pub use sync_many::SyncMethod;
+pub(crate) use space::spare_files::is_reserve;
+pub use sync::sync_many::SyncMethod;
 #[cfg(not(feature = "simulation"))]
-pub(crate) use sync_point::SyncPoint;
+pub(crate) use sync::sync_point::SyncPoint;
 #[cfg(feature = "simulation")]
-pub use sync_point::SyncPoint;
-pub use sync_times::SyncStats;
+pub use sync::sync_point::SyncPoint;
+pub use sync::sync_times::SyncStats;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use system::error_of;
 #[cfg(feature = "server")]

@@ -30,7 +30,7 @@ const GROUND: &[(&str, &[&str])] = &[
 ];
 
 /// Modules that threads may be started in, and those that may ask the system for the time or hold `unsafe`.
-const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync_pool.rs"];
+const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync/sync_pool.rs"];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",
@@ -41,9 +41,9 @@ const UNSAFE: &[&str] = &[
     "sys/prefetch.rs",
     "sys/unix/process.rs",
     "sys/unix/record_lock.rs",
-    "sys/ring.rs",
+    "sys/sync/ring.rs",
     "sys/ticks.rs",
-    "sys/unix/window.rs",
+    "sys/unix/write_map.rs",
 ];
 
 #[test]

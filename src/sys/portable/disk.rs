@@ -7,9 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
-use super::super::sync_many::{SyncMany, SyncMethod};
-use super::super::sync_point::SyncPoint;
-use super::super::whole::{read_full, write_full};
+use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
+use crate::sys::sync::sync_point::SyncPoint;
+use crate::sys::file::full_io::{read_full, write_full};
 use super::calls;
 use crate::sync::Arc;
 use crate::types::{ReadMode, Timestamp};

@@ -2,7 +2,7 @@
 
 #[cfg_attr(target_vendor = "apple", allow(unsafe_code, reason = "one system call, with the proof beside it"))]
 mod barrier;
-mod device_read;
+mod direct_read;
 mod directory_lock;
 mod held_directory;
 mod map_count;
@@ -16,9 +16,9 @@ mod process;
 mod real_disk;
 #[cfg_attr(target_os = "linux", allow(unsafe_code, reason = "one system call, with the proof beside it"))]
 mod record_lock;
-mod whereabouts;
+mod cache_identity;
 #[allow(unsafe_code, reason = "memory maps, with the proof beside it")]
-mod window;
+mod write_map;
 
 pub(crate) use held_directory::HeldDirectory;
 pub(super) use map_count::allowed as maps_allowed;
@@ -26,4 +26,4 @@ pub(super) use mapping::Mapping;
 pub(super) use overlay::map_follows_writes;
 pub(crate) use process::Process;
 pub(crate) use real_disk::RealDisk;
-pub(crate) use window::Window;
+pub(crate) use write_map::Window;

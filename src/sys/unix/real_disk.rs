@@ -15,15 +15,15 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
-use super::super::sync_many::{SyncMany, SyncMethod};
-use super::super::sync_point::SyncPoint;
-use super::super::sync_pool::SyncFile;
-use super::super::whole::{read_full, write_full};
+use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
+use crate::sys::sync::sync_point::SyncPoint;
+use crate::sys::sync::sync_pool::SyncFile;
+use crate::sys::file::full_io::{read_full, write_full};
 use super::barrier::barrier_sync;
-use super::device_read::{DIRECT, DeviceWindow};
+use super::direct_read::{DIRECT, DeviceWindow};
 use super::held_directory::{HeldDirectory, Place, open_dir};
-use super::whereabouts::{mount, whereabouts};
-use super::window::{Window, keeps_blocks};
+use super::cache_identity::{mount, whereabouts};
+use super::write_map::{Window, keeps_blocks};
 #[cfg(target_os = "linux")]
 use super::{mapping::begin_sync, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -292,7 +292,7 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         use super::super::disk::ZEROS;
-        use super::super::whole::ask_again;
+        use crate::sys::file::full_io::ask_again;
         use std::io::IoSlice;
 
         self.check()?;

@@ -14,7 +14,7 @@
 
 mod compact;
 mod fetches;
-mod found;
+mod regressions;
 mod properties;
 mod runner;
 mod sabotage;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use thalweg::OnCorruption;
 
 use crate::content::Content;
-use crate::look::{Case, OUTCOMES, Outcome};
+use crate::inspect::{Case, OUTCOMES, Outcome};
 use crate::mutation::{Extent, Mutation, mutations};
 
 /// How long one case may take before it counts as a hang: far more than any of them needs.

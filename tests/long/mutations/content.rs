@@ -164,7 +164,7 @@ pub(crate) fn kafkas() -> Content {
         for number in 0..topic.partitions() {
             let partition = TopicPartition::new(topic.name(), number);
             if let Ok(log) = broker.partition(&partition).and_then(|log| log.log_end().map(|_| log)) {
-                rows.insert(partition, crate::look::read_through(&log).unwrap());
+                rows.insert(partition, crate::inspect::read_through(&log).unwrap());
             }
         }
     }

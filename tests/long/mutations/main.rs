@@ -13,12 +13,12 @@ mod batches;
 mod campaign;
 mod content;
 mod files;
-mod look;
+mod inspect;
 mod mutation;
-mod take_part;
+mod clients;
 
 use campaign::{Table, run};
-use look::Outcome;
+use inspect::Outcome;
 use mutation::{Extent, is_root};
 use thalweg::OnCorruption;
 

@@ -15,7 +15,7 @@
 //! | `wait` | fetches that wait |
 
 mod batch;
-mod lay;
+mod prepare;
 mod model;
 mod run;
 pub mod script;

@@ -13,7 +13,7 @@ use crate::sync::{Arc, Condvar, Mutex};
 /// A few threads, started when they are first needed and ended on drop. A caller works along with them, so it gets on
 /// with none: where the system starts no thread, or all are busy.
 #[derive(Debug, Default)]
-pub(super) struct SyncPool {
+pub(in crate::sys) struct SyncPool {
     orders: Arc<Orders>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -33,7 +33,7 @@ struct OrdersState {
 }
 
 /// What is done with a file.
-pub(super) type SyncFile = fn(&File) -> io::Result<()>;
+pub(in crate::sys) type SyncFile = fn(&File) -> io::Result<()>;
 
 impl SyncPool {
     /// One after the other, 8 and 64 files took 0.97 and 7.9 ms; with 7 threads and the caller 0.4 and 3.0, with 15 and
@@ -41,7 +41,7 @@ impl SyncPool {
     const THREADS: usize = 8;
 
     /// Does `sync` with every file and returns when all are done. One result per file, in their order.
-    pub(super) fn sync(&self, files: &[&File], sync: SyncFile) -> Vec<io::Result<()>> {
+    pub(in crate::sys) fn sync(&self, files: &[&File], sync: SyncFile) -> Vec<io::Result<()>> {
         if files.len() < 2 {
             return files.iter().map(|file| sync(file)).collect();
         }

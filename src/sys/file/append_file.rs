@@ -3,13 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::Window;
-use super::bounded::OpenFiles;
-use super::disk::{Disk, DiskFile};
+use crate::sys::Window;
+use super::open_files::OpenFiles;
+use crate::sys::disk::{Disk, DiskFile};
 use super::file_bytes::{FileBytes, ReadFile};
 use super::handle::Handle;
-use super::reserve::is_full;
-use super::sync_point::SyncPoint;
+use crate::sys::space::reserve::is_full;
+use crate::sys::sync::sync_point::SyncPoint;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::types::{FilePos, ReadMode};
 
@@ -395,7 +395,7 @@ mod append_file_tests;
 
 #[cfg(test)]
 mod tests {
-    use super::super::{OpenMode, RealDisk};
+    use crate::sys::{OpenMode, RealDisk};
     use super::*;
 
     fn new_file(capacity: FilePos) -> (tempfile::TempDir, AppendFile) {

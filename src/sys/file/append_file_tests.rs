@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use super::super::bounded::Evict;
-use super::super::{FaultyDisk, OpenMode};
+use crate::sys::file::open_files::Evict;
+use crate::sys::{FaultyDisk, OpenMode};
 use super::*;
 
 /// A sync that ends between the note that something is written and the write does not cover it: the handle still has to be

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
-use super::disk::DiskFile;
-use super::file_system::Mapping;
+use crate::sys::disk::DiskFile;
+use crate::sys::file_system::Mapping;
 use super::handle::Handle;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering};
 use crate::types::{FilePos, ReadMode, resize_with_zeros};
@@ -36,7 +36,7 @@ struct ReadBytes {
 
 /// The file of [`ReadBytes`].
 #[derive(Debug)]
-pub(super) enum ReadFile {
+pub(in crate::sys) enum ReadFile {
     /// One that stays open.
     Open(Arc<dyn DiskFile>),
     /// One that is written to, whose handle can be taken away.
@@ -59,12 +59,12 @@ fn on_map_refused(error: &io::Error) {
 impl FileBytes {
     /// Whether any file of this process has fallen back from a map to reads.
     #[cfg(feature = "server")]
-    pub(super) fn was_map_refused() -> bool {
+    pub(in crate::sys) fn was_map_refused() -> bool {
         WAS_MAP_REFUSED.load(Ordering::Relaxed)
     }
 
     /// The first `capacity` bytes of `file`, of which `published` are there and final. The file can grow to the capacity.
-    pub(super) fn new(
+    pub(in crate::sys) fn new(
         mode: ReadMode,
         file: &dyn DiskFile,
         read: impl FnOnce() -> ReadFile,
@@ -107,7 +107,7 @@ impl FileBytes {
 
     /// Makes bytes up to `end` readable. They are there, and whoever writes the file never changes them: the caller has
     /// written them, or found whole batches with the right checksums where another process writes.
-    pub(super) fn publish(&self, end: FilePos) {
+    pub(in crate::sys) fn publish(&self, end: FilePos) {
         match &self.0 {
             Source::Mapped(map) => map.publish(end),
             Source::Read(bytes) => bytes.published.store(end, Ordering::Release),
@@ -238,7 +238,7 @@ impl ReadBytes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Disk, OpenMode, RealDisk};
+    use crate::sys::{Disk, OpenMode, RealDisk};
     use super::*;
 
     const MODES: [ReadMode; 2] = [ReadMode::Mmap, ReadMode::Pread];

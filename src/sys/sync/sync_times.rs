@@ -34,7 +34,7 @@ pub struct SyncStats {
 }
 
 impl SyncTimes {
-    pub(super) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
+    pub(in crate::sys) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let watch = Stopwatch::start();
         let outcome = sync();
         self.note(watch.elapsed());

@@ -8,7 +8,7 @@ const AGAIN_MAX: usize = 16;
 
 /// Fills `buffer` from `pos` on by as many reads as it takes, and returns how much there was: less only at the end of the
 /// file.
-pub(super) fn read_full(
+pub(in crate::sys) fn read_full(
     buffer: &mut [u8],
     pos: u64,
     mut read: impl FnMut(&mut [u8], u64) -> io::Result<usize>,
@@ -25,7 +25,7 @@ pub(super) fn read_full(
 }
 
 /// Writes all of `bytes` at `pos` by as many writes as it takes. After an error any part of them may be written.
-pub(super) fn write_full(
+pub(in crate::sys) fn write_full(
     bytes: &[u8],
     pos: u64,
     mut write: impl FnMut(&[u8], u64) -> io::Result<usize>,
@@ -42,7 +42,7 @@ pub(super) fn write_full(
 }
 
 /// A signal that came in between is no failure, however many there are; "not now" is one when it does not end.
-pub(super) fn ask_again(error: io::Error, refused: &mut usize) -> io::Result<()> {
+pub(in crate::sys) fn ask_again(error: io::Error, refused: &mut usize) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::Interrupted => Ok(()),
         io::ErrorKind::WouldBlock if *refused < AGAIN_MAX => {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::disk::{Disk, OpenMode};
+use crate::sys::disk::{Disk, OpenMode};
 use super::reserve::RESERVE_FILE;
 use crate::sync::Arc;
 
@@ -12,7 +12,7 @@ const COUNT: usize = 6;
 
 /// Empty files in the data directory. Each has an inode, which another file can get when this one is removed.
 #[derive(Debug)]
-pub(super) struct SpareFiles {
+pub(in crate::sys) struct SpareFiles {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
     /// The first so many of them are there.
@@ -21,19 +21,19 @@ pub(super) struct SpareFiles {
 
 impl SpareFiles {
     /// Those that are there.
-    pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Self {
+    pub(in crate::sys) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Self {
         let is_there = |number: &usize| disk.entry(&dir.join(name(*number))).is_ok();
         let left = (0..COUNT).take_while(is_there).count();
         SpareFiles { disk: Arc::clone(disk), dir: dir.into(), left }
     }
 
     /// Removes those that an earlier broker made.
-    pub(super) fn remove(disk: &dyn Disk, dir: &Path) {
+    pub(in crate::sys) fn remove(disk: &dyn Disk, dir: &Path) {
         let _ = (0..COUNT).try_for_each(|number| disk.remove_file(&dir.join(name(number)))); // usually not there
     }
 
     /// Gives up one. False if there is none left, or only half of them where that is to stay.
-    pub(super) fn release(&mut self, keeps_half: bool) -> bool {
+    pub(in crate::sys) fn release(&mut self, keeps_half: bool) -> bool {
         let kept = if keeps_half { COUNT / 2 } else { 0 };
         while kept < self.left {
             self.left -= 1;
@@ -45,7 +45,7 @@ impl SpareFiles {
     }
 
     /// Makes those that are missing, as far as there are inodes for them.
-    pub(super) fn take_back(&mut self) {
+    pub(in crate::sys) fn take_back(&mut self) {
         while self.left < COUNT && self.disk.open(&self.dir.join(name(self.left)), OpenMode::Create).is_ok() {
             self.left += 1;
         }

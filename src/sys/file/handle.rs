@@ -3,36 +3,36 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::bounded::{Evict, Eviction, OpenFiles};
-use super::disk::{Disk, DiskFile, OpenMode};
-use super::sync_point::SyncPoint;
+use super::open_files::{Evict, Eviction, OpenFiles};
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
+use crate::sys::sync::sync_point::SyncPoint;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 
 /// Where a file is, and its handle while it is open.
 #[derive(Debug)]
-pub(super) struct Handle {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) path: PathBuf,
-    pub(super) open_files: Arc<OpenFiles>,
-    pub(super) file: Mutex<Option<Arc<dyn DiskFile>>>,
+pub(in crate::sys) struct Handle {
+    pub(in crate::sys) disk: Arc<dyn Disk>,
+    pub(in crate::sys) path: PathBuf,
+    pub(in crate::sys) open_files: Arc<OpenFiles>,
+    pub(in crate::sys) file: Mutex<Option<Arc<dyn DiskFile>>>,
     /// Whether it was used since somebody wanted to take it away.
-    pub(super) used: AtomicBool,
+    pub(in crate::sys) used: AtomicBool,
     /// Whether something was written since the last sync began.
-    pub(super) dirty: AtomicBool,
+    pub(in crate::sys) dirty: AtomicBool,
     /// Held for the length of a sync; whether one has failed. The system reports a failed write-back to one caller only:
     /// a second sync, at the same time or later, would succeed without the bytes being there.
-    pub(super) sync_failed: Mutex<bool>,
+    pub(in crate::sys) sync_failed: Mutex<bool>,
     /// Whether the handle is synced before it is taken away. A process that follows this one syncs the file, too, and a
     /// handle that is opened after that is not told of a write-back that failed before. Nor is one of a file that nobody had
     /// open or mapped meanwhile, which the system may have forgotten.
-    pub(super) syncs_before_close: AtomicBool,
+    pub(in crate::sys) syncs_before_close: AtomicBool,
     /// Set before the name of the file may go to another one: it is not opened any more.
-    pub(super) retired: Arc<AtomicBool>,
+    pub(in crate::sys) retired: Arc<AtomicBool>,
 }
 
 impl Handle {
     /// The open file, opened if it is not.
-    pub(super) fn get(self: &Arc<Self>) -> io::Result<Arc<dyn DiskFile>> {
+    pub(in crate::sys) fn get(self: &Arc<Self>) -> io::Result<Arc<dyn DiskFile>> {
         self.used.store(true, Ordering::Relaxed);
         let mut file = self.file.lock();
         if let Some(file) = &*file {
@@ -49,7 +49,7 @@ impl Handle {
     }
 
     /// Takes note of it among the handles that are open.
-    pub(super) fn note(self: &Arc<Self>) {
+    pub(in crate::sys) fn note(self: &Arc<Self>) {
         let weak: Weak<Handle> = Arc::downgrade(self);
         self.open_files.handles.note(weak);
     }
@@ -68,7 +68,7 @@ impl Handle {
     }
 
     /// Opens the file once more and syncs it; false if that cannot be done now. A failure is what every later sync gets.
-    pub(super) fn sync_again(self: &Arc<Self>) -> bool {
+    pub(in crate::sys) fn sync_again(self: &Arc<Self>) -> bool {
         self.get().is_ok() && self.try_sync().is_some()
     }
 }

@@ -35,7 +35,7 @@ impl fmt::Display for SyncMethod {
 pub(crate) struct SyncMany {
     preferred: SyncMethod,
     /// Makes one file durable.
-    pub(super) sync_file: SyncFile,
+    pub(in crate::sys) sync_file: SyncFile,
     /// Opened at the first use; the error is why there is none. A caller that comes while another one's round runs takes
     /// the threads: two callers with 8 files each were through after 0.8 ms so, and after 1.4 if the second waited.
     ring: OnceLock<io::Result<Mutex<Ring>>>,

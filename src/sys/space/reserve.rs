@@ -3,12 +3,12 @@
 use std::io;
 use std::path::Path;
 
-use super::disk::{Disk, DiskFile, OpenMode};
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use super::spare_files::SpareFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// Name of the file in the data directory that holds space. Its content means nothing.
-pub(super) const RESERVE_FILE: &str = "thalweg.reserve";
+pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
 /// Given up at a time: several blocks, and enough for some commits and a checkpoint.
 const PIECE: u64 = 64 * 1024;
@@ -327,7 +327,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Faults, FaultyDisk};
+    use crate::sys::{Faults, FaultyDisk};
     use super::*;
 
     const WHOLE: u64 = 4 * PIECE;
@@ -354,7 +354,7 @@ mod tests {
         }
 
         fn files(&self) -> usize {
-            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| super::super::is_reserve(name)).count()
+            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| crate::sys::is_reserve(name)).count()
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thalweg::{Broker, ErrorKind, Offset, ProducerConfig, ProducerRecord, RecoveryReport, TopicPartition};
 
 use crate::content::{Row, Rows, consumer};
-use crate::look::{Case, Outcome};
+use crate::inspect::{Case, Outcome};
 
 impl Case<'_> {
     /// What the group has committed is one of its commits, and what it polls is what was sent.

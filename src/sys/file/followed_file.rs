@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::disk::{Disk, DiskFile, OpenMode};
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use super::file_bytes::{FileBytes, ReadFile};
-use super::file_system::map_follows_writes;
-use super::sync_point::SyncPoint;
+use crate::sys::file_system::map_follows_writes;
+use crate::sys::sync::sync_point::SyncPoint;
 use crate::sync::Arc;
 use crate::types::{FilePos, ReadMode};
 

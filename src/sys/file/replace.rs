@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use super::disk::{Disk, DiskFile, OpenMode};
-use super::sync_point::SyncPoint;
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
+use crate::sys::sync::sync_point::SyncPoint;
 use crate::sync::Arc;
 
 /// A file that is being written, beside the one that it will replace.
@@ -127,7 +127,7 @@ fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::RealDisk;
+    use crate::sys::RealDisk;
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@ use io_uring::{IoUring, Probe, opcode, types};
 use rustix::io::Errno;
 
 /// An io_uring that syncs files, and nothing else.
-pub(super) struct Ring {
+pub(in crate::sys) struct Ring {
     /// Empty while a round runs, so that a ring that a round could not finish is closed and never hands its completions
     /// to the next one. The next round then opens another.
     ring: Option<IoUring>,
@@ -18,7 +18,7 @@ pub(super) struct Ring {
 
 impl Ring {
     /// Files in a round.
-    pub(super) const ENTRIES: usize = 64;
+    pub(in crate::sys) const ENTRIES: usize = 64;
 
     /// Kernel threads that sync for one of ours. The kernel's own limit is four a core: on two cores 64 files took
     /// 3.3 ms with those 8, 2.7 ms with 16, and no less with 32 or 64.
@@ -30,7 +30,7 @@ impl Ring {
     ///
     /// What forbids it: the kernel is too old or was built without it, a container's system call filter, the sysctl
     /// `kernel.io_uring_disabled`, a limit on handles or locked memory.
-    pub(super) fn open() -> io::Result<Self> {
+    pub(in crate::sys) fn open() -> io::Result<Self> {
         let mut ring = Ring { ring: Some(open()?) };
         // A pipe is no file system's, so asking costs no flush of a device, and the answer can only be that of a worker
         // of the kernel which has tried: "invalid", as from a plain call.
@@ -44,7 +44,7 @@ impl Ring {
 
     /// Makes the content of up to [`ENTRIES`](Ring::ENTRIES) files durable. One result per file, in their order; `None`
     /// where the sync did not run, so that the caller may still make it. Returns when the kernel is through with each.
-    pub(super) fn sync(&mut self, files: &[&File]) -> Vec<Option<io::Result<()>>> {
+    pub(in crate::sys) fn sync(&mut self, files: &[&File]) -> Vec<Option<io::Result<()>>> {
         let mut results: Vec<_> = files.iter().map(|_| None).collect();
         if let Some(mut ring) = self.ring.take().or_else(|| open().ok()) {
             let queued = queue(&mut ring, files);

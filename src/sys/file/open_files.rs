@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::file_system::maps_allowed;
-use super::garbage::Garbage;
-use super::running_mark::RunningMark;
-use super::sync_times::SyncTimes;
-use super::system::handles_allowed;
+use crate::sys::file_system::maps_allowed;
+use super::deferred_drop::Garbage;
+use crate::sys::running_mark::RunningMark;
+use crate::sys::sync::sync_times::SyncTimes;
+use crate::sys::system::handles_allowed;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::types::ReadMode;
 
@@ -127,7 +127,7 @@ impl OpenFiles {
     /// Whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_from_maps(&self) -> bool {
-        self.read_mode == ReadMode::Mmap && !super::FileBytes::was_map_refused()
+        self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::was_map_refused()
     }
 
     /// Lets nothing be opened by name any more. What is open stays.

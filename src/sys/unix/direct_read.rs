@@ -13,7 +13,7 @@ use crate::types::resize_with_zeros;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 
-/// Nobody is asked there: see [`whereabouts`](super::whereabouts).
+/// Nobody is asked there: see [`whereabouts`](super::cache_identity::whereabouts).
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub(super) const DIRECT: OFlags = OFlags::empty();
 

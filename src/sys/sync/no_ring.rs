@@ -5,16 +5,16 @@ use std::io;
 
 /// Cannot be had.
 #[derive(Debug)]
-pub(super) enum Ring {}
+pub(in crate::sys) enum Ring {}
 
 impl Ring {
-    pub(super) const ENTRIES: usize = 64;
+    pub(in crate::sys) const ENTRIES: usize = 64;
 
-    pub(super) fn open() -> io::Result<Self> {
+    pub(in crate::sys) fn open() -> io::Result<Self> {
         Err(io::Error::new(io::ErrorKind::Unsupported, "no io_uring on this system"))
     }
 
-    pub(super) fn sync(&mut self, _files: &[&File]) -> Vec<Option<io::Result<()>>> {
+    pub(in crate::sys) fn sync(&mut self, _files: &[&File]) -> Vec<Option<io::Result<()>>> {
         match *self {}
     }
 }

@@ -1,0 +1,26 @@
+//! Syncing files to stable storage.
+//!
+//! - `sync_point` names every sync of the engine and states why it is needed.
+//! - `sync_many` syncs several files concurrently, through io_uring (`ring`) or worker threads (`sync_pool`).
+//! - `sync_times` records how long syncs take.
+
+pub(super) mod sync_point;
+pub(super) mod sync_many;
+pub(super) mod sync_pool;
+pub(super) mod sync_times;
+#[allow(unsafe_code, reason = "a submission names a file by its number, with the proof beside it")]
+#[cfg_attr(
+    not(all(
+        target_os = "linux",
+        not(thalweg_portable),
+        any(
+            target_arch = "x86_64",
+            target_arch = "aarch64",
+            target_arch = "riscv64",
+            target_arch = "loongarch64",
+            target_arch = "powerpc64"
+        )
+    )),
+    path = "no_ring.rs"
+)]
+mod ring;
