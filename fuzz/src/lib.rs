@@ -10,10 +10,10 @@
 
 mod caches;
 mod compact;
+pub mod data_dir;
 mod fetch;
 mod files;
 mod ops;
-pub mod data_dir;
 mod recover;
 /// Shared with the tests of the crate.
 #[path = "../../tests/long/model/runner/mod.rs"]

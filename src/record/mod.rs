@@ -71,12 +71,12 @@ mod compress;
 mod control;
 mod crc;
 mod draft;
+mod filter;
 mod header;
 mod malformed;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod record;
 mod stream;
-mod filter;
 mod validate;
 #[cfg(test)]
 mod validate_tests;
@@ -89,12 +89,12 @@ pub(crate) use builder::{BatchBuilder, BatchFields, assign, stamp_log_append_tim
 pub(crate) use compress::{InflateBuffer, Inflater};
 pub(crate) use control::{ControlType, EndTransaction, ProducerEpoch};
 pub(crate) use crc::crc32c;
+pub(crate) use filter::{Thinned, Thinner, Thinning};
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};
 pub(crate) use stream::{AT_ONCE, RecordStream};
-pub(crate) use filter::{Thinned, Thinner, Thinning};
 pub(crate) use validate::{Rejection, Rules, validate};
 pub(crate) use varint::read_varlong;
 

@@ -1,21 +1,21 @@
-//! How far a segment goes, published without a lock.
+//! The end of a segment, published without a lock.
 //!
-//! `tests/long/loom` runs this file in every interleaving.
+//! `tests/long/loom` checks this file under all thread interleavings.
 
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::{FilePos, Offset};
 
-/// A place between two batches: the offset that comes next, and the position where it will be.
+/// A batch boundary in a segment: the next offset, and the file position at which it will be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct End {
-    /// The offset after the last batch before this place.
+    /// The offset after the last batch before this boundary.
     pub(crate) offset: Offset,
-    /// Bytes before this place.
+    /// The file position of the boundary.
     pub(crate) file_pos: FilePos,
 }
 
-/// An [`End`] in one word, so that offset and position always belong together: the offset, minus the segment's base,
-/// above the position. Both only grow, hence so does the word.
+/// An [`End`] packed into one atomic word, so that offset and position are always read together. The high half holds
+/// the offset relative to the segment's base, and the low half the position. Both only increase, so the word does too.
 #[derive(Debug)]
 pub(super) struct AtomicEnd(AtomicU64);
 
@@ -24,12 +24,14 @@ impl AtomicEnd {
         AtomicEnd(AtomicU64::new(pack(base, end)))
     }
 
-    /// Release: whoever loads the new end sees the bytes and index entries before it.
+    /// Advances the end, unless it is already further. Release ordering ensures that a reader that loads the new end
+    /// also sees the bytes and index entries before it.
     pub(super) fn raise(&self, base: Offset, end: End) {
         self.0.fetch_max(pack(base, end), Ordering::Release);
     }
 
-    /// As [`raise`](AtomicEnd::raise), for the only one that moves it, or one that knows that nobody has moved it further.
+    /// Like [`raise`](AtomicEnd::raise), but with a plain store. The caller must be the only writer, or know that the
+    /// end is not already further.
     #[inline]
     pub(super) fn set(&self, base: Offset, end: End) {
         self.0.store(pack(base, end), Ordering::Release);
@@ -41,7 +43,8 @@ impl AtomicEnd {
     }
 }
 
-/// The next segment of a log that others wrote can begin further away than a word holds: what lies in between is a gap.
+/// Packs `end` into one word. The relative offset is clamped to 32 bits, because in a log from another writer the next
+/// segment can start further away than that. The offsets in between are a gap.
 fn pack(base: Offset, end: End) -> u64 {
     let relative = (end.offset - base).clamp(0, Offset::from(u32::MAX)) as u64;
     (relative << 32) | u64::from(end.file_pos)

@@ -2,17 +2,18 @@
 
 use crate::sync::{AtomicU64, AtomicUsize, OnceLock, Ordering};
 
-/// Slots of the first chunk; chunk `k` has this many times 2^k. 2^31 entries fit, more than a segment can hold.
+/// Number of slots in the first chunk. Chunk `k` has 2^k times as many, so the list can hold 2^31 entries, more than
+/// any segment needs.
 const FIRST_CHUNK: usize = 256;
 const CHUNKS: usize = 24;
 
-/// An append-only list of `u64`. Memory comes in chunks that double and never move, so a reader needs no lock and an
-/// append copies nothing.
+/// An append-only list of `u64`. It is stored in chunks that double in size and never move, so reads need no lock and
+/// appends copy nothing.
 #[derive(Debug, Default)]
 pub(super) struct EntryList {
     chunks: [OnceLock<Box<[AtomicU64]>>; CHUNKS],
-    /// Entries that may be read. Stored by the writer with release after the entry, loaded by readers with acquire; a
-    /// stale value only hides the newest entries, and a search then starts further back.
+    /// Number of readable entries. The writer stores it with release ordering after writing the entry, and readers load
+    /// it with acquire ordering. A stale value only hides the newest entries, so a lookup starts earlier in the file.
     len: AtomicUsize,
 }
 
@@ -21,7 +22,7 @@ impl EntryList {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Entry number `at`, counted from 0.
+    /// Returns the entry at `index`.
     #[inline]
     pub(super) fn get(&self, at: usize) -> Option<u64> {
         if at >= self.len() {
@@ -32,7 +33,8 @@ impl EntryList {
         Some(chunk.get(slot)?.load(Ordering::Relaxed))
     }
 
-    /// Appends an entry; there is one writer at a time. A full list drops it: an index may be sparse.
+    /// Appends an entry. Only one thread may call this at a time. A full list drops the entry, which is harmless
+    /// because the index is sparse.
     pub(super) fn push(&self, entry: u64) {
         let at = self.len.load(Ordering::Relaxed);
         let (chunk, slot) = locate(at);
@@ -44,17 +46,17 @@ impl EntryList {
         }
     }
 
-    /// All entries behind the first `known`, in order.
+    /// Iterates over the entries in order, skipping the first `known`.
     pub(super) fn iter_from(&self, known: usize) -> impl Iterator<Item = u64> + '_ {
         (known..self.len()).map_while(|at| self.get(at))
     }
 
-    /// Number of leading entries for which `before` holds, where that is about `guess`: the search begins there and takes longer
-    /// steps the further away it gets.
+    /// Returns the number of leading entries that satisfy `before`, using an exponential search that starts at index
+    /// `guess`.
     #[inline]
     pub(super) fn partition_point_near(&self, guess: usize, before: impl Fn(u64) -> bool) -> usize {
         let (len, is_before) = (self.len(), |at| self.get(at).is_some_and(&before));
-        // `before` holds below `low`, and not from `high` on.
+        // Invariant: `before` is true below `low`, and false from `high` onward.
         let (mut low, mut high, mut step) = (guess.min(len), guess.min(len), 1);
         while 0 < low && !is_before(low - 1) {
             (low, high, step) = (low.saturating_sub(step), low - 1, 2 * step);
@@ -65,7 +67,7 @@ impl EntryList {
         self.partition_point(low, high, before)
     }
 
-    /// Number of leading entries for which `before` holds, found by binary search in `low..high`.
+    /// Returns the number of leading entries that satisfy `before`, using a binary search in `low..high`.
     #[inline]
     pub(super) fn partition_point(&self, mut low: usize, mut high: usize, before: impl Fn(u64) -> bool) -> usize {
         while low < high {
@@ -79,7 +81,7 @@ impl EntryList {
     }
 }
 
-/// Chunk and slot of entry `at`: chunk `k` begins at entry `FIRST_CHUNK * (2^k - 1)`.
+/// Returns the chunk and slot of an entry. Chunk `k` starts at entry `FIRST_CHUNK * (2^k - 1)`.
 #[inline]
 fn locate(at: usize) -> (usize, usize) {
     let chunk = (at / FIRST_CHUNK + 1).ilog2() as usize;
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_in_order() {
+    fn entries_are_returned_in_push_order() {
         let list = EntryList::default();
         for at in 0..10_000 {
             assert_eq!(list.get(at as usize), None);
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_follow_each_other_without_a_hole() {
+    fn chunks_cover_consecutive_indexes() {
         let mut expected = (0, 0);
         for at in 0..100_000 {
             assert_eq!(locate(at), expected, "{at}");
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_point_is_that_of_a_slice() {
+    fn partition_point_matches_slice_partition_point() {
         let list = EntryList::default();
         let twin: Vec<u64> = (0..1000).map(|at| at * 2).collect();
         twin.iter().for_each(|entry| list.push(*entry));
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_see_only_finished_entries() {
+    fn concurrent_reader_sees_only_fully_written_entries() {
         let list = EntryList::default();
         std::thread::scope(|scope| {
             scope.spawn(|| (0..200_000).for_each(|at| list.push(at + 1)));

@@ -14,26 +14,28 @@ use crate::sync::Arc;
 use crate::sys::{FollowedFile, OpenMode, SyncPoint, is_sync_refused};
 use crate::types::{FilePos, Offset};
 
-/// A segment that another process appends to, and what shows its appends. There is one at a time.
+/// Follows a segment that another process appends to, and makes the new batches visible. Each segment has at most one
+/// follower.
 #[derive(Debug)]
 pub(crate) struct SegmentFollower {
     segment: Arc<Segment>,
     reader: Arc<SegmentReader>,
     file: FollowedFile,
     indexer: Indexer,
-    /// Bytes whose batches are in the indexes: they can be ahead of what is shown, if something failed in between.
+    /// The end of the indexed batches. It can be ahead of the visible end if an error occurred after indexing.
     indexed: End,
-    /// Whether the name of the file is known to be durable.
+    /// Whether the file's directory entry is known to be durable.
     entry_synced: bool,
-    /// The owner has made the records below it durable.
+    /// The offset below which the owning process has made the records durable.
     durable_below: Offset,
-    /// A position in the file up to which the owner has made everything durable. What does not hold before it is damage.
+    /// The boundary up to which the owning process has synced the file. An invalid batch before it is corrupt, not
+    /// merely incomplete.
     durable_end: Option<End>,
 }
 
 impl SegmentFollower {
-    /// Begins with an empty segment that has room for `capacity` bytes. The owner has made the records below
-    /// `durable_below` durable.
+    /// Starts following a segment that can grow to `capacity` bytes, with no batches visible yet. The owning process
+    /// has made the records below `durable_below` durable.
     pub(crate) fn new(place: SegmentPlace, capacity: FilePos, durable_below: Offset) -> io::Result<Self> {
         let file =
             FollowedFile::open(&*place.disk, &place.path(SegmentFile::Log), capacity, place.open_files.read_mode)?;
@@ -58,22 +60,24 @@ impl SegmentFollower {
         })
     }
 
-    /// Records where the owner's checkpoint places the durable end. Damage before it does not hide the batches after it.
+    /// Sets the durable end from the owning process's checkpoint. Corruption before that end does not hide the batches
+    /// after it.
     pub(crate) fn set_durable_end(&mut self, end: Option<End>) {
         self.durable_end = end;
     }
 
-    /// The segment.
+    /// Returns the followed segment.
     pub(crate) fn segment(&self) -> &Arc<Segment> {
         &self.segment
     }
 
-    /// Whether a file of `len` bytes is more than there is room for.
+    /// Returns whether a file of `len` bytes exceeds this follower's capacity.
     pub(crate) fn is_too_small_for(&self, len: FilePos) -> bool {
         self.file.bytes().capacity() < len
     }
 
-    /// Whether the batch behind the end does not hold, and others follow it, which are written later: so it is not just being written.
+    /// Returns whether the batch after the known end is corrupt. An invalid batch that is followed by valid ones cannot
+    /// be a write in progress.
     pub(crate) fn ends_in_damage(&mut self, durable: bool) -> io::Result<bool> {
         let (end, base, file) = (self.segment.written(), self.segment.base(), self.file.file());
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
@@ -83,12 +87,11 @@ impl SegmentFollower {
         {
             return Ok(false);
         }
-        self.catch_up(durable)?; // it may have become whole meanwhile
+        self.catch_up(durable)?; // the batch may have been completed meanwhile
         Ok(self.segment.written().file_pos == end.file_pos)
     }
 
-    /// Shows what another process has appended by now: the batches that are whole. With `durable` they are made durable
-    /// before they are shown.
+    /// Makes the complete batches that the other process has appended visible. If `durable` is set, syncs them first.
     pub(crate) fn catch_up(&mut self, durable: bool) -> io::Result<()> {
         let (from, place) = (self.segment.written(), &self.segment.place);
         let file = self.file.file();
@@ -100,7 +103,7 @@ impl SegmentFollower {
         let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };
         let mut found = scan_whole(file, (from.file_pos, len), offsets, |_, _| {})?;
         if let Some(end) = durable_end.filter(|end| found.valid_end < end.file_pos && found.next_offset < end.offset) {
-            // The damaged batches are shown as the owner shows them: reading them fails.
+            // Expose the corrupt batches as the owning process does: reading them fails.
             found = scan_whole(file, (end.file_pos, len), ScanOffsets { from: end.offset, ..offsets }, |_, _| {})?;
         }
         if found.valid_end == from.file_pos {
@@ -118,7 +121,7 @@ impl SegmentFollower {
         }
         self.file.publish(found.valid_end)?;
         let end = End { offset: found.next_offset, file_pos: found.valid_end };
-        // Last, so that an error above leaves nothing half done; one in here is made up for the next time.
+        // Do this last, so that an earlier error leaves no partial state. If indexing fails, the next call resumes it.
         self.index_up_to(end)?;
         self.segment.written.raise(self.segment.base(), end);
         self.segment.show(end);
@@ -151,7 +154,7 @@ impl SegmentFollower {
             let known = indexed.into_iter().chain(self.durable_end);
             self.indexed =
                 known.filter(|known| file_pos < known.file_pos).min_by_key(|known| known.file_pos).unwrap_or(end);
-            // Look-ups cannot walk across the damage, so the next batch needs an entry.
+            // Lookups cannot scan across the corruption, so the next batch needs an index entry.
             self.indexer.note_end(indexes);
             self.indexer = Indexer::resume(place.index_interval, indexes, FilePos::MAX);
         }
@@ -159,7 +162,7 @@ impl SegmentFollower {
     }
 }
 
-/// Reads the owner's offset index, if it is usable for a segment of `len` bytes.
+/// Reads the owning process's offset index, if it is valid for a segment of `len` bytes.
 fn stored_index(place: &SegmentPlace, len: FilePos) -> Option<OffsetIndex> {
     let file = place.disk.open(&place.path(SegmentFile::OffsetIndex), OpenMode::Read).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?.min(u64::from(len))).ok()?];

@@ -32,6 +32,7 @@
 mod end;
 mod entry_list;
 mod follower;
+mod header_scan;
 mod headers;
 mod index_files;
 mod indexes;
@@ -42,12 +43,12 @@ mod replacement;
 mod scan;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod segment;
-mod header_scan;
 mod time_check;
 mod time_index;
 
 pub(crate) use end::End;
 pub(crate) use follower::SegmentFollower;
+pub(crate) use header_scan::{Skim, skim};
 pub(crate) use headers::{DamageAt, ReadFailure};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
@@ -59,4 +60,3 @@ pub(crate) use scan::{
     scan_until, scan_whole,
 };
 pub(crate) use segment::{Room, Segment, SegmentPlace, SegmentWriter};
-pub(crate) use header_scan::{Skim, skim};

@@ -1,20 +1,22 @@
-//! Files that macOS and Windows put into directories on their own. Listings leave them out.
+//! Metadata files that macOS and Windows add to directories, such as `.DS_Store`. Directory listings skip them.
 
 use std::path::Path;
 
 use super::disk::{Disk, OpenMode};
 
-/// The settings and thumbnails of Finder and Explorer.
+/// Names of the settings and thumbnail files of Finder and Explorer.
 const NAMES: [&str; 3] = [".DS_Store", "desktop.ini", "Thumbs.db"];
 
-/// The first bytes of an AppleDouble file. macOS keeps the attributes of `x` in such a file, `._x`, in archives and on FAT.
+/// Magic bytes of an AppleDouble file. In archives and on FAT, macOS stores the attributes of `x` in such a file,
+/// `._x`.
 const APPLE_DOUBLE: [u8; 4] = [0, 5, 0x16, 7];
 
-/// Whether `name` in `dir` is such a file. The content decides for `._orders.topic`, because Kafka allows a topic `._orders`.
+/// Returns whether `name` in `dir` was added by macOS or Windows. A name such as `._orders.topic` is judged by its
+/// content, because `._orders` is a valid Kafka topic name.
 pub(super) fn is_desktop_file(disk: &dyn Disk, dir: &Path, name: &str) -> bool {
     let is_apple_double = || {
         let (path, mut start) = (dir.join(name), [0; 4]);
-        // Opening a pipe would block, and a pipe has no length.
+        // Opening a FIFO would block. The length check excludes FIFOs, whose length is 0.
         disk.entry(&path).is_ok_and(|entry| !entry.is_dir && entry.len > 0)
             && disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut start, 0)).is_ok()
             && start == APPLE_DOUBLE

@@ -1,4 +1,4 @@
-//! The seam between the engine and a file system.
+//! The traits through which the engine accesses a file system.
 
 use std::fmt;
 use std::fs::File;
@@ -13,102 +13,109 @@ use super::{HeldDirectory, Window};
 use crate::sync::Arc;
 use crate::types::{FilePos, Timestamp};
 
-/// What the engine asks of a file system. Each method is one system call or few, so that an implementation can record
-/// them, fail them, or lose what has not been synced.
+/// The file system operations that the engine uses. Each method makes one or a few system calls, so that a test
+/// implementation can record them, make them fail, or discard unsynced data.
 pub(crate) trait Disk: fmt::Debug + Send + Sync {
-    /// From here on paths in this directory lead to it, or are refused, whatever is at its own path. A disk that only stands
-    /// for one need not do that.
+    /// Pins the data directory: paths inside it now resolve through its open descriptor or fail, even if the directory
+    /// is renamed or replaced. Test disks may ignore this.
     fn hold(&self, _dir: &Arc<HeldDirectory>) {}
 
-    /// Whether the directory that it [holds](Disk::hold) is still the one that its path leads to, and ours. If not, changes are
-    /// refused from then on.
+    /// Checks that the [pinned](Disk::hold) data directory has not been replaced and that this process still holds its
+    /// lock. After a failed check, all further changes are rejected.
     fn confirm(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// What tells a file or directory from every other one, its copies included, and is another after a restart of the system or
-    /// a new mount: as long as it stays the same, the system's cache has what was written there. `None` where nothing tells.
+    /// Returns a string that identifies a file or directory together with the current boot and mount, or `None` if the
+    /// system cannot provide one.
+    ///
+    /// Copies of the file have a different identity, and so does the same file after a reboot or a remount. As long as
+    /// the identity is unchanged, the page cache still reflects everything written to the file.
     fn whereabouts(&self, _path: &Path) -> Option<String> {
         None
     }
 
-    /// Whether a directory lies on the same mount as its parent, and neither is mounted or linked there from elsewhere.
+    /// Returns whether `dir` is on the same mount as its parent, as opposed to being a mount point or a link to another
+    /// mount.
     fn is_on_mount_of_parent(&self, _dir: &Path) -> bool {
         true
     }
 
-    /// Creates `dir` and its missing parents; no error if it is there.
+    /// Creates `dir` and its missing parents. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// The entries of `dir`, each once, sorted by name. Those that somebody removes meanwhile may be missing. Names that are not
-    /// UTF-8 come with replacement characters. Files that macOS and Windows add on their own, such as `.DS_Store`, are left out.
+    /// Returns the entries of `dir`, sorted by name and without duplicates. Entries removed concurrently may be
+    /// missing. Names that are not UTF-8 are converted lossily. Files that macOS and Windows add, such as `.DS_Store`,
+    /// are skipped.
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>>;
 
-    /// The names in `dir`, sorted, as in [`list`](Disk::list): without a look at each of them, which costs more than the
-    /// names do.
+    /// Returns the sorted names in `dir`. Cheaper than [`list`](Disk::list), because it does not `stat` each entry.
     fn names(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// The entry of one file or directory.
+    /// Returns the metadata of one file or directory.
     fn entry(&self, path: &Path) -> io::Result<DiskEntry>;
 
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames a file or directory, replacing a file of the new name. Durable after [`sync_dir`](Disk::sync_dir).
-    /// [`io::ErrorKind::CrossesDevices`] for a directory that the system does not move, though it lets go what is in it.
-    /// Where the reason is that something in it is in use, that error is the inner one.
+    /// Renames a file or directory, replacing any file at `to`. The rename is durable after
+    /// [`sync_dir`](Disk::sync_dir).
+    ///
+    /// Fails with [`io::ErrorKind::CrossesDevices`] if the system cannot move a directory as a whole, although its
+    /// entries can be moved. If the cause is an open file in the directory, the inner error says so.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file. Durable after [`sync_dir`](Disk::sync_dir).
+    /// Removes a file. The removal is durable after [`sync_dir`](Disk::sync_dir).
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory with all that is in it.
+    /// Removes a directory recursively.
     fn remove_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name on the same file system. Durable after [`sync_dir`](Disk::sync_dir). A disk that
-    /// cannot do it says [`io::ErrorKind::Unsupported`].
+    /// Creates a hard link `name` to `file`, which is durable after [`sync_dir`](Disk::sync_dir). Fails with
+    /// [`io::ErrorKind::Unsupported`] if the disk has no hard links.
     fn hard_link(&self, _file: &Path, _name: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Makes the content of many files durable, as [`DiskFile::sync`] does for one, in less time than one after the other.
-    /// One result per file, in their order; one that fails keeps no other from being synced.
+    /// Syncs several files like [`DiskFile::sync`], but concurrently where possible. Returns one result per file, in
+    /// order. A failure on one file does not prevent the others from being synced.
     fn sync_together(&self, files: &[&dyn DiskFile], point: SyncPoint) -> Vec<io::Result<()>> {
         files.iter().map(|file| file.sync(point)).collect()
     }
 
-    /// How many files are synced together; `None` if that is one after the other. The error is why it is not by io_uring.
+    /// Returns the mechanism that syncs several files concurrently, or `None` if they are synced sequentially. The
+    /// error, if any, explains why io_uring is not used.
     fn sync_method(&self) -> Option<(SyncMethod, Option<&io::Error>)> {
         None
     }
 
-    /// Makes names created, renamed and removed in `dir` durable.
+    /// Syncs `dir`, which makes earlier creations, renames and removals of its entries durable.
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()>;
 }
 
 /// An open file.
 pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
-    /// Bytes in the file.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// What tells the file from another one that has its name later.
+    /// Returns the inode number, which distinguishes this file from one that later replaces it at the same path.
     fn inode(&self) -> io::Result<u64> {
         inode(self.as_file())
     }
 
-    /// The time of the last change of the content.
+    /// Returns the modification time.
     fn modified(&self) -> io::Result<Timestamp>;
 
-    /// Sets the time of the last change of the content. The next write changes it again.
+    /// Sets the modification time. The next write updates it again.
     fn set_modified(&self, at: Timestamp) -> io::Result<()>;
 
-    /// Reads up to `buffer.len()` bytes at `pos`; fewer only at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `pos`. The read is short only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `pos` or fails, in which case any part of them may have been written.
+    /// Writes all of `bytes` at `pos`. On error, any part of them may have been written.
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()>;
 
-    /// Writes zeros over `range` or fails, in which case any part of them may have been written.
+    /// Overwrites `range` with zeros. On error, any part of the range may have been written.
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         let mut pos = range.start;
         while pos < range.end {
@@ -119,48 +126,48 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Makes the content durable, with as much of the metadata as reading it back needs (`fdatasync`). After a failure
-    /// nothing is known about what is stored and a second try proves nothing.
+    /// Makes the content durable, along with the metadata needed to read it back (`fdatasync`). After a failure the
+    /// state on disk is unknown, and a successful retry does not prove that the data is durable.
     fn sync(&self, point: SyncPoint) -> io::Result<()>;
 
-    /// Has the device begin with bytes that were written, so that a later [`sync`](DiskFile::sync) waits for less. It
-    /// promises nothing, and does nothing where the system has no such call.
+    /// Starts write-back of a range, so that a later [`sync`](DiskFile::sync) has less to wait for. Gives no durability
+    /// guarantee, and does nothing on systems without such a call.
     fn begin_sync(&self, _range: Range<u64>) {}
 
-    /// Cuts the file or extends it with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Gives the file its room on the disk up to byte `len`, which becomes its length if it was shorter: what is new
-    /// reads as zeros. False, without effect, where the file system cannot do that. After an error the file may be
-    /// longer than it was.
+    /// Preallocates disk space up to byte `len`, extending the file with zeros if it is shorter. Returns false and does
+    /// nothing if the file system does not support preallocation. After an error the file may be longer than before.
     fn reserve(&self, len: u64) -> io::Result<bool>;
 
-    /// Drops what the system's cache holds of the file, so that the next read comes from the device. False if something
-    /// stays there, or if that cannot be known: what somebody has mapped does, and on some file systems everything.
+    /// Evicts the file from the page cache, so that the next read comes from the device. Returns false if pages may
+    /// remain cached: mapped pages always do, and some file systems ignore the request.
     fn drop_cache(&self) -> io::Result<bool>;
 
-    /// Whether reads of `range` are known to return what the device holds. It reads the range both through the page cache and
-    /// past it, so it is for the case that [`drop_cache`](DiskFile::drop_cache) returned false.
+    /// Returns whether reads of `range` are known to match the bytes on the device. This reads the range twice, through
+    /// the page cache and with direct I/O, so use it only after [`drop_cache`](DiskFile::drop_cache) returned false.
     fn matches_device(&self, _range: Range<u64>) -> bool {
         false
     }
 
-    /// Whether the system's cache is known to hold less than half of the file: reading it takes room from others.
+    /// Returns whether less than half of the file is known to be in the page cache, so that reading it would evict
+    /// other data.
     fn is_cold(&self) -> bool {
         false
     }
 
-    /// Whether bytes that were written can be [stored](DiskFile::window) anew without any danger.
+    /// Returns whether bytes already written can safely be overwritten through a [writable map](DiskFile::window).
     fn has_windows(&self) -> bool {
         false
     }
 
-    /// A place for bytes that are stored instead of written, over `range`, which is written.
+    /// Maps `range` for writing. The range must already have been written, so that its blocks are allocated.
     fn window(&self, _range: Range<FilePos>) -> io::Result<Window> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// The file itself, for mapping it.
+    /// Returns the underlying file, for example to map it.
     fn as_file(&self) -> &File;
 }
 
@@ -169,29 +176,29 @@ pub(super) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OpenMode {
-    /// For reading; it must be there.
+    /// Opens an existing file for reading.
     Read,
-    /// For reading and writing; it must be there.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// For reading and writing; created, or emptied if it is there.
+    /// Creates or truncates a file, and opens it for reading and writing.
     Create,
-    /// For reading what the device has, and not what the system's cache holds. What is to be written there yet is written first,
-    /// and durable after the next sync. It must be there.
+    /// Opens an existing file for direct reads, which bypass the page cache. The kernel writes dirty pages back before
+    /// such a read, but they are only durable after the next sync.
     Device,
 }
 
-/// A name in a directory.
+/// A directory entry with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DiskEntry {
-    /// The name, without the directory.
+    /// The file name, without the directory.
     pub(crate) name: String,
     /// Whether it is a directory.
     pub(crate) is_dir: bool,
-    /// Bytes in the file.
+    /// Length in bytes.
     pub(crate) len: u64,
-    /// What tells the file from another one that has its name later.
+    /// The inode number, which distinguishes this file from one that later replaces it at the same path.
     pub(crate) inode: u64,
-    /// Names that the file has.
+    /// Number of hard links to the file.
     pub(crate) names: u64,
 }
 
@@ -204,18 +211,18 @@ mod tests {
     use crate::sys::RealDisk;
 
     #[test]
-    fn a_file_that_gets_a_name_during_the_listing_is_there_once() {
-        let memory = Path::new("/dev/shm"); // what was named last is listed last there
+    fn listing_has_no_duplicates_during_concurrent_renames() {
+        let memory = Path::new("/dev/shm"); // tmpfs lists the newest name last
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
         let (disk, is_over) = (RealDisk::default(), AtomicBool::new(false));
         thread::scope(|scope| {
             scope.spawn(|| {
-                // So many that the system tells them in several answers.
+                // Use enough files that a listing takes several system calls.
                 for number in (0..200).cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
                     let (new, name) = (dir.path().join("new"), dir.path().join(number.to_string()));
                     fs::write(&new, "").unwrap();
                     let _ = fs::remove_file(&name);
-                    disk.rename(&new, &name).unwrap(); // Windows refuses it for a moment while the name is looked at
+                    disk.rename(&new, &name).unwrap(); // retries on Windows, which rejects a rename during a `stat`
                 }
             });
             let twice = |names: &[String]| names.windows(2).any(|pair| pair[0] == pair[1]);

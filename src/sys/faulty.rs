@@ -1,4 +1,4 @@
-//! A disk for tests: the real one, whose operations can be counted, held up and failed.
+//! A test disk that wraps the real one and can count, block or fail its operations.
 
 use std::fs::File;
 use std::io;
@@ -10,52 +10,52 @@ use super::sync::sync_point::SyncPoint;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
 use crate::types::Timestamp;
 
-/// The real disk with faults.
+/// The real disk with fault injection.
 #[derive(Debug, Default)]
 pub(crate) struct FaultyDisk(Arc<Faults>);
 
-/// What goes wrong next. Each fault happens once.
+/// The faults to inject, and counters of operations. Each `next_*` fault fires once.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) next_sync: Mutex<Option<io::ErrorKind>>,
-    /// The write leaves half of its bytes behind.
+    /// Fails the next write after half of its bytes were written.
     pub(crate) next_write: Mutex<Option<io::ErrorKind>>,
-    /// While it is set every write finds the disk full.
+    /// While set, every write fails with `StorageFull`.
     pub(crate) full: AtomicBool,
     pub(crate) next_set_len: Mutex<Option<io::ErrorKind>>,
-    /// What comes after half of the room was given.
+    /// Fails the next preallocation after half of the space was allocated.
     pub(crate) next_reserve: Mutex<Option<io::ErrorKind>>,
-    /// Whether the file system has no way to reserve room.
+    /// Simulates a file system that does not support preallocation.
     pub(crate) reserves_nothing: AtomicBool,
     pub(crate) next_create: Mutex<Option<io::ErrorKind>>,
-    /// Files and directories that can be made, if there is a limit; what is removed makes room for another.
+    /// Number of files and directories that can still be created, if limited. A removal frees an inode.
     pub(crate) inodes_left: Mutex<Option<usize>>,
     pub(crate) next_rename: Mutex<Option<io::ErrorKind>>,
-    /// Whether directories cannot be moved, as those of a lower layer of overlayfs.
+    /// Makes directory renames fail, as they do in a lower layer of overlayfs.
     pub(crate) moves_no_dirs: AtomicBool,
     pub(crate) next_len: Mutex<Option<io::ErrorKind>>,
     pub(crate) next_remove: Mutex<Option<io::ErrorKind>>,
-    /// Syncs of directories that succeed before one fails for want of file handles.
+    /// Number of directory syncs that succeed before one fails with `EMFILE`.
     pub(crate) dir_syncs_left: Mutex<Option<usize>>,
-    /// Reads that succeed before one fails as a device fails.
+    /// Number of reads that succeed before one fails with `EIO`.
     pub(crate) reads_left: Mutex<Option<usize>>,
-    /// Operations of all kinds that change something, or make it durable, which succeed before one fails.
+    /// Number of modifying or syncing operations that succeed before one fails.
     pub(crate) changes_left: Mutex<Option<usize>>,
-    /// Whether all fail after that one, as if the process had ended there.
+    /// Once `changes_left` is used up, fails all later changes too, as if the process had been killed.
     pub(crate) breaks: AtomicBool,
-    /// Whether syncs are counted and not done, for tests in which no power goes.
+    /// Counts syncs without performing them, for tests that do not simulate a power loss.
     pub(crate) pretends: AtomicBool,
-    /// Syncs that have begun.
+    /// Number of file syncs started.
     pub(crate) syncs: AtomicUsize,
-    /// Writes that have begun.
+    /// Number of writes started.
     pub(crate) writes: AtomicUsize,
-    /// Names that listings of directories have returned.
+    /// Total number of entries returned by directory listings.
     pub(crate) listed: AtomicUsize,
     held: Mutex<Held>,
     released: Condvar,
 }
 
-/// What begins and does not end.
+/// The kinds of operation that currently block.
 #[derive(Clone, Copy, Debug, Default)]
 struct Held {
     syncs: bool,
@@ -69,12 +69,12 @@ impl FaultyDisk {
 }
 
 impl Faults {
-    /// Lets syncs begin but not end, until [`release`](Faults::release).
+    /// Blocks every sync until [`release`](Faults::release) is called.
     pub(crate) fn hold_syncs(&self) {
         self.held.lock().syncs = true;
     }
 
-    /// Lets writes begin but not end, until [`release`](Faults::release).
+    /// Blocks every write until [`release`](Faults::release) is called.
     pub(crate) fn hold_writes(&self) {
         self.held.lock().writes = true;
     }
@@ -86,12 +86,12 @@ impl Faults {
         }
     }
 
-    /// Whether [`changes_left`](Faults::changes_left) was more than what was done.
+    /// Returns whether fewer changes were made than [`changes_left`](Faults::changes_left) allowed.
     pub(crate) fn are_changes_left(&self) -> bool {
         self.changes_left.lock().is_some_and(|left| left > 0)
     }
 
-    /// Something is made at `path`, or written over what is there.
+    /// Uses up one inode, unless `path` already exists.
     fn take_inode(&self, path: &Path) -> io::Result<()> {
         match &mut *self.inodes_left.lock() {
             Some(left) if !path.exists() => {
@@ -193,7 +193,7 @@ impl Disk for FaultyDisk {
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         if let Err(error) = self.0.change() {
-            // Some files are gone by then.
+            // Simulate a partial removal by deleting one file before failing.
             if let Some(entry) = RealDisk::default().list(dir)?.iter().find(|entry| !entry.is_dir) {
                 RealDisk::default().remove_file(&dir.join(&entry.name))?;
             }

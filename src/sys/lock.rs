@@ -1,34 +1,38 @@
-//! What is locked in a data directory, and who has it.
+//! The lock files of a data directory, and the process id stored in them.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
-/// The two files of a data directory that are locked: one that is there for that, and one that is never written again. Where
-/// the first was removed, which looks like a leftover, the second still keeps others out.
+/// The two files that are locked in a data directory: the dedicated lock file, and a marker file that is never
+/// rewritten. If a user mistakes the lock file for a leftover and deletes it, the lock on the marker file still
+/// excludes other processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockFiles {
     pub(crate) lock: &'static str,
-    #[cfg_attr(any(not(unix), thalweg_portable), allow(dead_code, reason = "the lock file is enough there"))]
+    #[cfg_attr(
+        any(not(unix), thalweg_portable),
+        allow(dead_code, reason = "the lock file suffices on these platforms")
+    )]
     pub(crate) mark: &'static str,
 }
 
-/// Why the lock was not taken.
+/// The reason why the directory lock could not be acquired.
 #[derive(Debug)]
 pub(crate) enum LockFailure {
-    /// Somebody has it; the process id is what that somebody wrote into the file, or what the system says.
+    /// Another owner holds the lock. Its process id, if known, comes from the lock file or from the kernel.
     Held(Option<u32>),
     /// The file could not be opened or locked.
     Io(io::Error),
 }
 
-/// The process that has written itself into a lock file.
+/// Reads the owner's process id from a lock file.
 pub(super) fn read_pid(file: &mut File) -> Option<u32> {
     let mut text = String::new();
     file.take(32).read_to_string(&mut text).ok()?;
     text.trim().parse().ok()
 }
 
-/// Writes this process into a lock file, for the message that the next opener gets.
+/// Writes this process's id into a lock file, for the error message of a second opener.
 pub(super) fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;

@@ -1,61 +1,62 @@
-//! The operating system: files, directories, maps, locks. The only `unsafe` of the crate is here.
+//! The operating system layer: files, directories, memory maps and file locks.
 //!
-//! - [`Disk`] and [`DiskFile`] are the seam: everything the engine asks of a file system goes through them.
-//! - [`AppendFile`] is a file that only grows, written by `pwrite` and read as [`FileBytes`], never beyond what has been
-//!   written: through a read-only map, or by `pread` where mapping is not safe.
-//! - [`SyncPoint`] names every sync of the engine, and says why it is needed.
-//! - [`OpenFiles`] bounds how many files and maps are open, and `map_count` the maps of the whole process.
-//! - [`write_atomically`] replaces a small file so that a power cut leaves the old or the new content.
-//! - [`Reserve`] is space, and inodes, that are kept back for the time when a disk is full.
-//! - [`SyncMany`] makes many files durable at once.
-//! - `SimulatedDisk` forgets at a power cut what was not synced, for tests.
-//! - [`RunningMark`] tells who opens a directory whether what a killed process had written stands in the cache.
-//! - [`HeldDirectory`] is the data directory that was opened, wherever it is by now, and keeps a second broker out.
+//! - [`Disk`] and [`DiskFile`] are the traits through which the engine performs all file system operations.
+//! - [`AppendFile`] is an append-only file, written with `pwrite` or through a writable map. [`FileBytes`] reads its
+//!   published bytes through a read-only map, or with `pread` where mapping is not safe.
+//! - [`SyncPoint`] names every sync of the engine and states why it is needed.
+//! - [`OpenFiles`] limits a broker's open descriptors and maps, and `map_count` limits the maps of the whole process.
+//! - [`write_atomically`] replaces a small file so that a power loss leaves either the old or the new content.
+//! - [`Reserve`] holds back disk space and inodes for use when the disk is full.
+//! - `SyncMany` syncs several files concurrently.
+//! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
+//! - [`RunningMark`] lets the next open detect whether the writes of a killed process are still in the page cache.
+//! - [`HeldDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
 //!
-//! Nothing in here knows what a record is.
+//! This layer has no notion of records. It contains most of the crate's `unsafe` code; the rest is in `record/crc.rs`,
+//! `kafka/flush.rs` and `kafka/headers.rs`. `tests/layering.rs` checks the full list of files.
 
 mod desktop_files;
 mod disk;
 mod erased_error;
 #[cfg(test)]
 mod faulty;
+mod file;
 mod lock;
 #[cfg(any(not(unix), thalweg_portable))]
 mod portable;
-#[allow(unsafe_code, reason = "one instruction, with the proof beside it")]
+#[allow(unsafe_code, reason = "the prefetch instruction; see the SAFETY comments")]
 mod prefetch;
 mod running_mark;
 #[cfg(feature = "simulation")]
 mod simulated;
+mod space;
+mod sync;
 mod system;
-#[allow(unsafe_code, reason = "one instruction, with the proof beside it")]
+#[allow(unsafe_code, reason = "the rdtsc instruction; see the SAFETY comment")]
 mod ticks;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod unix;
-mod file;
-mod sync;
-mod space;
 
-pub(crate) use file::append_file::{AppendFile, WriteFailure};
-pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
+pub(crate) use file::append_file::{AppendFile, WriteFailure};
 pub(crate) use file::file_bytes::FileBytes;
 pub(crate) use file::followed_file::{FollowedFile, is_sync_refused};
-pub(crate) use lock::{LockFailure, LockFiles};
+pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;
-pub(crate) use prefetch::{prefetch, prefetch_room};
 pub(crate) use file::replace::{
     INHERITED_BESIDE, SEGMENT_BESIDE, TEMPORARY, create_temporary, damage_of, replace_by_way_of, replace_with_copy,
     rewrite, write_atomically, write_by_way_of, write_copy,
 };
-pub(crate) use space::reserve::{Reserve, is_full};
+pub(crate) use lock::{LockFailure, LockFiles};
+pub(crate) use prefetch::{prefetch, prefetch_room};
 pub(crate) use running_mark::{RUNNING, RunningMark};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
+pub(crate) use space::reserve::{Reserve, is_full};
 pub(crate) use space::spare_files::is_reserve;
 pub use sync::sync_many::SyncMethod;
 #[cfg(not(feature = "simulation"))]

@@ -1,33 +1,35 @@
-//! Bytes that are looked at soon.
+//! CPU cache prefetch hints.
 
 use std::mem::MaybeUninit;
 
-/// Has the processor bring `bytes` near, while it does something else. Without effect on processors that are not known here.
+/// Asks the CPU to load `bytes` into its cache in the background. Does nothing except on x86-64.
 #[inline(always)]
 pub(crate) fn prefetch(bytes: &[u8]) {
     #[cfg(target_arch = "x86_64")]
     for line in bytes.chunks(LINE) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch reads and writes nothing that a program can see, at any address; this one is inside a slice.
+        // SAFETY: a prefetch has no effect that the program can observe and is valid for any address. This address is
+        // also inside a live slice.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = bytes;
 }
 
-/// As [`prefetch`], for memory that is written soon.
+/// Like [`prefetch`], but for memory that is about to be written.
 #[inline(always)]
 pub(crate) fn prefetch_room(room: &mut [MaybeUninit<u8>]) {
     #[cfg(target_arch = "x86_64")]
     for line in room.chunks(LINE) {
         use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
-        // SAFETY: as above.
+        // SAFETY: a prefetch has no effect that the program can observe and is valid for any address, even if the
+        // memory is uninitialized. This address is also inside a live slice.
         unsafe { _mm_prefetch::<_MM_HINT_ET0>(line.as_ptr().cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = room;
 }
 
-/// Bytes of a cache line.
+/// Size of a CPU cache line in bytes.
 #[cfg(target_arch = "x86_64")]
 const LINE: usize = 64;

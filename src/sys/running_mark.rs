@@ -1,14 +1,15 @@
-//! Whether what a killed process has written still stands in the system's cache.
+//! The marker file that shows whether the writes of a killed process are still in the page cache.
 //!
-//! While a broker writes in a data directory, a small file says where that is: in which run of the system, on which mount, and
-//! which file it is itself. Whoever finds it, and finds all of that as it was, knows that the process did not come to close the
-//! directory, and that reads return all it had written, synced or not. After a restart of the system, a new mount, or in a copy
-//! of the directory it says something else, or nothing.
+//! While a broker has a data directory open for writing, a small file records the current boot, the mount, and the
+//! identity of the directory and of the file itself. If the next open finds the file and all of these still match, then
+//! the process did not close the directory, and reads return everything it wrote, synced or not. After a reboot or a
+//! remount, or in a copy of the directory, the content does not match or is missing.
 //!
-//! - It is never synced: with the cache it loses its meaning as well.
-//! - Whoever believes it takes it away first. One that stays where it is, on a disk that takes no change, is not believed.
-//! - It goes as soon as a write or a sync fails, also of a file that others need not hear of: the cache may hold what the
-//!   device does not, and the system may drop it at any time.
+//! - The file is never synced, because it is meaningless once the page cache is lost.
+//! - The next open deletes the file before trusting it. If the deletion fails, as on a read-only disk, the file is not
+//!   trusted.
+//! - The file is deleted as soon as any write or sync fails, even if that error is otherwise harmless. The page cache
+//!   may then hold data that the device lacks, and the kernel may drop it at any time.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use crate::sync::{Arc, Mutex};
 /// Name of the file in the data directory.
 pub(crate) const RUNNING: &str = "thalweg.running";
 
-/// The mark of a directory that this process writes in, if it has one.
+/// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]
 pub(crate) struct RunningMark(Mutex<MarkState>);
 
@@ -28,13 +29,14 @@ enum MarkState {
     #[default]
     NotLeft,
     Left(Arc<dyn Disk>, PathBuf),
-    /// There is none any more, nor is there to be one: something may have failed before it was left.
+    /// The marker was removed and must not be created again. An I/O failure can set this state before the marker is
+    /// first created.
     Gone,
 }
 
 impl RunningMark {
-    /// Leaves the mark in `dir`, where all that is there by now is as the device has it, or was believed before. Without
-    /// effect where nobody could believe it.
+    /// Creates the marker file in `dir`. All existing data in `dir` must already match the device or be covered by a
+    /// marker that was trusted. Does nothing if the file system provides no identity that a later open could verify.
     pub(crate) fn leave(&self, disk: &Arc<dyn Disk>, dir: &Path) {
         let mut state = self.0.lock();
         if matches!(*state, MarkState::Gone) || disk.whereabouts(dir).is_none() {
@@ -52,20 +54,21 @@ impl RunningMark {
         }
     }
 
-    /// Takes it away: by a close, or since something has failed. The first call does it.
+    /// Removes the marker file, on close or after an I/O failure. Later calls do nothing.
     pub(crate) fn remove(&self) {
         let MarkState::Left(disk, path) = std::mem::replace(&mut *self.0.lock(), MarkState::Gone) else { return };
-        // Where the name cannot go, its content may.
+        // If the file cannot be deleted, truncate it so that it no longer matches.
         let removed = disk.remove_file(&path).or_else(|_| disk.open(&path, OpenMode::Create).map(drop));
         if let Err(error) = removed {
-            tracing::warn!("{} could not be removed: {error}", path.display());
+            tracing::warn!("cannot remove the marker file {}: {error}", path.display());
         }
     }
 
-    /// Takes the mark of the last process away. Returns whether what that process had written stands in the cache.
+    /// Deletes the marker file of the previous process. Returns whether that process's writes are still in the page
+    /// cache.
     pub(crate) fn take(disk: &dyn Disk, dir: &Path) -> bool {
         let path = dir.join(RUNNING);
-        let mut content = [0; 1024]; // longer than any
+        let mut content = [0; 1024]; // longer than any valid content
         let read = disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0));
         let found = read.ok().and_then(|read| content.get(..read)).unwrap_or_default();
         let is_as_it_was = whereabouts(disk, &path).is_some_and(|text| text.as_bytes() == found);
@@ -73,7 +76,7 @@ impl RunningMark {
     }
 }
 
-/// What the mark at `path` says.
+/// Returns the expected content of the marker file at `path`: the cache identities of its directory and of the file.
 fn whereabouts(disk: &dyn Disk, path: &Path) -> Option<String> {
     let dir = disk.whereabouts(path.parent()?)?;
     Some(format!("{dir}\n{}\n", disk.whereabouts(path)?))
@@ -86,14 +89,14 @@ mod tests {
     use super::super::RealDisk;
     use super::*;
 
-    /// A directory with a mark; `None` where the file system has nothing to tell it by.
+    /// Creates a directory with a marker file, or returns `None` if the file system provides no cache identity.
     fn marked() -> Option<(tempfile::TempDir, RunningMark)> {
         let dir = tempfile::tempdir().unwrap();
         let mark = RunningMark::default();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         mark.leave(&disk, dir.path());
         if !dir.path().join(RUNNING).exists() {
-            println!("skipped: this file system cannot be trusted with it");
+            println!("skipped: this file system provides no cache identity");
             return None;
         }
         Some((dir, mark))
@@ -104,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn it_is_believed_once() {
+    fn marker_is_trusted_only_once() {
         let Some((dir, _mark)) = marked() else { return };
         assert!(take(dir.path()));
-        assert!(!take(dir.path()), "it was taken away");
+        assert!(!take(dir.path()), "the first call should have deleted the marker");
     }
 
     #[test]
-    fn who_closes_or_fails_takes_it_away() {
+    fn removed_marker_is_not_trusted_or_recreated() {
         let Some((dir, mark)) = marked() else { return };
         mark.remove();
         assert!(!dir.path().join(RUNNING).exists() && !take(dir.path()));
@@ -122,9 +125,9 @@ mod tests {
         assert!(!dir.path().join(RUNNING).exists());
     }
 
-    /// Another run of the system, a device that was lost and mounted again, another device, file or time.
+    /// Changing a digit simulates a reboot, a remount, or a different device, inode or creation time.
     #[test]
-    fn whatever_differs_is_told() {
+    fn marker_with_any_changed_digit_is_not_trusted() {
         for at in 0.. {
             let Some((dir, _mark)) = marked() else { return };
             let path = dir.path().join(RUNNING);
@@ -142,10 +145,10 @@ mod tests {
         }
     }
 
-    /// By names, by links, or with everything that a copy can keep; also in the place of the directory, which may get the number
-    /// of its files.
+    /// The copy keeps the content and the modification time. It is also tried at the original path, where it may reuse
+    /// the original's inode numbers.
     #[test]
-    fn copies_are_told() {
+    fn copied_marker_is_not_trusted() {
         for in_its_place in [false, true] {
             let Some((dir, _mark)) = marked() else { return };
             let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_stays_is_not_believed() {
+    fn marker_that_cannot_be_deleted_is_not_trusted() {
         let Some((dir, _mark)) = marked() else { return };
         let disk = super::super::FaultyDisk::default();
         *disk.faults().next_remove.lock() = Some(io::ErrorKind::Other);

@@ -1,16 +1,16 @@
-//! The processor's own clock.
+//! The CPU's timestamp counter (TSC).
 
 use crate::sync::OnceLock;
 
-/// A number that grows evenly with time, on all processors alike, and that takes a few nanoseconds to read. `None` where there
-/// is no such thing, or the system does not trust it.
+/// Reads the CPU's timestamp counter, which takes a few nanoseconds. It increases at a constant rate and is
+/// synchronized across cores. Returns `None` if there is no such counter or the kernel does not trust it.
 #[inline]
 pub(crate) fn ticks() -> Option<u64> {
     static ARE_EVEN: OnceLock<bool> = OnceLock::new();
     if *ARE_EVEN.get_or_init(are_even) { read() } else { None }
 }
 
-/// Whether the system takes its own time from it, which it does after having compared the processors.
+/// Returns whether the kernel uses the TSC as its clock source, which it does only after checking that the cores agree.
 #[cold]
 fn are_even() -> bool {
     let source = std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
@@ -20,8 +20,8 @@ fn are_even() -> bool {
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
 fn read() -> Option<u64> {
-    // SAFETY: every x86-64 processor has the instruction. It touches no memory. A system can forbid it to programs, and does
-    // not while its own clock in the vDSO uses it, which `are_even` has made sure of.
+    // SAFETY: every x86-64 CPU has `rdtsc`, and it accesses no memory. The kernel can disable it for user programs, but
+    // does not while its vDSO clock uses it, which `is_tsc_reliable` has checked.
     Some(unsafe { core::arch::x86_64::_rdtsc() })
 }
 

@@ -1,54 +1,55 @@
-//! A file that only grows.
+//! An append-only file.
 
 use std::io;
 use std::path::PathBuf;
 
-use crate::sys::Window;
-use super::open_files::OpenFiles;
-use crate::sys::disk::{Disk, DiskFile};
 use super::file_bytes::{FileBytes, ReadFile};
 use super::handle::Handle;
+use super::open_files::OpenFiles;
+use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
+use crate::sys::Window;
+use crate::sys::disk::{Disk, DiskFile};
 use crate::sys::space::reserve::is_full;
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::types::{FilePos, ReadMode};
 
-/// A file that only grows: appended to by `pwrite`, read through a read-only map, or by `pread`.
+/// An append-only file, written with `pwrite` and read through a read-only map or with `pread`.
 ///
-/// Why not store through the map: a full disk or a failing device is then an error value, not a signal, and a sync
-/// writes back what was written instead of whole cache folios. Where no sync is promised there can be a [`Window`] for that.
+/// `pwrite` is preferred to writing through a map for two reasons. A full disk or a failing device then causes an error
+/// instead of a signal, and a sync writes back only the modified bytes instead of whole page cache folios. Files
+/// without a durability guarantee can also be appended to through a [`Window`].
 ///
-/// Readers need no lock. A slice is final from the moment it is handed out. The file handle can be taken away between
-/// two operations, since there are fewer handles than files; while there is a map, the system still knows about failed
-/// writes of the file. Where there is none, the handle is synced before it goes.
+/// Readers need no lock, and the bytes of a returned slice never change. There can be more files than descriptors, so
+/// the descriptor may be closed between two operations. While the file is mapped, the kernel still remembers write-back
+/// errors. If it is not mapped, the descriptor is synced before it is closed.
 #[derive(Debug)]
 pub(crate) struct AppendFile {
     handle: Arc<Handle>,
-    /// Bytes that it can grow to.
+    /// Maximum size in bytes.
     capacity: FilePos,
-    /// Bytes that were appended and may be read: see [`FileBytes`].
+    /// Number of bytes that were appended and may be read. See [`FileBytes`].
     published: Arc<AtomicU32>,
-    /// Held for the length of an append, so that two of them can never write to the same place.
+    /// Held throughout an append, so that two appends never write to the same position.
     writing: Mutex<Tail>,
-    /// What had been appended when the last sync began. Read by appends; a stale value only moves the moment of the next
-    /// zeros.
+    /// The published end when the last sync started. Appends read it; a stale value only affects when zeros are next
+    /// written ahead.
     synced_to: AtomicU32,
-    /// Whether zeros are written ahead of what is appended.
+    /// Whether appends write zeros ahead of the end, to make later syncs cheaper.
     zeroes_ahead: bool,
 }
 
-/// What lies behind the appended bytes.
+/// State of the preallocated tail: the part of the file after the appended bytes.
 #[derive(Debug)]
 struct Tail {
-    /// The length of the file. From the appended bytes on it is room: zeros, never anything that was written before.
+    /// Length of the file. Everything after the appended bytes is preallocated and holds zeros, never old data.
     file_end: u64,
-    /// Up to here the room was written, not only reserved.
+    /// Position up to which the tail was actually written with zeros, and not just allocated.
     zeroed_end: u64,
-    /// Bytes that were appended since the file was opened.
+    /// Number of bytes appended since the file was opened.
     appended: u64,
-    /// Whether the room is there because somebody wanted it, and not only for the next appends.
+    /// Whether the tail was preallocated by an explicit `reserve` call, and not just for the next few appends.
     is_reserved: bool,
-    /// Bytes of the last window that was opened over the room.
+    /// Size in bytes of the last writable map over the tail.
     window_len: u64,
 }
 
@@ -57,13 +58,13 @@ impl Tail {
         end < self.file_end
     }
 
-    /// The file ends at `end` now.
+    /// Records that the file was truncated to `end`.
     fn cut(&mut self, end: u64) {
         (self.file_end, self.zeroed_end, self.is_reserved) = (end, end, false);
     }
 
-    /// Writes zeros from `from`, the end of what was appended, to `to`. Where there is no room for all of them the file is as long
-    /// as it was: others need what there is.
+    /// Writes zeros from `from`, the end of the appended bytes, up to `to`. If that fails, restores the previous file
+    /// length so that other files can use the remaining disk space.
     fn write_zeros(&mut self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
         let file_end = self.file_end;
         self.zeroed_end = self.zeroed_end.max(from);
@@ -82,35 +83,33 @@ impl Tail {
     }
 }
 
-/// Most zeros that are written ahead of what is appended.
+/// Maximum number of zeros written ahead of the appended bytes.
 const ZEROS_MAX: u64 = 1 << 20;
 
-/// Fewest of them: what the system writes in one piece in any case.
+/// Zeros are written up to a multiple of this size, because the kernel writes back whole pages anyway.
 const PAGE: u64 = 4096;
 
-/// With more than this to sync at a time, the new length and the new blocks that a sync has to write as well cost less than
-/// writing everything twice.
+/// No zeros are written ahead while more than this many bytes are unsynced. At that size, syncing the new length and
+/// block allocations costs less than writing every byte twice.
 const UNSYNCED_MAX: FilePos = 256 * 1024;
 
-/// Bytes of the first window, and of the largest. Each ends at a multiple of its size, so that the pieces of the system's cache are
-/// whole, and is twice as large as the last while much is appended.
+/// Minimum and maximum size of a writable map. The size doubles with each map while appends are frequent. Each map ends
+/// at a multiple of its size, so that it covers whole page cache folios.
 const WINDOW_BYTES: [u64; 2] = [16 << 10, 4 << 20];
 
-/// Why bytes did not get into the file.
+/// The ways in which an append can fail.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
-    /// They are not in it; the file is as it was before and takes the next append.
+    /// The append was rolled back. The file is unchanged and accepts further appends.
     Undone(io::Error),
-    /// They may be in it in part, behind the published end, and could not be removed. No append may follow.
+    /// Part of the bytes may remain after the published end and could not be removed. No further append is allowed.
     Torn(io::Error),
 }
 
 impl AppendFile {
-    /// Takes the file at `path`, of which the first `len` bytes are there and final, and reserves room for `capacity`.
-    /// A file that is shorter than `len` is an error: its missing bytes must not be touched.
+    /// Opens the file at `path`, whose first `len` bytes are final, for appending up to `capacity` bytes.
     ///
-    /// `file` is its handle, if it is open; `promises` says that more is promised of all that is
-    /// appended than that it survives the process; `retired` is set before the name goes to another file.
+    /// Fails if the file is shorter than `len`, because accessing the missing bytes through a map would raise a signal.
     pub(crate) fn new(
         (disk, path): (&Arc<dyn Disk>, PathBuf),
         file: Option<Arc<dyn DiskFile>>,
@@ -157,14 +156,16 @@ impl AppendFile {
         })
     }
 
-    /// Gives the file the room on the disk that it can grow to: appends then find it there, and a sync has no new length
-    /// to write. The room is zeros, never anything that was written before. Without effect where the file system
-    /// cannot do that; after an error the file is as it was, or has zeros behind its end.
+    /// Preallocates the file to its full capacity, so that appends cannot run out of space and syncs need not write a
+    /// new length. The preallocated tail holds zeros, never old data.
+    ///
+    /// Does nothing if the file system does not support preallocation. After an error the file is either unchanged or
+    /// has zeros after its end.
     pub(crate) fn reserve(&self) -> io::Result<()> {
         let mut tail = self.writing.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published()));
         if tail.has_room(end) {
-            // What stands there is not known; new room is known to be zeros.
+            // The existing tail has unknown content. Truncate it, because newly allocated space is all zeros.
             file.set_len(end)?;
             tail.cut(end);
         }
@@ -176,8 +177,8 @@ impl AppendFile {
         reserved.map(drop)
     }
 
-    /// Gives back the room behind the end: the file is as long as what was appended, and that is durable after the next
-    /// [`sync`](AppendFile::sync). The bytes that are cut off were never readable.
+    /// Truncates the preallocated tail, so that the file ends with the appended bytes. The new length is durable after
+    /// the next [`sync`](AppendFile::sync). The removed bytes were never readable.
     pub(crate) fn trim(&self) -> io::Result<()> {
         let mut tail = self.writing.lock();
         let end = u64::from(self.published());
@@ -188,13 +189,13 @@ impl AppendFile {
         Ok(())
     }
 
-    /// Little is appended for now: the next window begins small again.
+    /// Makes the next writable map start at the minimum size again. Called when appends have become infrequent.
     pub(crate) fn slow_down(&self) {
         self.writing.lock().window_len = 0;
     }
 
-    /// Gives back what windows have left behind the end, which nobody has use for at present. What the system refuses stays as it
-    /// is, and so does what syncs count on.
+    /// Truncates the unused zeros that writable maps have left after the end, and ignores errors. Keeps the tail if it
+    /// was preallocated explicitly or exists to speed up syncs.
     pub(crate) fn give_back_zeros(&self) {
         if self.zeroes_ahead {
             return;
@@ -206,7 +207,7 @@ impl AppendFile {
         }
     }
 
-    /// The bytes that have been appended, and those that will be, for reading.
+    /// Returns a view for reading the appended bytes, which also shows later appends.
     pub(crate) fn bytes(&self) -> io::Result<Arc<FileBytes>> {
         let (file, mode) = (self.handle.get()?, self.handle.open_files.read_mode);
         let read = || ReadFile::Written(Arc::clone(&self.handle));
@@ -217,26 +218,26 @@ impl AppendFile {
         Ok(Arc::new(bytes))
     }
 
-    /// Has the system go on knowing about failed writes when there is no map any more. Returns whether that could be done
-    /// without waiting for anybody.
+    /// Ensures that no write-back error is lost once the file is unmapped. Returns false if that is not possible right
+    /// now without blocking on another thread.
     pub(crate) fn prepare_for_unmapping(&self) -> bool {
-        self.promise(); // from here on an open handle is synced before it goes
+        self.promise(); // an open descriptor is now synced before it is closed
         let Some(is_open) = self.handle.file.try_lock().map(|file| file.is_some()) else { return false };
         is_open || !self.handle.dirty.load(Ordering::Acquire) || self.handle.sync_again()
     }
 
-    /// Bytes that it can grow to.
+    /// Returns the maximum size in bytes.
     pub(crate) fn capacity(&self) -> FilePos {
         self.capacity
     }
 
-    /// End of what was appended.
+    /// Returns the position after the last appended byte.
     #[inline]
     pub(crate) fn published(&self) -> FilePos {
         self.published.load(Ordering::Acquire)
     }
 
-    /// Appends `bytes` and returns where. They are readable when it returns, and durable after the next
+    /// Appends `bytes` and returns their position. They are readable on return, and durable after the next
     /// [`sync`](AppendFile::sync).
     pub(crate) fn append(&self, bytes: &[u8]) -> Result<FilePos, WriteFailure> {
         let mut tail = self.writing.lock();
@@ -247,10 +248,10 @@ impl AppendFile {
             .filter(|end| *end <= self.capacity())
             .ok_or_else(|| WriteFailure::Undone(io::Error::from(io::ErrorKind::FileTooLarge)))?;
         let file = self.handle.get().map_err(WriteFailure::Undone)?;
-        self.handle.dirty.store(true, Ordering::Release); // before the write: the handle can be taken away behind it
+        self.handle.dirty.store(true, Ordering::Release); // before the write: eviction may follow right after it
         if let Err(error) = file.write_at(bytes, u64::from(start)) {
-            // A part of the bytes may be there. Nobody can see it, and the next append must not find it: the room goes
-            // with it, and the file grows like one without from here on.
+            // The write may be partial. Readers cannot see those bytes, but the next append must not find them.
+            // Truncating also drops the preallocated tail, so the file grows with each append from now on.
             if !is_full(&error) {
                 self.handle.open_files.running.remove();
             }
@@ -262,22 +263,22 @@ impl AppendFile {
                 Err(_) => WriteFailure::Torn(error),
             });
         }
-        self.handle.dirty.store(true, Ordering::Release); // and behind it: a sync may have begun in between
+        self.handle.dirty.store(true, Ordering::Release); // again: a sync may have cleared the flag meanwhile
         self.published.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended += u64::from(end - start);
-        tail.window_len = 0; // the next window may be used as little as this one was
+        tail.window_len = 0; // the last map saw little use, so start small again
         if self.zeroes_ahead && tail.zeroed_end < u64::from(end) {
             self.write_zeros(&*file, &mut tail, end);
         }
         Ok(start)
     }
 
-    /// Writes zeros behind the end, as many as were appended so far, within limits. A sync that only has to write bytes
-    /// where others were written before takes half the time of one that has a new length and new blocks to note, too.
+    /// Writes zeros ahead of `end`: as many as were appended so far, up to `ZEROS_MAX`. A sync that only overwrites
+    /// existing blocks takes half as long as one that must also record a new length and new blocks.
     ///
-    /// Recycled files would have their bytes for nothing, but may be mapped by another process, which would see its
-    /// records turn into others.
+    /// Recycling old files would give the same effect for free. But another process may still have them mapped, and
+    /// would see its records change.
     fn write_zeros(&self, file: &dyn DiskFile, tail: &mut Tail, end: FilePos) {
         let from = u64::from(end);
         tail.zeroed_end = from;
@@ -286,69 +287,72 @@ impl AppendFile {
         }
         let to = (from + tail.appended.min(ZEROS_MAX)).next_multiple_of(PAGE).min(u64::from(self.capacity()));
         if tail.write_zeros(file, from, to).is_err() {
-            tail.appended = 0; // fewer the next time
+            tail.appended = 0; // write fewer zeros next time
         }
     }
 
-    /// Whether bytes may be stored instead of written: it is safe, and no sync is promised, which would write back whole pieces of
-    /// the system's cache.
+    /// Returns whether appends may use a writable map. The file system must support it safely, and the file must have
+    /// no durability guarantee, because syncing mapped writes flushes whole page cache folios.
     pub(crate) fn has_windows(&self) -> bool {
         !self.zeroes_ahead && self.handle.get().is_ok_and(|file| file.has_windows())
     }
 
-    /// Opens a window over the next bytes, in which they can be stored; each one is larger than the last, within limits. Asked of
-    /// a file that [has windows](AppendFile::has_windows).
+    /// Maps the bytes after the published end for writing. Each map is larger than the previous one, up to a limit. The
+    /// file must [support writable maps](AppendFile::has_windows).
     ///
-    /// What is stored counts with [`publish`](AppendFile::publish). The window has to go before anything else is appended that
-    /// fails, and before the file is [trimmed](AppendFile::trim).
+    /// Bytes copied into the map become readable with [`publish`](AppendFile::publish). Drop the map before anything
+    /// that can truncate the file: a failing `append`, or [`trim`](AppendFile::trim).
     pub(crate) fn open_window(&self) -> io::Result<Window> {
         let mut tail = self.writing.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published()));
         let [least, most] = WINDOW_BYTES;
         let larger = (tail.window_len * 2).clamp(least, most);
         if larger <= (end / 8).max(least) {
-            tail.window_len = larger; // what is not used yet is a small part of the log
+            tail.window_len = larger; // the unused part stays a small fraction of the file
         }
         let to = (end + least).next_multiple_of(tail.window_len).min(u64::from(self.capacity()));
         if to <= end {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         tail.write_zeros(&*file, end, to)?;
-        file.window(end as FilePos..to as FilePos) // both within the capacity
+        file.window(end as FilePos..to as FilePos) // both are within the capacity
     }
 
-    /// Makes bytes up to `end` readable that were stored in a window.
+    /// Makes the bytes up to `end` readable after they were copied into a writable map.
     #[inline]
     pub(crate) fn publish(&self, end: FilePos) {
         self.published.store(end, Ordering::Release);
         self.handle.dirty.store(true, Ordering::Release);
     }
 
-    /// From here on a sync is promised of what is appended, whatever was said when the file was opened.
+    /// Ensures that unsynced appends are synced before the descriptor is closed, even if the file was opened without a
+    /// durability guarantee.
     pub(crate) fn promise(&self) {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
-    /// Makes everything appended before the call durable. After a failure every later call fails, too, and the file
-    /// must not be appended to.
+    /// Makes all earlier appends durable. After a failure, every later call fails too, and the file must not be
+    /// appended to.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
         let mut failed = self.handle.sync_failed.lock();
         if *failed {
             return Err(sync_failed_before());
         }
-        let file = self.handle.get()?; // no handle is no failed sync
+        let file = self.handle.get()?; // failing to reopen does not count as a failed sync
         self.note_sync();
         let synced = self.handle.open_files.sync_times.measure(|| file.sync(point));
         synced.inspect_err(|_| self.note_failure(&mut failed))
     }
 
-    /// A sync has failed. What the device has not got may stand in the cache, or not: nobody is to rely on that.
+    /// Records a failed sync. The page cache may now hold data that the device lacks, so the next open must not trust
+    /// it.
     fn note_failure(&self, failed: &mut bool) {
         self.handle.open_files.running.remove();
         *failed = true;
     }
 
-    /// As [`sync`](AppendFile::sync), for many files at once. `None` for a file that somebody else is syncing.
+    /// Like [`sync`](AppendFile::sync), but for several files concurrently. The result is `None` for a file that
+    /// another thread is already syncing.
     pub(crate) fn sync_together(
         disk: &dyn Disk,
         files: &[&AppendFile],
@@ -373,7 +377,9 @@ impl AppendFile {
         let mut synced = synced.into_iter();
         let mut end = |file: &AppendFile, (mut failed, handle): (MutexGuard<'_, bool>, io::Result<_>)| {
             handle?;
-            let outcome = synced.next().unwrap_or_else(|| Err(io::Error::other("a sync without a result")));
+            let outcome = synced
+                .next()
+                .unwrap_or_else(|| Err(io::Error::other("the disk returned no result for the sync of this file")));
             outcome.inspect_err(|_| file.note_failure(&mut failed))
         };
         files.iter().zip(begun).map(|(file, begun)| begun.map(|begun| end(file, begun))).collect()
@@ -395,8 +401,8 @@ mod append_file_tests;
 
 #[cfg(test)]
 mod tests {
-    use crate::sys::{OpenMode, RealDisk};
     use super::*;
+    use crate::sys::{OpenMode, RealDisk};
 
     fn new_file(capacity: FilePos) -> (tempfile::TempDir, AppendFile) {
         let dir = tempfile::tempdir().unwrap();
@@ -409,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn appended_bytes_are_readable_and_nothing_else_is() {
+    fn only_appended_bytes_are_readable() {
         let (_dir, file) = new_file(1 << 20);
         assert!(file.bytes().unwrap().get(0..1).is_err());
         file.append(b"hello").unwrap();
@@ -421,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_stays_what_it_was_while_the_file_grows() {
+    fn slice_is_unchanged_by_later_appends() {
         let (_dir, file) = new_file(1 << 20);
         file.append(b"first").unwrap();
         let bytes = file.bytes().unwrap();
@@ -434,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn no_append_beyond_the_capacity() {
+    fn append_beyond_capacity_fails() {
         let (_dir, file) = new_file(4096);
         file.append(&[1; 4096]).unwrap();
         assert!(matches!(file.append(b"x"), Err(WriteFailure::Undone(_))));
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn room_comes_and_goes_and_what_was_appended_stays() {
+    fn reserve_and_trim_preserve_appended_bytes() {
         let (dir, file) = new_file(10_000);
         let len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len();
         file.append(b"hello").unwrap();
@@ -450,7 +456,7 @@ mod tests {
         assert_eq!(len(), 5);
         file.reserve().unwrap();
         if len() == 5 {
-            return; // a file system that cannot
+            return; // the file system does not support preallocation
         }
         assert_eq!((len(), file.published()), (10_000, 5));
         assert_eq!(file.append(b" world").unwrap(), 5);
@@ -463,7 +469,7 @@ mod tests {
 
     /// Defends D15.
     #[test]
-    fn room_is_never_what_stood_behind_the_end() {
+    fn reserve_replaces_stale_tail_with_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         let path = dir.path().join("x.log");
@@ -488,18 +494,18 @@ mod tests {
             lens.push(len());
         }
         lens.dedup();
-        assert!(lens.len() < 16, "the length stays what it is most of the time: {lens:?}");
+        assert!(lens.len() < 16, "the file length should rarely change: {lens:?}");
         let content = std::fs::read(dir.path().join("x.log")).unwrap();
         assert!(
             content[..end as usize].iter().all(|byte| *byte == 7) && content[end as usize..].iter().all(|b| *b == 0)
         );
         file.trim().unwrap();
         file.append(&[7; UNSYNCED_MAX as usize + 1]).unwrap();
-        assert_eq!(len(), end + u64::from(UNSYNCED_MAX) + 1, "as much at once costs more when it is written twice");
+        assert_eq!(len(), end + u64::from(UNSYNCED_MAX) + 1, "a large append should not write zeros ahead");
     }
 
     #[test]
-    fn few_handles_are_enough_for_many_files() {
+    fn many_files_work_with_a_small_descriptor_limit() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         let open_files = OpenFiles::new(3, 1);

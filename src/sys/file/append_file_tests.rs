@@ -1,15 +1,15 @@
-//! A sync that begins while bytes are on their way.
+//! Tests of a sync that races with a write.
 
 use std::thread;
 
+use super::*;
 use crate::sys::file::open_files::Evict;
 use crate::sys::{FaultyDisk, OpenMode};
-use super::*;
 
-/// A sync that ends between the note that something is written and the write does not cover it: the handle still has to be
-/// synced before it is taken away.
+/// A sync that runs after the dirty flag is set but before the write does not cover that write. The descriptor must
+/// therefore still be synced before it is evicted.
 #[test]
-fn what_is_written_beside_a_sync_is_synced_before_the_handle_goes() {
+fn write_racing_with_sync_is_synced_before_eviction() {
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
@@ -27,16 +27,16 @@ fn what_is_written_beside_a_sync_is_synced_before_the_handle_goes() {
             while faults.writes.load(Ordering::SeqCst) == 0 {
                 thread::yield_now();
             }
-            file.sync(SyncPoint::Commit).unwrap(); // of nothing: the bytes are not in the file yet
+            file.sync(SyncPoint::Commit).unwrap(); // covers nothing: the write is still blocked
             faults.release();
             append.join().unwrap();
         });
         assert_eq!(file.published(), 5);
         let before = faults.syncs.load(Ordering::SeqCst);
         let handle: &dyn Evict = &*file.handle;
-        handle.try_evict(); // it was used a moment ago
+        handle.try_evict(); // the first attempt only clears the `used` flag
         handle.try_evict();
-        assert!(file.handle.file.lock().is_none(), "it was taken away");
-        assert_eq!(faults.syncs.load(Ordering::SeqCst), before + 1, "{mode}: bytes that nobody synced");
+        assert!(file.handle.file.lock().is_none(), "the descriptor should be evicted");
+        assert_eq!(faults.syncs.load(Ordering::SeqCst), before + 1, "{mode}: eviction should sync the unsynced bytes");
     }
 }

@@ -1,12 +1,12 @@
-//! What takes long to be dropped.
+//! A queue that moves slow drops to a background thread.
 
 use std::any::Any;
 use std::fmt;
 
 use crate::sync::{Arc, Condvar, Mutex};
 
-/// Drops things on a thread that has the time: unmapping a gigabyte takes 13 ms, and the last one who holds a segment may
-/// be a reader that wants to go on.
+/// Drops values on a background thread. Unmapping a gigabyte takes 13 ms, and the last reference to a segment may
+/// belong to a reader that should not be delayed.
 #[derive(Default)]
 pub(crate) struct Garbage {
     state: Mutex<GarbageState>,
@@ -15,14 +15,14 @@ pub(crate) struct Garbage {
 
 #[derive(Default)]
 struct GarbageState {
-    /// What is to be dropped.
+    /// Values waiting to be dropped.
     heap: Vec<Arc<dyn Any + Send + Sync>>,
-    /// Whether somebody collects it.
+    /// Whether a background thread drains the queue.
     is_collected: bool,
 }
 
 impl Garbage {
-    /// Drops `last`, here if nobody collects.
+    /// Queues `last` for the background thread, or drops it immediately if there is no such thread.
     pub(crate) fn throw<T: Any + Send + Sync>(&self, last: Arc<T>) {
         let mut state = self.state.lock();
         if state.is_collected {
@@ -32,12 +32,12 @@ impl Garbage {
         }
     }
 
-    /// From here on [`collect`](Garbage::collect) is going to run.
+    /// Enables queueing. The caller must then run [`collect`](Garbage::collect) on a thread.
     pub(crate) fn start(&self) {
         self.state.lock().is_collected = true;
     }
 
-    /// Drops what is thrown away, until [`stop`](Garbage::stop).
+    /// Drops queued values until [`stop`](Garbage::stop) is called.
     pub(crate) fn collect(&self) {
         let mut state = self.state.lock();
         loop {
@@ -55,7 +55,7 @@ impl Garbage {
         }
     }
 
-    /// Ends [`collect`](Garbage::collect), when nothing is left.
+    /// Makes [`collect`](Garbage::collect) return once the queue is empty.
     pub(crate) fn stop(&self) {
         self.state.lock().is_collected = false;
         self.changed.notify_all();
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn who_collects_drops_and_otherwise_who_throws() {
+    fn values_are_dropped_by_background_thread_or_else_by_caller() {
         let (sender, receiver) = channel();
         let garbage = Garbage::default();
         let throw = || garbage.throw(Arc::new(Dropped(sender.clone())));

@@ -1,20 +1,20 @@
-//! The bytes of a file that only grows, for those who read it.
+//! Read access to an append-only file.
 
 use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
-use crate::sys::disk::DiskFile;
-use crate::sys::file_system::Mapping;
 use super::handle::Handle;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering};
+use crate::sys::disk::DiskFile;
+use crate::sys::file_system::Mapping;
 use crate::types::{FilePos, ReadMode, resize_with_zeros};
 
-/// The bytes of a file that only grows, up to a [`published`](FileBytes::published) end: in a map, or read by system calls
-/// that copy them. Below that end they never change.
+/// The bytes of an append-only file up to its [`published`](FileBytes::published) end, accessed through a map or copied
+/// with `pread`. Bytes below that end never change.
 ///
-/// With [`ReadMode::Mmap`] they are mapped unless maps would be too many or too large, or the system refuses one: then they are read as
-/// well, at another price.
+/// With [`ReadMode::Mmap`] the file is mapped. If the map would exceed the budget for maps or the system rejects it,
+/// reads fall back to `pread`, which is slower.
 #[derive(Debug)]
 pub(crate) struct FileBytes(Source);
 
@@ -24,46 +24,46 @@ enum Source {
     Read(ReadBytes),
 }
 
-/// What is read by system calls.
+/// A file that is read with `pread`.
 #[derive(Debug)]
 struct ReadBytes {
     file: ReadFile,
     capacity: FilePos,
-    /// Bytes that may be read. Stored by the writer with release after its write returned, loaded by readers with acquire; a
-    /// stale value only hides the newest bytes.
+    /// Number of readable bytes. The writer stores it with release ordering after its write returns, and readers load
+    /// it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
 }
 
-/// The file of [`ReadBytes`].
+/// The descriptor that [`ReadBytes`] reads from.
 #[derive(Debug)]
 pub(in crate::sys) enum ReadFile {
-    /// One that stays open.
+    /// A descriptor that stays open.
     Open(Arc<dyn DiskFile>),
-    /// One that is written to, whose handle can be taken away.
+    /// The writer's descriptor, which can be evicted and reopened.
     Written(Arc<Handle>),
 }
 
-/// Whether a map was ever refused in this process. Set by any thread that opens a file; a stale `false` lets one more response of
-/// the server be larger than it should.
+/// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. A stale `false`
+/// lets the server send one more response that is larger than intended.
 static WAS_MAP_REFUSED: AtomicBool = AtomicBool::new(false);
 
 fn on_map_refused(error: &io::Error) {
     if !WAS_MAP_REFUSED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
-            "a log segment could not be mapped ({error}), so reads of it copy: to avoid that, raise the limit on address space \
-             or vm.max_map_count, or lower segment.bytes"
+            "cannot map a log segment ({error}), so reads of it will copy the data; to avoid this, raise the \
+             address space limit or vm.max_map_count, or lower segment.bytes"
         );
     }
 }
 
 impl FileBytes {
-    /// Whether any file of this process has fallen back from a map to reads.
+    /// Returns whether any file in this process has fallen back from a map to `pread`.
     #[cfg(feature = "server")]
     pub(in crate::sys) fn was_map_refused() -> bool {
         WAS_MAP_REFUSED.load(Ordering::Relaxed)
     }
 
-    /// The first `capacity` bytes of `file`, of which `published` are there and final. The file can grow to the capacity.
+    /// Creates a view of `file`, which can grow to `capacity` bytes and whose first `published` bytes are final.
     pub(in crate::sys) fn new(
         mode: ReadMode,
         file: &dyn DiskFile,
@@ -80,8 +80,8 @@ impl FileBytes {
         ))
     }
 
-    /// The first `len` bytes of a file that nobody appends to. A file that is shorter is an error: the bytes that are
-    /// missing must not be touched.
+    /// Creates a view of the first `len` bytes of a file that is no longer appended to. Fails if the file is shorter,
+    /// because accessing the missing bytes through a map would raise a signal.
     pub(crate) fn of_whole(mode: ReadMode, file: Arc<dyn DiskFile>, len: FilePos) -> io::Result<Self> {
         if file.len()? < u64::from(len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -89,7 +89,7 @@ impl FileBytes {
         Ok(FileBytes::new(mode, &*file, || ReadFile::Open(Arc::clone(&file)), (len, &Arc::new(len.into()))))
     }
 
-    /// Bytes that the file can grow to.
+    /// Returns the size in bytes that the file can grow to.
     pub(crate) fn capacity(&self) -> FilePos {
         match &self.0 {
             Source::Mapped(map) => map.capacity(),
@@ -97,7 +97,7 @@ impl FileBytes {
         }
     }
 
-    /// Bytes that may be read.
+    /// Returns the number of readable bytes.
     pub(crate) fn published(&self) -> FilePos {
         match &self.0 {
             Source::Mapped(map) => map.published(),
@@ -105,8 +105,8 @@ impl FileBytes {
         }
     }
 
-    /// Makes bytes up to `end` readable. They are there, and whoever writes the file never changes them: the caller has
-    /// written them, or found whole batches with the right checksums where another process writes.
+    /// Makes the bytes up to `end` readable. They must exist and must never change again: the caller either wrote them,
+    /// or verified that they are complete batches with valid CRCs written by another process.
     pub(in crate::sys) fn publish(&self, end: FilePos) {
         match &self.0 {
             Source::Mapped(map) => map.publish(end),
@@ -114,19 +114,19 @@ impl FileBytes {
         }
     }
 
-    /// Whether they are mapped: then they can be borrowed.
+    /// Returns whether the file is mapped, so that its bytes can be borrowed without copying.
     #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         matches!(self.0, Source::Mapped(_))
     }
 
-    /// Whether they are mapped, and from this very file.
+    /// Returns whether this view is a map of `file`.
     #[cfg(feature = "server")]
     pub(crate) fn is_map_of(&self, file: &dyn DiskFile) -> bool {
         matches!(&self.0, Source::Mapped(map) if map.is_of(file.as_file()))
     }
 
-    /// The mapped bytes of `range`; `None` if any of them is not published, or if nothing is mapped.
+    /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully published.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         match &self.0 {
@@ -135,7 +135,8 @@ impl FileBytes {
         }
     }
 
-    /// Whether `range` is known to be in memory: reading it waits for no device. Where nothing is mapped that is not known.
+    /// Returns whether `range` is known to be in the page cache, so that reading it does not wait for the device.
+    /// Always false if the file is not mapped.
     pub(crate) fn is_cached(&self, range: Range<FilePos>) -> bool {
         match &self.0 {
             Source::Mapped(map) => map.is_resident(range),
@@ -143,10 +144,13 @@ impl FileBytes {
         }
     }
 
-    /// Whether one byte in every `step` bytes of `range` is known to be in memory. That is cheaper than
+    /// Returns whether one byte in every `step` bytes of `range` is known to be in the page cache. This is cheaper than
     /// [`is_cached`](FileBytes::is_cached), which may copy the range.
     #[cfg(feature = "server")]
-    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), allow(unused_variables, reason = "only Linux tells"))]
+    #[cfg_attr(
+        any(not(target_os = "linux"), thalweg_portable),
+        allow(unused_variables, reason = "only Linux can probe")
+    )]
     pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
         #[cfg(all(target_os = "linux", not(thalweg_portable)))]
         if let Source::Mapped(map) = &self.0 {
@@ -155,8 +159,8 @@ impl FileBytes {
         false
     }
 
-    /// Has the system read `range` ahead, unless its end is in memory already. Where nothing is mapped the system sees by
-    /// itself that a file is read from front to back.
+    /// Asks the kernel to read `range` ahead, unless the end of the range is already cached. Does nothing for an
+    /// unmapped file, because the kernel detects sequential `pread` calls by itself.
     pub(crate) fn read_ahead(&self, range: Range<FilePos>) {
         if let Source::Mapped(map) = &self.0
             && range.start < range.end
@@ -166,7 +170,7 @@ impl FileBytes {
         }
     }
 
-    /// Reads `range` into memory, and waits until it is there.
+    /// Loads `range` into the page cache, and blocks until that is done.
     pub(crate) fn warm_up(&self, range: Range<FilePos>) -> io::Result<()> {
         match &self.0 {
             Source::Mapped(map) => map.populate(range),
@@ -182,11 +186,12 @@ impl FileBytes {
         }
     }
 
-    /// The bytes of `range`: borrowed where they are mapped, else a copy.
+    /// Returns the bytes of `range`: borrowed if the file is mapped, otherwise copied.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::UnexpectedEof`] if any of them is not published, or the file has lost it; what the system answers.
+    /// [`io::ErrorKind::UnexpectedEof`] if the range is not fully published or the file was truncated, or the error of
+    /// the read.
     pub(crate) fn get(&self, range: Range<FilePos>) -> io::Result<Cow<'_, [u8]>> {
         match &self.0 {
             Source::Mapped(map) => map.slice(range).map(Cow::Borrowed).ok_or(io::ErrorKind::UnexpectedEof.into()),
@@ -198,7 +203,7 @@ impl FileBytes {
         }
     }
 
-    /// As [`get`](FileBytes::get), into `buffer`, whose content is replaced.
+    /// Like [`get`](FileBytes::get), but replaces the content of `buffer` with the bytes.
     pub(crate) fn read(&self, buffer: &mut Vec<u8>, range: Range<FilePos>) -> io::Result<()> {
         match &self.0 {
             Source::Mapped(map) => {
@@ -214,7 +219,7 @@ impl FileBytes {
 /// Below this length, read-ahead of cached pages costs less than the probe that would avoid it.
 const PROBED_MIN: usize = 256 * 1024;
 
-/// Bytes that are read at a time where only the system's cache is to have them.
+/// Chunk size for reads whose only purpose is to fill the page cache.
 const WARM_UP_LEN: FilePos = 256 * 1024;
 
 impl ReadBytes {
@@ -224,7 +229,7 @@ impl ReadBytes {
         }
         let (pos, len) = (u64::from(range.start), range.len());
         if buffer.capacity() < len {
-            *buffer = vec![0; len]; // asks the system for zeros, instead of writing them
+            *buffer = vec![0; len]; // allocates zeroed memory instead of filling it
         } else {
             resize_with_zeros(buffer, len);
         }
@@ -238,8 +243,8 @@ impl ReadBytes {
 
 #[cfg(test)]
 mod tests {
-    use crate::sys::{Disk, OpenMode, RealDisk};
     use super::*;
+    use crate::sys::{Disk, OpenMode, RealDisk};
 
     const MODES: [ReadMode; 2] = [ReadMode::Mmap, ReadMode::Pread];
 
@@ -251,8 +256,8 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped")]
-    fn both_modes_show_what_is_published_and_nothing_else() {
+    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "this platform has no maps")]
+    fn only_published_bytes_are_readable_in_both_modes() {
         for mode in MODES {
             let (_dir, file) = open(b"hello world");
             let read = || ReadFile::Open(Arc::clone(&file));
@@ -269,8 +274,8 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped")]
-    fn what_was_read_in_is_in_memory() {
+    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "this platform has no maps")]
+    fn warmed_up_range_is_cached() {
         let content: Vec<_> = (0..3_000_000_u32).map(|number| number as u8).collect();
         for mode in MODES {
             let (_dir, file) = open(&content);
@@ -300,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_too_short_is_an_error() {
+    fn file_shorter_than_expected_is_rejected() {
         for mode in MODES {
             let (_dir, file) = open(b"hello");
             assert!(FileBytes::of_whole(mode, Arc::clone(&file), 6).is_err());
@@ -309,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_cut_is_an_error_and_not_a_signal() {
+    fn pread_of_truncated_file_returns_an_error() {
         let (_dir, file) = open(&[7; 20_000]);
         let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(&file), 20_000).unwrap();
         file.set_len(100).unwrap();

@@ -3,28 +3,29 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use super::file_bytes::{FileBytes, ReadFile};
+use crate::sync::Arc;
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::file_system::map_follows_writes;
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sync::Arc;
 use crate::types::{FilePos, ReadMode};
 
-/// A file that another process appends to, for reading with room to grow.
+/// A read-only view of a file that another process appends to.
 ///
-/// What may be read is what this process has found whole: the owner never changes it in place, and replaces the file by
-/// another one where it has to be shortened. It is mapped only where a map shows what is appended later.
+/// Only bytes that this process has verified as complete are readable. The owning process never modifies them in place;
+/// to shorten the file, it replaces it with a new one. The file is mapped only if the file system shows later appends
+/// through an existing map.
 #[derive(Debug)]
 pub(crate) struct FollowedFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     bytes: Arc<FileBytes>,
-    /// Whether a sync has failed: nothing more is known to be durable.
+    /// Whether a sync has failed, after which no further data can be assumed durable.
     sync_failed: bool,
 }
 
 impl FollowedFile {
-    /// Opens the file at `path` with room for `capacity` bytes. Nothing of it can be read yet.
+    /// Opens the file at `path`, which may grow to `capacity` bytes. No bytes are readable until they are published.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, capacity: FilePos, mode: ReadMode) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
         let mode = if map_follows_writes(file.as_file()) { mode } else { ReadMode::Pread };
@@ -33,18 +34,18 @@ impl FollowedFile {
         Ok(FollowedFile { path: path.to_owned(), file, bytes, sync_failed: false })
     }
 
-    /// The file, for reading what is not published yet.
+    /// Returns the underlying file, for reading bytes that are not published yet.
     pub(crate) fn file(&self) -> &dyn DiskFile {
         &*self.file
     }
 
-    /// What has been published.
+    /// Returns the view of the published bytes.
     pub(crate) fn bytes(&self) -> &Arc<FileBytes> {
         &self.bytes
     }
 
-    /// Makes the content durable. After a failure every later call fails, too, unless the sync was only
-    /// [refused](is_sync_refused).
+    /// Makes the content durable. After a failure every later call fails too, unless the sync was only
+    /// [denied](is_sync_refused).
     pub(crate) fn sync(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.sync_failed {
             return Err(io::Error::other("an earlier sync of the file failed"));
@@ -61,7 +62,7 @@ impl FollowedFile {
         synced.inspect_err(|error| self.sync_failed = !is_sync_refused(error))
     }
 
-    /// Makes bytes up to `end` readable, if the file has them.
+    /// Makes the bytes up to `end` readable. Fails if `end` exceeds the file's length or the capacity.
     pub(crate) fn publish(&self, end: FilePos) -> io::Result<()> {
         if self.file.len()? < u64::from(end) || self.bytes.capacity() < end {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -71,7 +72,8 @@ impl FollowedFile {
     }
 }
 
-/// Whether a sync did not even begin, so that nothing is lost: Windows refuses it for a handle without write access.
+/// Returns whether a sync was denied before it started, so that no data was lost. Windows denies syncs on a handle
+/// without write access.
 pub(crate) fn is_sync_refused(error: &io::Error) -> bool {
     cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied
 }

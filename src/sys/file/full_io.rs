@@ -1,13 +1,13 @@
-//! Reads and writes that end when all is done, however little the system does at a time.
+//! Loops that retry short and interrupted reads and writes.
 
 use std::io;
 
-/// How often in a row a system that says "not now" is asked again. Files on a local file system never say so; one that
-/// always does must not hang the caller.
+/// Maximum number of consecutive retries after `EAGAIN`. Local file systems never return it, and one that always does
+/// must not hang the caller.
 const AGAIN_MAX: usize = 16;
 
-/// Fills `buffer` from `pos` on by as many reads as it takes, and returns how much there was: less only at the end of the
-/// file.
+/// Fills `buffer` from position `pos`, calling `read` as often as needed. Returns the number of bytes read, which is
+/// short only at the end of the file.
 pub(in crate::sys) fn read_full(
     buffer: &mut [u8],
     pos: u64,
@@ -24,7 +24,8 @@ pub(in crate::sys) fn read_full(
     Ok(filled)
 }
 
-/// Writes all of `bytes` at `pos` by as many writes as it takes. After an error any part of them may be written.
+/// Writes all of `bytes` at `pos`, calling `write` as often as needed. On error, any part of them may have been
+/// written.
 pub(in crate::sys) fn write_full(
     bytes: &[u8],
     pos: u64,
@@ -33,7 +34,7 @@ pub(in crate::sys) fn write_full(
     let (mut written, mut refused) = (0, 0);
     while let Some(rest) = bytes.get(written..).filter(|rest| !rest.is_empty()) {
         match write(rest, pos + written as u64) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()), // it would be 0 for ever
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()), // retrying would loop forever
             Ok(count) => (written, refused) = (written + count, 0),
             Err(error) => ask_again(error, &mut refused)?,
         }
@@ -41,7 +42,8 @@ pub(in crate::sys) fn write_full(
     Ok(())
 }
 
-/// A signal that came in between is no failure, however many there are; "not now" is one when it does not end.
+/// Returns `Ok` if the I/O call should be retried after `error`: always after `EINTR`, and a limited number of times
+/// after `EAGAIN`.
 pub(in crate::sys) fn ask_again(error: io::Error, refused: &mut usize) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::Interrupted => Ok(()),
@@ -61,20 +63,20 @@ mod tests {
     const EIO: io::ErrorKind = io::ErrorKind::Other;
     const EAGAIN: io::ErrorKind = io::ErrorKind::WouldBlock;
 
-    /// What a system answers, in order: how many bytes at most, or an error.
+    /// Returns a fake I/O call that replays `script`. Each entry is a maximum byte count or an error.
     fn scripted(script: &[Result<usize, io::ErrorKind>]) -> impl FnMut(usize) -> io::Result<usize> {
         let mut answers = script.iter().copied();
-        move |len| match answers.next().expect("asked no more than there are answers") {
+        move |len| match answers.next().expect("the script should have a result for every call") {
             Ok(count) => Ok(count.min(len)),
             Err(kind) => Err(kind.into()),
         }
     }
 
-    /// What is written of ten bytes at 100, by a system that answers so.
+    /// Writes ten bytes at position 100 through the scripted call. Returns the result and the bytes written.
     fn write_ten(script: &[Result<usize, io::ErrorKind>]) -> (io::Result<()>, Vec<u8>) {
         let (mut answer, mut file) = (scripted(script), Vec::new());
         let outcome = write_full(b"0123456789", 100, |rest, pos| {
-            assert_eq!(pos, 100 + file.len() as u64, "each write goes on where the last one ended");
+            assert_eq!(pos, 100 + file.len() as u64, "each write should continue where the previous one ended");
             let count = answer(rest.len())?;
             file.extend_from_slice(&rest[..count]);
             Ok(count)
@@ -82,11 +84,11 @@ mod tests {
         (outcome, file)
     }
 
-    /// What is read into ten bytes at 100, by a system that answers so.
+    /// Reads ten bytes at position 100 through the scripted call. Returns the result and the buffer.
     fn read_ten(script: &[Result<usize, io::ErrorKind>]) -> (io::Result<usize>, Vec<u8>) {
         let (mut answer, mut buffer, mut next) = (scripted(script), vec![b'-'; 10], 0);
         let outcome = read_full(&mut buffer, 100, |rest, pos| {
-            assert_eq!(pos, 100 + next as u64, "each read goes on where the last one ended");
+            assert_eq!(pos, 100 + next as u64, "each read should continue where the previous one ended");
             let count = answer(rest.len())?;
             rest[..count].copy_from_slice(&b"0123456789"[next..next + count]);
             next += count;
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn short_writes_go_on_where_they_ended() {
+    fn short_writes_are_resumed() {
         for script in [
             &[Ok(10)][..],
             &[Ok(1), Ok(8), Ok(1)],
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_fails_or_writes_nothing_ends_it() {
+    fn failed_or_zero_length_write_returns_an_error() {
         let (outcome, file) = write_ten(&[Ok(4), Err(EIO)]);
         assert_eq!((outcome.unwrap_err().kind(), &file[..]), (EIO, &b"0123"[..]));
         let (outcome, file) = write_ten(&[Ok(4), Ok(0)]);
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn signals_are_no_failure_and_not_now_is_one_in_the_end() {
+    fn eintr_is_always_retried_and_eagain_up_to_a_limit() {
         let mut script = vec![Err(EINTR); 1000];
         script.push(Ok(10));
         write_ten(&script).0.unwrap();
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn short_reads_go_on_until_the_end_of_the_file() {
+    fn short_reads_are_resumed_until_end_of_file() {
         for (script, expected) in [
             (&[Ok(10)][..], 10),
             (&[Ok(3), Err(EINTR), Ok(3), Err(EAGAIN), Ok(4)], 10),

@@ -1,37 +1,37 @@
-//! The handle of a file that is opened again when it was taken away.
+//! A file descriptor that can be evicted, and is reopened on demand.
 
 use std::io;
 use std::path::PathBuf;
 
 use super::open_files::{Evict, Eviction, OpenFiles};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 
-/// Where a file is, and its handle while it is open.
+/// The path of a file, and its descriptor while it is open.
 #[derive(Debug)]
 pub(in crate::sys) struct Handle {
     pub(in crate::sys) disk: Arc<dyn Disk>,
     pub(in crate::sys) path: PathBuf,
     pub(in crate::sys) open_files: Arc<OpenFiles>,
     pub(in crate::sys) file: Mutex<Option<Arc<dyn DiskFile>>>,
-    /// Whether it was used since somebody wanted to take it away.
+    /// Whether the descriptor was used since the last eviction attempt.
     pub(in crate::sys) used: AtomicBool,
-    /// Whether something was written since the last sync began.
+    /// Whether the file was written to since the last sync started.
     pub(in crate::sys) dirty: AtomicBool,
-    /// Held for the length of a sync; whether one has failed. The system reports a failed write-back to one caller only:
-    /// a second sync, at the same time or later, would succeed without the bytes being there.
+    /// Whether a sync has failed. Locked throughout each sync, because the kernel reports a write-back error to only
+    /// one caller: a concurrent or later sync would succeed although the data is lost.
     pub(in crate::sys) sync_failed: Mutex<bool>,
-    /// Whether the handle is synced before it is taken away. A process that follows this one syncs the file, too, and a
-    /// handle that is opened after that is not told of a write-back that failed before. Nor is one of a file that nobody had
-    /// open or mapped meanwhile, which the system may have forgotten.
+    /// Whether the descriptor is synced before it is evicted. Otherwise a write-back error could be lost in two ways. A
+    /// read-only process that syncs the same file can consume the error, which a descriptor opened later then never
+    /// sees. And the kernel may forget the error while the file is neither open nor mapped.
     pub(in crate::sys) syncs_before_close: AtomicBool,
-    /// Set before the name of the file may go to another one: it is not opened any more.
+    /// Set before the path may be reused for another file. The file is then never reopened.
     pub(in crate::sys) retired: Arc<AtomicBool>,
 }
 
 impl Handle {
-    /// The open file, opened if it is not.
+    /// Returns the open file, reopening it if it was evicted.
     pub(in crate::sys) fn get(self: &Arc<Self>) -> io::Result<Arc<dyn DiskFile>> {
         self.used.store(true, Ordering::Relaxed);
         let mut file = self.file.lock();
@@ -40,7 +40,7 @@ impl Handle {
         }
         let opened = self.disk.open(&self.path, OpenMode::Write)?;
         if self.retired.load(Ordering::Acquire) || self.open_files.is_closed() {
-            return Err(io::ErrorKind::NotFound.into()); // what was opened may be another file
+            return Err(io::ErrorKind::NotFound.into()); // the path may now name a different file
         }
         *file = Some(Arc::clone(&opened));
         drop(file);
@@ -48,7 +48,7 @@ impl Handle {
         Ok(opened)
     }
 
-    /// Takes note of it among the handles that are open.
+    /// Registers the open descriptor with `OpenFiles`, which may evict another one.
     pub(in crate::sys) fn note(self: &Arc<Self>) {
         let weak: Weak<Handle> = Arc::downgrade(self);
         self.open_files.handles.note(weak);
@@ -56,7 +56,8 @@ impl Handle {
 }
 
 impl Handle {
-    /// Syncs what is open; `None` if somebody is at it. A failure is what every later sync gets.
+    /// Syncs the descriptor if it is open. Returns `None` if another thread holds one of its locks. After a failure,
+    /// every later sync fails too.
     fn try_sync(&self) -> Option<()> {
         let mut failed = self.sync_failed.try_lock()?;
         let file = self.file.try_lock()?.clone();
@@ -67,7 +68,8 @@ impl Handle {
         Some(())
     }
 
-    /// Opens the file once more and syncs it; false if that cannot be done now. A failure is what every later sync gets.
+    /// Reopens the file and syncs it. Returns false if that is not possible right now. After a failed sync, every later
+    /// sync fails too.
     pub(in crate::sys) fn sync_again(self: &Arc<Self>) -> bool {
         self.get().is_ok() && self.try_sync().is_some()
     }
@@ -86,8 +88,9 @@ impl Evict for Handle {
         }
         match self.file.try_lock() {
             Some(mut file) => {
-                // What is under way with it may be a write that no sync covers yet; one that has ended since the look above
-                // has left its note. Nobody begins another while this lock is held.
+                // If another thread still uses the descriptor, it may be making a write that no sync covers yet. A
+                // write that finished since the check above has set `dirty`. No new operation can start while this lock
+                // is held.
                 let is_in_use = file.as_mut().is_some_and(|file| Arc::get_mut(file).is_none());
                 let is_dirty = self.dirty.load(Ordering::Acquire) && self.syncs_before_close.load(Ordering::Acquire);
                 if is_in_use || is_dirty {

@@ -1,40 +1,40 @@
-//! A bound on how many things are open at a time.
+//! Limits on the number of open file descriptors and maps.
 
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::sys::file_system::maps_allowed;
 use super::deferred_drop::Garbage;
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
+use crate::sys::file_system::maps_allowed;
 use crate::sys::running_mark::RunningMark;
 use crate::sys::sync::sync_times::SyncTimes;
 use crate::sys::system::handles_allowed;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering, Weak};
 use crate::types::ReadMode;
 
-/// Something that can be given up and had again.
+/// A resource that can be closed to stay within a limit, and reopened later.
 pub(crate) trait Evict: fmt::Debug + Send + Sync {
-    /// Gives it up, unless it is in use or was used since the last try. Never waits.
+    /// Closes the resource, unless it is in use or was used since the last attempt. Never blocks.
     fn try_evict(&self) -> Eviction;
 }
 
-/// What came of a try.
+/// The result of an eviction attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Eviction {
-    /// It is not open any more, or must not be given up before it is noted again.
+    /// Stop tracking the resource: it is closed, or must not be evicted until it is registered again.
     Forget,
-    /// It was used a moment ago: ask again later.
+    /// The resource was used recently. Try again later.
     Keep,
 }
 
-/// Keeps at most `limit` things open: the one that was opened first and not used since is given up for the next
-/// ("clock"). What cannot be given up stays, so the bound holds for everything else.
+/// Keeps at most `limit` resources open with the clock algorithm, which evicts the oldest one that was not used
+/// recently. Resources that cannot be evicted stay open, so the limit applies only to the others.
 #[derive(Debug)]
 pub(crate) struct Bounded {
     limit: usize,
     open: Mutex<VecDeque<Weak<dyn Evict>>>,
 }
 
-/// Most tries for one that is noted, so that nobody pays for a long row of things in use.
+/// Maximum number of eviction attempts per registration, so that no caller has to scan a long run of resources in use.
 const TRIES_MAX: usize = 64;
 
 impl Bounded {
@@ -42,8 +42,8 @@ impl Bounded {
         Bounded { limit: limit.max(1), open: Mutex::default() }
     }
 
-    /// Takes note of something that was opened, and gives up others where there are too many. Called at most once for
-    /// each time that it is opened.
+    /// Registers a newly opened resource, and evicts others if the limit is exceeded. Call it at most once each time
+    /// the resource is opened.
     pub(crate) fn note(&self, opened: Weak<dyn Evict>) {
         let mut open = self.open.lock();
         open.push_back(opened);
@@ -52,7 +52,7 @@ impl Bounded {
                 return;
             }
             let Some(candidate) = open.pop_front() else { return };
-            drop(open); // closing and unmapping take their time
+            drop(open); // closing and unmapping are slow, so do them unlocked
             let eviction = candidate.upgrade().map_or(Eviction::Forget, |candidate| candidate.try_evict());
             open = self.open.lock();
             if eviction == Eviction::Keep {
@@ -61,49 +61,52 @@ impl Bounded {
         }
     }
 
-    /// Number of things that are noted.
+    /// Returns the number of registered resources that still exist.
     pub(crate) fn len(&self) -> usize {
         self.open.lock().iter().filter(|open| open.strong_count() > 0).count()
     }
 }
 
-/// `max.mapped.segments` unless it is set to less: then it is not there to save maps.
+/// The default of `max.mapped.segments`. A lower setting means that the user wants few maps, so it also limits the maps
+/// of active segments.
 const MAPS_MAX_DEFAULT: usize = 1024;
 
-/// The files and maps that a broker may have open, and which of the two it reads through.
+/// The descriptors and maps that a broker has open, with their limits and the read mode.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     /// How segments are read.
     pub(crate) read_mode: ReadMode,
-    /// Files that are written to.
+    /// Descriptors of files that are appended to.
     pub(crate) handles: Bounded,
-    /// Maps of segments that nothing is appended to; files where nothing is mapped.
+    /// Maps of sealed segments, or their descriptors in `pread` mode.
     pub(crate) maps: Bounded,
-    /// Maps of segments that are appended to.
+    /// Maps of active segments.
     pub(crate) written_maps: Bounded,
-    /// Takes down large maps that nobody uses any more.
+    /// Unmaps large unused maps in the background.
     pub(crate) garbage: Garbage,
-    /// Says that what is written here can be relied on after a kill. Taken away by the first failure.
+    /// The marker file that lets the next open trust the page cache after a process kill. The first I/O failure removes
+    /// it.
     pub(crate) running: RunningMark,
-    /// How long syncs take.
+    /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,
-    /// Whether nothing is opened any more: the names may be those of other files. Set once, before the lock of the
-    /// directory goes.
+    /// Whether opening files is forbidden, because their paths may now name other files. Set once, before the directory
+    /// lock is released.
     closed: AtomicBool,
 }
 
 impl OpenFiles {
-    /// At most so many, for reading through maps.
+    /// Creates the limits for `ReadMode::Mmap`.
     #[cfg(test)]
     pub(crate) fn new(handles_max: usize, maps_max: usize) -> Arc<Self> {
         OpenFiles::with_mode(ReadMode::Mmap, handles_max, maps_max)
     }
 
-    /// At most so many. Where the system allows no maps there are none. Without maps what is read takes handles, too: no more
-    /// than what is written.
+    /// Creates the limits on descriptors and maps. Falls back to `pread` if the platform has no maps. In that mode
+    /// sealed segments need descriptors too, and get at most `handles_max` of them.
     ///
-    /// Of segments that are appended to as many again are mapped, or half of what the system allows a process where nobody
-    /// wants few: they are what most readers want. Finished ones keep their indexes in memory for as long as they are mapped.
+    /// Maps of active segments have a separate limit, because most reads go to them. It is half of what the system
+    /// allows per process, or `maps_max` if the user has lowered that. Sealed segments hold their indexes in memory
+    /// while they are mapped.
     pub(crate) fn with_mode(read_mode: ReadMode, handles_max: usize, maps_max: usize) -> Arc<Self> {
         let read_mode = if maps_allowed() == 0 { ReadMode::Pread } else { read_mode };
         let written_maps_max = if maps_max < MAPS_MAX_DEFAULT { maps_max } else { maps_allowed() / 2 };
@@ -124,23 +127,25 @@ impl OpenFiles {
         })
     }
 
-    /// Whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can block.
+    /// Returns whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can
+    /// block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_from_maps(&self) -> bool {
         self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::was_map_refused()
     }
 
-    /// Lets nothing be opened by name any more. What is open stays.
+    /// Forbids opening further files by path. Files that are already open stay open.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
 
-    /// Whether nothing is to be opened any more. Asked once more after a file was opened: then its name was still its own.
+    /// Returns whether opening files is forbidden. Check it after opening a file: if it is still false, the path named
+    /// the right file.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// A quarter of the file handles that this process may have (16 to 4096): the rest is the application's.
+    /// Returns a quarter of the process's descriptor limit, clamped to 16..=4096. The rest is left to the application.
     pub(crate) fn handles_max_default() -> usize {
         (handles_allowed() / 4).clamp(16, 4096)
     }
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_unless_it_was_used() {
+    fn oldest_resource_is_evicted_unless_recently_used() {
         let bounded = Bounded::new(3);
         let things: Vec<_> = (0..3).map(|_| open(&bounded, false)).collect();
         things[0].used.store(true, Ordering::Relaxed);
@@ -194,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pinned_stays_and_what_is_dropped_does_not_count() {
+    fn pinned_and_dropped_resources_do_not_count_toward_the_limit() {
         let bounded = Bounded::new(2);
         let pinned: Vec<_> = (0..10).map(|_| open(&bounded, true)).collect();
         assert_eq!(open_count(&pinned), 10);
         for _ in 0..100 {
-            open(&bounded, false); // dropped at once
+            open(&bounded, false); // dropped immediately
         }
         let things: Vec<_> = (0..10).map(|_| open(&bounded, false)).collect();
         assert_eq!(open_count(&things), 2);

@@ -1,4 +1,4 @@
-//! Bytes at a place of a file, for tests that damage one: the names that Unix systems have for it.
+//! Positional reads and writes under their Unix names on every platform, for tests that corrupt a file.
 
 #[cfg(unix)]
 pub(crate) use std::os::unix::fs::FileExt;

@@ -1,27 +1,29 @@
-//! Replacing files as a whole, or not at all.
+//! Atomic replacement of files.
 
 use std::io;
 use std::path::Path;
 
+use crate::sync::Arc;
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sync::Arc;
 
-/// A file that is being written, beside the one that it will replace.
+/// Name of the temporary file that is written and then renamed over its target.
 pub(crate) const TEMPORARY: &str = "thalweg.tmp";
 
-/// The same for segments: who appends does not wait for who writes checkpoints.
+/// Name of the temporary file for segment copies. It is separate so that appends need not wait for checkpoint writes.
 pub(crate) const SEGMENT_BESIDE: &str = "thalweg-segment.tmp";
 
-/// The same for segments that a killed process has left: who appends does not wait for who reads them back.
+/// Name of the temporary file for copies of unverified segments left by a killed process. It is separate so that
+/// appends need not wait for their verification.
 pub(crate) const INHERITED_BESIDE: &str = "thalweg-inherited.tmp";
 
-/// What is wrong with a small file that cannot be read. Some are not synced when they are written, because others know the same.
+/// Describes why a small file cannot be parsed, for use in a message. Files that duplicate other files are written
+/// without a sync, so a power loss can leave them empty.
 pub(crate) fn damage_of(disk: &dyn Disk, path: &Path) -> &'static str {
     let mut content = [0; 4096];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)).unwrap_or(0);
     let is_blank = content.iter().take(read).all(|byte| *byte == 0);
-    if is_blank { "empty, as a power cut leaves what was just written" } else { "damaged" }
+    if is_blank { "empty, probably after a power loss" } else { "damaged" }
 }
 
 /// Creates an empty file under a temporary name.
@@ -37,15 +39,15 @@ pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<d
     disk.open(path, OpenMode::Create)
 }
 
-/// Replaces the content of `path` so that a power cut at any moment leaves the old file or the new one: written beside
-/// it, synced, renamed over it, and the directory synced. Durable when it returns.
+/// Atomically replaces the content of `path`, so that a power loss leaves either the old or the new file. Writes and
+/// syncs a temporary file, renames it over `path`, and syncs the directory. The change is durable on return.
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
-    // One fixed name a directory, since a topic file's own name may have no room for a suffix (255 bytes). Each
-    // directory has one writer at a time.
+    // Use one fixed temporary name per directory, because a topic file's name may be too long for a suffix (the limit
+    // is 255 bytes). Each directory has one writer at a time.
     write_by_way_of(disk, TEMPORARY, path, content, points)
 }
 
-/// As [`write_atomically`], with a name for the file beside that no other writer uses.
+/// Like [`write_atomically`], but with a temporary file name that no other writer uses.
 pub(crate) fn write_by_way_of(
     disk: &dyn Disk,
     beside: &str,
@@ -63,11 +65,11 @@ pub(crate) fn write_by_way_of(
     disk.sync_dir(dir, name_point)
 }
 
-/// Writes the second copy of a small file whose first one is durable by now, over what the copy was before. Where the first one
-/// is found damaged one day, the copy says what it said.
+/// Overwrites the backup copy of a small file in place. The primary must already be durable. The copy is used if the
+/// primary is later found corrupt.
 ///
-/// It is not synced, so it costs little: whatever a power cut does to it, the first one is whole then. Returns the file, for
-/// those who cannot wait until the system writes it.
+/// The copy is not synced, which keeps this cheap: if a power loss damages it, the primary is intact. Returns the file,
+/// so that the caller can sync it if needed.
 pub(crate) fn write_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.open(path, OpenMode::Write) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
@@ -80,13 +82,13 @@ pub(crate) fn write_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Re
     Ok(file)
 }
 
-/// Puts a copy of its first `len` bytes in the place of the file at `path`. Other names of the file, and maps of it, keep
-/// all of its bytes. Durable when the names of its directory are synced.
+/// Replaces the file at `path` with a copy of its first `len` bytes. Hard links to the old file and maps of it keep all
+/// its bytes. The replacement is durable once the directory is synced.
 pub(crate) fn replace_with_copy(disk: &dyn Disk, path: &Path, len: u64, point: SyncPoint) -> io::Result<()> {
     replace_by_way_of(disk, SEGMENT_BESIDE, path, len, point)
 }
 
-/// As [`replace_with_copy`], with a name for the file beside that no other writer uses.
+/// Like [`replace_with_copy`], but with a temporary file name that no other writer uses.
 pub(crate) fn replace_by_way_of(
     disk: &dyn Disk,
     beside: &str,
@@ -98,13 +100,13 @@ pub(crate) fn replace_by_way_of(
     let beside = dir.join(beside);
     let (file, copied) = (disk.open(path, OpenMode::Read)?, create_temporary(disk, &beside)?);
     let written = copy(&*file, &*copied, len).and_then(|()| copied.sync(point));
-    drop((file, copied)); // not every system lets a file be replaced that is open
+    drop((file, copied)); // not every platform can replace an open file
     written.and_then(|()| disk.rename(&beside, path)).inspect_err(|_| {
-        let _ = disk.remove_file(&beside); // others need the room
+        let _ = disk.remove_file(&beside); // free the disk space
     })
 }
 
-/// Writes the first `len` bytes of a file again, in their place.
+/// Rewrites the first `len` bytes of a file in place.
 pub(crate) fn rewrite(file: &dyn DiskFile, len: u64) -> io::Result<()> {
     copy(file, file, len)
 }
@@ -127,11 +129,11 @@ fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use crate::sys::RealDisk;
     use super::*;
+    use crate::sys::RealDisk;
 
     #[test]
-    fn write_atomically_replaces_and_leaves_nothing_beside() {
+    fn write_atomically_replaces_content_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         for content in [&b"one"[..], b"two and more", b""] {

@@ -1,4 +1,4 @@
-//! The directory that was opened.
+//! The locked data directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,18 +8,18 @@ use super::super::lock::{LockFailure, LockFiles};
 use super::calls;
 use crate::sync::Mutex;
 
-/// A directory that nobody else writes in, by the lock on a file in it. On Windows it can neither be renamed nor removed while
-/// that file is open; elsewhere it is found by its path.
+/// A data directory that is protected from other writers by a lock file. On Windows it cannot be renamed or removed
+/// while that file is open. On other platforms it is accessed by path.
 #[derive(Debug)]
 pub(crate) struct HeldDirectory {
     path: PathBuf,
     files: LockFiles,
-    /// `None` before it is locked, and when others may have it.
+    /// The open lock file. `None` before locking and after release.
     lock: Mutex<Option<File>>,
 }
 
 impl HeldDirectory {
-    /// Takes the directory at `path`.
+    /// Opens the directory at `path` without locking it.
     pub(crate) fn open(path: &Path, files: LockFiles) -> io::Result<Self> {
         if !fs::metadata(path)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
@@ -27,23 +27,25 @@ impl HeldDirectory {
         Ok(HeldDirectory { path: path.to_owned(), files, lock: Mutex::new(None) })
     }
 
-    /// Where it was opened.
+    /// Returns the path at which the directory was opened.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Keeps others out, until it is [released](HeldDirectory::release), or fails at once.
+    /// Locks the directory until [`release`](HeldDirectory::release) is called. Fails immediately if it is already
+    /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
         *self.lock.lock() = Some(calls::lock(&self.path.join(self.files.lock))?);
         Ok(())
     }
 
-    /// Without effect: the mark is for systems that let the lock file be removed while it is locked.
+    /// Does nothing. The marker file is only locked on platforms where a locked file can be deleted.
     pub(crate) fn lock_mark(&self) {}
 
-    /// Lets others have it.
+    /// Releases the directory lock.
     pub(crate) fn release(&self) {
-        // Unlocked, and not only closed: a process that another thread is just starting has a copy of the handle.
+        // Unlock explicitly: a child process that another thread is spawning holds a copy of the descriptor, so closing
+        // it is not enough.
         if let Some(file) = self.lock.lock().take() {
             let _ = file.unlock();
         }

@@ -1,4 +1,4 @@
-//! The file system of the machine, by way of the standard library.
+//! The real file system, accessed through the standard library.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -7,26 +7,26 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
-use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
-use crate::sys::sync::sync_point::SyncPoint;
-use crate::sys::file::full_io::{read_full, write_full};
 use super::calls;
 use crate::sync::Arc;
+use crate::sys::file::full_io::{read_full, write_full};
+use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
+use crate::sys::sync::sync_point::SyncPoint;
 use crate::types::{ReadMode, Timestamp};
 
-/// The file system of the machine.
+/// The real file system.
 #[derive(Debug, Default)]
 pub(crate) struct RealDisk {
     many: SyncMany,
 }
 
 impl RealDisk {
-    /// Nothing is mapped, whatever the mode.
+    /// Creates the disk. The read mode is ignored, because this implementation never maps files.
     pub(crate) fn reading(_mode: ReadMode) -> Self {
         RealDisk::default()
     }
 
-    /// Without effect: a sync does what it says.
+    /// Does nothing, because this implementation always performs full syncs.
     pub(crate) fn with_barrier(self, _barrier: bool) -> Self {
         self
     }
@@ -43,7 +43,7 @@ impl Disk for RealDisk {
             let found = found?;
             match self.entry(&found.path()) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {} // removed since its name was read
-                // A name from another system may be one that this one cannot open.
+                // Name the file in the error: one copied from another platform may have a name that is invalid here.
                 Err(error) => {
                     let name = found.file_name();
                     return Err(io::Error::new(error.kind(), format!("{}: {error}", name.display())));
@@ -53,7 +53,7 @@ impl Disk for RealDisk {
         }
         entries.retain(|entry| !is_desktop_file(self, dir, &entry.name));
         entries.sort_by(|a, b| a.name.cmp(&b.name));
-        entries.dedup_by(|a, b| a.name == b.name); // a file that got the name during the listing
+        entries.dedup_by(|a, b| a.name == b.name); // a concurrent rename can list a name twice
         Ok(entries)
     }
 

@@ -1,6 +1,7 @@
-//! What the standard library can do on every system: for Windows, and for everything with `--cfg thalweg_portable`.
+//! The file system implementation that uses only the standard library. It is selected on Windows, and on any platform
+//! by `--cfg thalweg_portable`.
 //!
-//! Nothing is mapped: Windows can neither map a file that grows nor remove one that is mapped.
+//! It never maps files, because Windows can neither map a growing file nor remove a mapped one.
 
 mod calls;
 mod directory;
@@ -14,12 +15,12 @@ pub(super) use no_map::Mapping;
 pub(crate) use no_map::Window;
 pub(crate) use process::Process;
 
-/// Maps that the system allows a process.
+/// Returns the number of maps that a process may have, which is 0 in this implementation.
 pub(super) fn maps_allowed() -> usize {
     0
 }
 
-/// Whether a map of the file shows what is appended later: there is none.
+/// Returns whether a map of the file would show later appends. Always false, because this implementation has no maps.
 pub(super) fn map_follows_writes(_file: &std::fs::File) -> bool {
     false
 }

@@ -1,4 +1,4 @@
-//! Maps, where there are none.
+//! Uninhabited stand-ins for the memory map types.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::sync::{Arc, AtomicU32};
 use crate::types::FilePos;
 
-/// Cannot be had: files are read by system calls.
+/// An uninhabited stand-in for the read-only map. Files are read with system calls instead.
 #[derive(Debug)]
 pub(crate) enum Mapping {}
 
@@ -50,7 +50,7 @@ impl Mapping {
     }
 }
 
-/// Cannot be had: bytes are written.
+/// An uninhabited stand-in for the writable map. Files are written with system calls instead.
 #[derive(Debug)]
 pub(crate) enum Window {}
 

@@ -1,16 +1,16 @@
-//! Telling a process from those that are forked off it, where nobody forks.
+//! A no-op stand-in for fork detection, for platforms without `fork`.
 
-/// The process that made this value.
+/// Identifies the process that created this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process;
 
 impl Process {
-    /// The one that calls.
+    /// Returns the identity of the calling process.
     pub(crate) fn current() -> Self {
         Process
     }
 
-    /// Refuses a process that was forked off it.
+    /// Always succeeds. The Unix implementation fails in a forked child.
     #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
         Ok(())

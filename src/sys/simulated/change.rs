@@ -1,4 +1,4 @@
-//! What was done to the disk, in order.
+//! The entries of the simulated disk's change log.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,20 +6,21 @@ use std::path::{Path, PathBuf};
 use crate::sync::Arc;
 use crate::sys::SyncPoint;
 
-/// A file or directory, whatever its names.
+/// Identifies a file or directory, independent of its names.
 pub(super) type Inode = usize;
 
-/// One name of a file or directory, through all its renames.
+/// Identifies one hard link to a file or directory. A rename keeps the id.
 pub(super) type Link = usize;
 
-/// A name in a directory.
+/// A file name together with its parent directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) dir: Inode,
     pub(super) name: String,
 }
 
-/// The names change: `link` leaves `from` and comes to `to`.
+/// A change of a directory entry: `link` moves from `from` to `to`. A creation has no `from`, and a removal has no
+/// `to`.
 #[derive(Clone, Debug)]
 pub(super) struct EntryChange {
     pub(super) link: Link,
@@ -28,22 +29,22 @@ pub(super) struct EntryChange {
     pub(super) to: Option<Place>,
 }
 
-/// Something that matters for what the device has.
+/// An event that affects the state of the simulated device.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    /// Was there before: durable. `None`: a directory.
+    /// A file that existed before the simulation, and is therefore durable. `content` is `None` for a directory.
     Found {
         link: Link,
         inode: Inode,
         place: Option<Place>,
         content: Option<Arc<[u8]>>,
     },
-    /// A new file or directory, without a name so far.
+    /// A new file or directory that has no name yet.
     New {
         inode: Inode,
         is_dir: bool,
     },
-    /// The last block of a file that was there before holds these bytes after the end of the file.
+    /// Stale bytes that follow the end of a pre-existing file in its last block.
     Tail {
         inode: Inode,
         bytes: Arc<[u8]>,
@@ -64,7 +65,7 @@ pub(super) enum Change {
     Sync {
         inode: Inode,
     },
-    /// The pages that were not written are clean all the same.
+    /// A write-back failed. The unwritten pages are nevertheless marked clean.
     WriteBackFailed {
         inode: Inode,
     },
@@ -73,21 +74,21 @@ pub(super) enum Change {
     },
 }
 
-/// One operation of a disk that changed something or made it durable, for those who compare or read what was done.
+/// A modifying or syncing operation in the history of a simulated disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Operation {
-    /// What was done.
+    /// The name of the operation, such as `write` or `rename`.
     pub kind: &'static str,
-    /// To which file or directory.
+    /// The file or directory that it applied to.
     pub path: PathBuf,
-    /// Where it went, for a change of names.
+    /// The destination of a rename or hard link.
     pub to: Option<PathBuf>,
-    /// Where in the file, or its new length.
+    /// The position in the file, or the file's new length.
     pub pos: u64,
     /// Number of bytes.
     pub len: u64,
-    /// Which sync it was.
+    /// The sync point, if the operation was a sync.
     pub point: Option<SyncPoint>,
 }
 

@@ -1,4 +1,4 @@
-//! A clock that moves when it is told to.
+//! A manually advanced clock.
 
 use std::time::{Duration, Instant};
 
@@ -8,37 +8,36 @@ use crate::clock::Clock;
 use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
 use crate::types::Timestamp;
 
-/// A clock that moves when it is told to: by [`advance`](SimulatedClock::advance). Clones are the same clock.
+/// A clock that tests move with [`advance`](SimulatedClock::advance). Clones share the same time.
 ///
-/// Each look at it takes a tenth of a millisecond of its time, so that a call with a time limit comes to its end when
-/// nothing happens, and without waiting for it: `consumer.poll(Duration::from_secs(1))` of an empty topic takes one second
-/// on this clock.
+/// Each reading of the monotonic time also advances it by 0.1 ms, so that calls with a timeout expire without really
+/// waiting. For example, `consumer.poll(Duration::from_secs(1))` on an empty topic takes one second of simulated time.
 #[derive(Clone, Debug)]
 pub struct SimulatedClock(Arc<Time>);
 
 #[derive(Debug)]
 struct Time {
-    /// Lies in the past of the system's clock: the system takes a deadline on this clock for one that is over, and blocks
-    /// nobody.
+    /// Lies far in the real past, so that the system treats every deadline on this clock as expired and never blocks on
+    /// it.
     start: Instant,
     elapsed_us: AtomicU64,
-    /// Tells this clock from others.
+    /// The simulated boot id, which distinguishes this clock from others.
     boot: Uuid,
-    /// What the wall clock was set forward by, or back if negative.
+    /// Total adjustment of the wall clock in milliseconds. Negative if it was set back.
     set_ms: AtomicI64,
 }
 
 /// The wall clock at the start: 2023-11-14, 22:13:20 UTC.
 const START_MS: Timestamp = 1_700_000_000_000;
 
-/// What a look at the clock takes.
+/// Microseconds by which each reading of the monotonic time advances the clock.
 const LOOK_US: u64 = 100;
 
 /// How far the start lies in the past.
 const PAST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 impl SimulatedClock {
-    #[expect(clippy::disallowed_methods, reason = "a clock, too, and it needs an instant to count from")]
+    #[expect(clippy::disallowed_methods, reason = "a clock implementation needs a real instant as its origin")]
     pub(super) fn new() -> Self {
         let now = Instant::now();
         let start = now.checked_sub(PAST).unwrap_or(now);
@@ -50,18 +49,18 @@ impl SimulatedClock {
         }))
     }
 
-    /// Moves the clock.
+    /// Advances both the monotonic time and the wall clock.
     pub fn advance(&self, by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.0.elapsed_us.fetch_add(by_us, Ordering::SeqCst);
     }
 
-    /// Sets the wall clock forward, or back by a negative number of milliseconds, while no time passes.
+    /// Moves the wall clock by `by_ms` milliseconds, backward if negative, without changing the monotonic time.
     pub fn set_wall_clock(&self, by_ms: i64) {
         self.0.set_ms.fetch_add(by_ms, Ordering::SeqCst);
     }
 
-    /// Milliseconds since 1970, as records are stamped.
+    /// Returns the wall clock in milliseconds since the Unix epoch, as used for record timestamps.
     pub fn timestamp(&self) -> Timestamp {
         let elapsed_ms = self.0.elapsed_us.load(Ordering::SeqCst) / 1000;
         let time = START_MS.saturating_add(Timestamp::try_from(elapsed_ms).unwrap_or(Timestamp::MAX));

@@ -1,4 +1,4 @@
-//! What the device has of one file, and what it may have beside.
+//! The durable content of one simulated file, and its unsynced changes.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,24 @@ use super::random::Random;
 use crate::sync::Arc;
 use crate::types::resize_with_zeros;
 
-/// What is written back, becomes clean, or is dropped as a whole.
+/// Size of a page, the unit in which the page cache writes back and evicts data.
 const PAGE: u64 = 4096;
 
-/// What a device writes as a whole.
+/// Size of a sector, the unit that the device writes atomically.
 const SECTOR: u64 = 512;
 
-/// A file on the device.
+/// The state of one file on the simulated device.
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    /// What a sync has made durable.
+    /// The content that syncs have made durable.
     stable: Vec<u8>,
-    /// What the device has after `stable` in the same block. Reads do not show it, and writing the block erases it.
+    /// Stale bytes after `stable` in the same block. Reads do not show them, and writing the block erases them.
     tail: Vec<u8>,
-    /// What was changed since, by page, in order.
+    /// The changes since the last successful sync, by page number and in order.
     pages: BTreeMap<u64, Vec<Piece>>,
-    /// Lengths that it had since the last sync.
+    /// The lengths that the file has had since the last sync.
     lens: Vec<u64>,
-    /// Its length in the cache.
+    /// The file's current length, as the process sees it.
     len: u64,
 }
 
@@ -33,9 +33,11 @@ pub(super) struct Content {
 struct Piece {
     start: u64,
     end: u64,
-    /// What stands there, and from where on; `None`: it was cut off, and reads as zeros if the file grows again.
+    /// The written buffer and this change's start index in it. `None` for a truncated range, which reads as zeros if
+    /// the file grows again.
     bytes: Option<(Arc<[u8]>, usize)>,
-    /// Whether the next sync writes it. After a sync that failed it does not, and nobody knows whether the device has it.
+    /// Whether the next sync writes this change. A failed sync clears the flag, and the change may or may not be on the
+    /// device.
     dirty: bool,
 }
 
@@ -61,7 +63,7 @@ impl Content {
         self.grow(end);
     }
 
-    /// The page is dirty as a whole, with what is left in it from a sync that failed.
+    /// Adds a change and marks the whole page dirty, including changes that a failed sync left in it.
     fn add(&mut self, page: u64, piece: Piece) {
         let pieces = self.pages.entry(page).or_default();
         pieces.iter_mut().for_each(|piece| piece.dirty = true);
@@ -110,7 +112,8 @@ impl Content {
         self.lens.clear();
     }
 
-    /// What is read past the cache: the system writes back what is dirty first, which makes nothing durable.
+    /// Returns the content that a direct read sees. The kernel first writes back dirty pages, which does not make them
+    /// durable.
     pub(super) fn written_back(&self) -> Vec<u8> {
         let mut content = self.stable.clone();
         resize_with_zeros(&mut content, self.len as usize);
@@ -120,14 +123,15 @@ impl Content {
         content
     }
 
-    /// No page is dirty any more; what was cut off is no matter of pages.
+    /// Marks all written pages clean, as a failed write-back does. Truncations stay pending, because they are metadata.
     pub(super) fn fail_write_back(&mut self) {
         for piece in self.pages.values_mut().flatten() {
             piece.dirty &= piece.bytes.is_none();
         }
     }
 
-    /// Forgets what only the cache has in clean pages. Returns what stands in their place, for those within the file.
+    /// Discards changes in clean pages, which exist only in the cache. Returns the position and on-device content of
+    /// each discarded page within the file.
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
         let clean = |pieces: &[Piece]| pieces.iter().all(|piece| !piece.dirty);
         let dropped: Vec<_> = self.pages.iter().filter(|(_, pieces)| clean(pieces)).map(|(page, _)| *page).collect();
@@ -140,7 +144,7 @@ impl Content {
         dropped.into_iter().filter_map(on_device).collect()
     }
 
-    /// What a power cut leaves: the file, and the rest of its last block.
+    /// Simulates a power loss. Returns the surviving content, and the rest of the file's last block.
     pub(super) fn cut(&self, chance: Chance, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
         let stable_len = self.stable.len() as u64;
         let len = match chance.len {
@@ -155,7 +159,7 @@ impl Content {
         let mut content = [&*self.stable, &self.tail].concat();
         let stale_end = content.len() as u64;
         resize_with_zeros(&mut content, len.next_multiple_of(PAGE) as usize);
-        // A separate generator, so that the bytes beyond the end have no influence on the file.
+        // Use a separate generator, so that the bytes beyond the end do not influence the file's content.
         let mut beyond_end = Random::new(len, stable_len ^ chance.content);
         for (page, pieces) in &self.pages {
             for sector in 0..PAGE / SECTOR {
@@ -186,7 +190,7 @@ impl Content {
 }
 
 impl Piece {
-    /// Puts what stands in `range` into `content`, as far as that goes.
+    /// Applies the part of this change that lies within both `range` and `content`.
     fn apply(&self, content: &mut [u8], range: (u64, u64)) {
         let start = self.start.max(range.0);
         let end = self.end.min(range.1).min(content.len() as u64);

@@ -1,4 +1,4 @@
-//! Power cuts: when, and what survives.
+//! Simulated power cuts, and the data that survives them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -9,41 +9,43 @@ use std::path::{Component, Path, PathBuf};
 use super::change::{Inode, Link};
 use super::random::Random;
 
-/// A power cut: after how many operations, and what of the rest the device got. The same cut of the same operations always
-/// leaves the same.
+/// A simulated power cut: when it happens, and which unsynced data survives. The same cut of the same operations always
+/// gives the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// How many operations were begun before it, of [`SimulatedDisk::operations`](super::SimulatedDisk::operations).
+    /// The number of operations started before the cut, as counted by
+    /// [`SimulatedDisk::operations`](super::SimulatedDisk::operations).
     pub at: usize,
-    /// What survives of what no sync has made durable.
+    /// Which unsynced data survives.
     pub survival: Survival,
-    /// Decides what [`Survival::Some`] leaves open.
+    /// Seed for the random choices of [`Survival::Some`].
     pub seed: u64,
 }
 
-/// What survives of what no sync has made durable.
+/// Which unsynced data survives a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Survival {
-    /// Nothing.
+    /// No unsynced change survives.
     Nothing,
-    /// All of it.
+    /// All unsynced changes survive.
     Everything,
-    /// Names, and nothing of the content.
+    /// Directory entries survive, but file content does not.
     Entries,
-    /// Content, and no name.
+    /// File content survives, but directory entries do not.
     Content,
-    /// Names and lengths: the content behind them reads as zeros.
+    /// Directory entries and file lengths survive, but the unsynced content reads as zeros.
     Lengths,
-    /// Any part of it, as the seed has it.
+    /// A random subset survives, chosen by the seed.
     Some,
-    /// As [`Some`](Survival::Some), and old names can come back although their directory was synced, as seen on Btrfs: a name that
-    /// a file had before a rename, which is then a second link to it, and the name of a removed segment.
+    /// Like [`Some`](Survival::Some), but old names can also reappear although their directory was synced, as observed
+    /// on Btrfs. This affects the former name of a renamed file, which becomes a second hard link, and the name of a
+    /// deleted segment.
     OldNames,
 }
 
 impl Survival {
-    /// All of them.
+    /// All variants.
     pub const ALL: &[Survival] = &[
         Survival::Nothing,
         Survival::Everything,
@@ -73,15 +75,15 @@ impl Survival {
     }
 }
 
-/// How likely things survive, in eighths.
+/// The probabilities, in eighths, that unsynced content, lengths and directory entries survive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chance {
     pub(super) content: u64,
     pub(super) len: u64,
     pub(super) entries: u64,
-    /// Whether of the names that changed one after the other only the last can be lost.
+    /// Whether directory changes survive in order, so that only the most recent ones can be lost.
     pub(super) in_order: bool,
-    /// Whether a place that was never written can hold anything.
+    /// Whether sectors that were never written can contain random bytes.
     pub(super) garbage: bool,
 }
 
@@ -91,23 +93,24 @@ impl fmt::Display for Cut {
     }
 }
 
-/// What a power cut has left.
+/// The files and directories that remain after a power cut.
 #[derive(Debug)]
 pub struct Survived {
     pub(super) dirs: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
     pub(super) files: HashMap<Inode, Vec<u8>>,
     /// Bytes that follow the end of a file in its last block, unless they are zeros.
     pub(super) tails: HashMap<Inode, Vec<u8>>,
-    /// Files that were laid out, and where.
+    /// The paths to which files have been written out.
     pub(super) written: HashMap<Inode, PathBuf>,
 }
 
 impl Survived {
-    /// Lays out in `to` what is left of the directory `from`, and says whether anything is: its own name may be lost, too.
+    /// Writes the surviving content of directory `from` to the real directory `to`. Returns false if `from` itself did
+    /// not survive.
     ///
     /// # Errors
     ///
-    /// What the system refuses.
+    /// Any I/O error from creating the files.
     pub fn write(&mut self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<bool> {
         let Some(dir) = self.find(from.as_ref()).filter(|inode| self.dirs.contains_key(inode)) else {
             return Ok(false);
@@ -116,12 +119,12 @@ impl Survived {
         Ok(true)
     }
 
-    /// Returns the paths of the files laid out so far that have bytes beyond their length, with those bytes.
+    /// Returns the files written out so far that have stale bytes after their end, along with those bytes.
     pub(super) fn tails(&self) -> impl Iterator<Item = (&Path, &[u8])> {
         self.tails.iter().filter_map(|(inode, tail)| Some((self.written.get(inode)?.as_path(), tail.as_slice())))
     }
 
-    /// Every name with the bytes of its file. Two cuts have left the same if this is equal.
+    /// Returns every name with its file's content, for comparing the results of two cuts.
     #[cfg(test)]
     pub(crate) fn content(&self) -> impl Ord + use<> {
         let names = self.dirs.iter().flat_map(|(dir, names)| names.iter().map(move |entry| (*dir, entry)));

@@ -1,4 +1,4 @@
-//! The device: all files and names, and what is on its way to them.
+//! The simulated device: durable files and directory entries, and the unsynced changes to them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -9,18 +9,18 @@ use super::cut::{Chance, Cut, Survival, Survived};
 use super::random::Random;
 use super::state::ROOT;
 
-/// What is durable, and what may be.
+/// The durable state of the simulated disk, and the changes that may or may not survive a power loss.
 #[derive(Debug, Default)]
 pub(super) struct Device {
     files: HashMap<Inode, Content>,
     names: Names,
-    /// Changes of names that no sync has made durable, in order.
+    /// Unsynced changes of directory entries, in order.
     pending: Vec<EntryChange>,
-    /// Names that [`Survival::OldNames`] can bring back, in the order in which they went.
+    /// Names that [`Survival::OldNames`] can restore, in the order in which they were removed.
     former: Vec<(Place, Link, Inode)>,
 }
 
-/// Who is where.
+/// The directory tree, indexed both by directory and by link.
 #[derive(Clone, Debug, Default)]
 struct Names {
     dirs: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
@@ -82,8 +82,8 @@ impl Device {
         self.files.get_mut(&inode)
     }
 
-    /// What happened to the names in `dir` is durable. What happened elsewhere to the same files, or to the same names,
-    /// before that, is past: it cannot come after it.
+    /// Makes the pending changes to the entries of `dir` durable. Drops earlier pending changes of the same links or
+    /// target names in other directories, because they must not be applied after the newer change.
     fn sync_dir(&mut self, dir: Inode) {
         let mut left: Vec<EntryChange> = Vec::new();
         for change in std::mem::take(&mut self.pending) {
@@ -99,7 +99,7 @@ impl Device {
     }
 
     fn remember_former_name(&mut self, change: &EntryChange) {
-        // Only the last file that had a name can get it back.
+        // A name can only be restored to the last file that had it.
         self.former.retain(|(place, ..)| ![&change.from, &change.to].into_iter().flatten().any(|other| other == place));
         if let Some(from) = &change.from
             && self.files.contains_key(&change.inode)
@@ -109,7 +109,7 @@ impl Device {
         }
     }
 
-    /// Brings back about half of the former names that are free.
+    /// Restores about half of the former names, unless they have been reused.
     fn resurrect(&self, names: &mut Names, seed: u64) {
         let mut random = Random::new(seed, u64::MAX);
         for (place, link, inode) in self.former.iter().filter(|_| random.chance(4)) {
@@ -119,7 +119,7 @@ impl Device {
         }
     }
 
-    /// What a power cut leaves now.
+    /// Returns the state that a power cut would leave now.
     pub(super) fn cut(&self, cut: &Cut) -> Survived {
         let chance = cut.survival.chance(cut.seed);
         let mut names = self.cut_names(chance, cut.seed);

@@ -1,4 +1,4 @@
-//! The simulated disk: what the engine sees of it, and what a test does to it.
+//! The simulated disk: its `Disk` implementation, and the controls for tests.
 
 use std::fs;
 use std::io;
@@ -14,11 +14,11 @@ use super::state::DiskState;
 use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 
-/// A disk that knows what a power cut would leave of it. It works in real directories, which stand for the system's cache,
-/// and never makes the system sync anything. Clones are the same disk.
+/// A disk that can compute what a power cut would leave. It works on real directories, which play the role of the page
+/// cache, and never performs a real sync. Clones share the same disk.
 ///
-/// Every operation that changes something, or makes it durable, has a number: what was acknowledged when
-/// [`operations`](SimulatedDisk::operations) said `p` must be there after a [`Cut`] at `p`, and after any later one.
+/// Modifying and syncing operations are numbered. Anything acknowledged when [`operations`](SimulatedDisk::operations)
+/// returned `p` must survive a [`Cut`] at `p` or later.
 #[derive(Clone, Debug)]
 pub struct SimulatedDisk {
     pub(super) state: Arc<Mutex<DiskState>>,
@@ -34,16 +34,17 @@ impl Default for SimulatedDisk {
 }
 
 impl SimulatedDisk {
-    /// A disk on which everything that is there is durable.
+    /// Creates a disk on which all existing files count as durable.
     pub fn new() -> Self {
         let (writes, syncs) = (Arc::default(), Arc::default());
         SimulatedDisk { state: Arc::new(Mutex::new(DiskState::new())), clock: SimulatedClock::new(), writes, syncs }
     }
 
-    /// Creates the disk that comes up after a power cut, once [`Survived::write`] has laid out its files.
+    /// Creates the disk as it is after a power cut. Call [`Survived::write`] first to write out its files.
     ///
-    /// Unlike a [`new`](SimulatedDisk::new) one, it knows the bytes that the cut has left beyond the end of a file, in its last
-    /// block. They reappear if the file grows and a second cut loses the block that was to overwrite them.
+    /// Unlike a [`new`](SimulatedDisk::new) disk, it tracks the stale bytes that the cut left after the end of a file,
+    /// in its last block. They reappear if the file grows and a second cut loses the write that should have replaced
+    /// them.
     pub fn after(survived: &Survived) -> Self {
         let disk = SimulatedDisk::new();
         let mut tails: Vec<_> = survived.tails().collect();
@@ -54,37 +55,37 @@ impl SimulatedDisk {
         disk
     }
 
-    /// The clock of the brokers that are opened on it.
+    /// Returns the clock that brokers opened on this disk use.
     pub fn clock(&self) -> &SimulatedClock {
         &self.clock
     }
 
-    /// Number of operations so far.
+    /// Returns the number of modifying and syncing operations so far.
     pub fn operations(&self) -> usize {
         self.state.lock().operations().len()
     }
 
-    /// The operations so far.
+    /// Returns the modifying and syncing operations so far.
     pub fn history(&self) -> Vec<Operation> {
         self.state.lock().operations().to_vec()
     }
 
-    /// What is left after a power cut. The disk itself goes on as if there had been none.
+    /// Returns the state that a power cut would leave. The disk itself is not affected.
     pub fn cut(&self, cut: &Cut) -> Survived {
         self.state.lock().cut(cut)
     }
 
-    /// Has an operation fail.
+    /// Schedules an operation to fail.
     pub fn fail(&self, fault: Fault) {
         self.state.lock().faults.add(fault);
     }
 
-    /// Takes back all faults that have not happened yet.
+    /// Cancels all pending faults.
     pub fn heal(&self) {
         self.state.lock().faults.clear();
     }
 
-    /// Has every write wait until what this returns is dropped: a disk that stalls.
+    /// Simulates a stalled disk: every write blocks until the returned guard is dropped.
     ///
     /// ```
     /// use thalweg::simulation::SimulatedDisk;
@@ -111,17 +112,17 @@ impl SimulatedDisk {
         self.writes.hold()
     }
 
-    /// As [`hold_writes`](SimulatedDisk::hold_writes), with syncs of files.
+    /// Like [`hold_writes`](SimulatedDisk::hold_writes), but blocks file syncs.
     pub fn hold_syncs(&self) -> Held {
         self.syncs.hold()
     }
 
-    /// The system fails to write back what was written to a file, before anybody asks for it: the next sync of all who have
-    /// the file open fails, once each.
+    /// Simulates a failed background write-back of a file. The next sync on each open descriptor of the file fails
+    /// once.
     ///
     /// # Errors
     ///
-    /// If there is no such file.
+    /// Fails if the file does not exist.
     pub fn fail_writeback(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.state.lock();
         let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
@@ -129,54 +130,55 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    /// Another process opens a file and syncs it: what failed to be written back before, it is told, and nobody who comes
-    /// later.
+    /// Simulates another process that opens and syncs a file. That process consumes any earlier write-back error, so
+    /// descriptors opened later do not see it.
     ///
     /// # Errors
     ///
-    /// What it is told.
+    /// The error that the other process's sync returns.
     pub fn sync_elsewhere(&self, path: impl AsRef<Path>) -> io::Result<()> {
         Disk::open(self, path.as_ref(), OpenMode::Read)?.sync(SyncPoint::FollowedSegment)
     }
 
-    /// Syncs of this point do nothing from now on, and succeed: a test that still passes does not show that the sync is
+    /// Turns the syncs at `point` into successful no-ops. If a test still passes, it does not show that this sync is
     /// needed.
     pub fn switch_off(&self, point: SyncPoint) {
         self.state.lock().switched_off.insert(point);
     }
 
-    /// Dropping the cache of a file does nothing from now on, and succeeds; what is read past the cache comes from it.
+    /// Turns page cache eviction into a successful no-op, and serves direct reads from the cache.
     pub fn switch_off_drop_cache(&self) {
         self.state.lock().keeps_cache = true;
     }
 
-    /// Nothing tells a run of the system from another one from now on, or a file from its copies.
+    /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
+    /// file from its copy.
     pub fn switch_off_whereabouts(&self) {
         self.state.lock().tells_whereabouts = false;
     }
 
-    /// How often a sync was asked for, also those that failed or were switched off.
+    /// Returns how many syncs were requested at `point`, including those that failed or were switched off.
     pub fn count(&self, point: SyncPoint) -> usize {
         self.state.lock().counts.get(&point).copied().unwrap_or(0)
     }
 
-    /// Bytes that all files may have together, those included that are there; `None`: any number.
+    /// Limits the total size of all files, including existing ones, in bytes. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
 
-    /// Whether the cache of a file that is mapped stays when it is dropped, as on Linux, until
+    /// Sets whether a file that was mapped stays cached despite eviction requests, as on Linux, until
     /// [`restart`](SimulatedDisk::restart).
     pub fn set_cache_is_pinned(&self, is_pinned: bool) {
         self.state.lock().cache_is_pinned = is_pinned;
     }
 
-    /// The process is killed: all that it still asks for fails and has no effect, until [`restart`](SimulatedDisk::restart).
+    /// Simulates a process kill: all further operations fail without effect until [`restart`](SimulatedDisk::restart).
     pub fn kill(&self) {
         self.state.lock().is_over = true;
     }
 
-    /// The process has ended, and another one follows: no file is mapped any more.
+    /// Simulates the start of a new process: operations succeed again, and no file counts as mapped.
     pub fn restart(&self) {
         self.state.lock().restart();
     }
@@ -250,7 +252,7 @@ impl Disk for SimulatedDisk {
         let mut state = self.state.lock();
         state.meet(OperationKind::Rename).map_err(|failed| failed.error)?;
         let (link, inode) = state.look_up(from).ok_or(io::ErrorKind::NotFound)?;
-        state.look_up(to); // what it replaces
+        state.look_up(to); // registers the file that the rename replaces
         let (from_place, to_place) = (state.place(from)?, state.place(to)?);
         RealDisk::default().rename(from, to)?;
         let change = EntryChange { link, inode, from: Some(from_place), to: Some(to_place) };

@@ -1,38 +1,38 @@
-//! Operations that fail.
+//! Fault injection for the simulated disk.
 
 use std::io;
 
-/// What is asked of a disk.
+/// The kinds of disk operation that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum OperationKind {
-    /// A write; one that fails may be done in part.
+    /// A write. A failed write may be partial.
     Write,
-    /// A sync of a file. After one that fails the cache holds clean pages that the device does not have.
+    /// A file sync. After a failure, the cache holds clean pages that are not on the device.
     Sync,
-    /// A sync of a directory.
+    /// A directory sync.
     SyncDir,
-    /// A file is created.
+    /// Creating a file.
     Create,
-    /// A file is opened that is there.
+    /// Opening an existing file.
     Open,
-    /// A file or directory is renamed.
+    /// Renaming a file or directory.
     Rename,
-    /// A file or directory is removed.
+    /// Removing a file or directory.
     Remove,
-    /// A file gets a second name.
+    /// Creating a hard link.
     HardLink,
-    /// The length of a file is set.
+    /// Setting the length of a file.
     SetLen,
-    /// Room is reserved for a file; half of it is given if that fails.
+    /// Preallocating space for a file. On failure, half of the space is allocated.
     Reserve,
-    /// A directory is created.
+    /// Creating a directory.
     CreateDir,
-    /// Names are listed, or one is looked at.
+    /// Listing a directory, or reading the metadata of one entry.
     List,
-    /// A file is read, or its length.
+    /// Reading a file's content or length.
     Read,
-    /// The cache of a file is dropped.
+    /// Evicting a file from the page cache.
     DropCache,
 }
 
@@ -42,7 +42,7 @@ impl OperationKind {
     }
 }
 
-/// An operation that fails: which one, how, and how often.
+/// An injected failure: which operation fails, with which error, and how often.
 ///
 /// ```
 /// use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
@@ -63,47 +63,47 @@ pub struct Fault {
 const EIO: i32 = 5;
 
 impl Fault {
-    /// The next operation that changes something, or makes it durable, fails once with `EIO`.
+    /// Creates a fault that fails the next modifying or syncing operation once, with `EIO`.
     pub fn any() -> Self {
         Fault { kind: None, after: 0, errno: EIO, for_ever: false, written: None }
     }
 
-    /// The next operation of this kind fails once with `EIO`.
+    /// Creates a fault that fails the next operation of this kind once, with `EIO`.
     pub fn of(kind: OperationKind) -> Self {
         Fault { kind: Some(kind), ..Fault::any() }
     }
 
-    /// Not the next one: `count` of them succeed before.
+    /// Lets `count` matching operations succeed before the failure.
     pub fn after(mut self, count: usize) -> Self {
         self.after = count;
         self
     }
 
-    /// The number that the error has on Linux. On macOS and Windows the usual errors of a disk become the system's own.
+    /// Sets the error by its Linux errno. On macOS and Windows, common disk errors are translated to the native code.
     pub fn errno(mut self, errno: i32) -> Self {
         self.errno = errno;
         self
     }
 
-    /// All that follow fail, too, until [`heal`](super::SimulatedDisk::heal).
+    /// Fails all later matching operations too, until [`heal`](super::SimulatedDisk::heal) is called.
     pub fn for_ever(mut self) -> Self {
         self.for_ever = true;
         self
     }
 
-    /// How many bytes a write has written before it fails: half of them if this is not said.
+    /// Sets how many bytes a failing write still writes. The default is half of them.
     pub fn written(mut self, bytes: usize) -> Self {
         self.written = Some(bytes);
         self
     }
 }
 
-/// An operation has failed.
+/// The failure that was injected into an operation.
 #[derive(Debug)]
 pub(super) struct Failed {
     pub(super) error: io::Error,
     written: Option<usize>,
-    /// The process that asked for it is over: nothing at all has happened.
+    /// Whether the calling process counts as killed, so that the operation had no effect at all.
     pub(super) is_over: bool,
 }
 
@@ -112,13 +112,13 @@ impl Failed {
         Failed { error: crate::sys::error_of(EIO), written: Some(0), is_over: true }
     }
 
-    /// Of `len` bytes, those that were written all the same.
+    /// Returns how many of `len` bytes the failed write still wrote.
     pub(super) fn written(&self, len: usize) -> usize {
         self.written.unwrap_or(len / 2).min(len)
     }
 }
 
-/// What is to fail.
+/// The faults that have not fired yet.
 #[derive(Debug, Default)]
 pub(super) struct Faults(Vec<Fault>);
 
@@ -135,7 +135,7 @@ impl Faults {
         self.0.is_empty()
     }
 
-    /// An operation is asked for.
+    /// Counts an operation against the pending faults, and returns the failure if one of them fires.
     pub(super) fn meet(&mut self, kind: OperationKind) -> Result<(), Failed> {
         let mut met = None;
         self.0.retain_mut(|fault| {

@@ -14,7 +14,8 @@ use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::sys::{DiskFile, SyncPoint};
 use crate::types::Timestamp;
 
-/// A handle. What is read comes from the real file; what is written goes there and into the list.
+/// An open file of the simulated disk. Reads come from the real file. Writes go to the real file and into the change
+/// log.
 #[derive(Debug)]
 pub(super) struct SimulatedFile {
     state: Arc<Mutex<DiskState>>,
@@ -22,9 +23,9 @@ pub(super) struct SimulatedFile {
     inode: Inode,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    /// Whether it is read past the cache.
+    /// Whether reads bypass the page cache.
     of_device: bool,
-    /// The failures to write back that it was told of.
+    /// The file's write-back error count as last reported through this descriptor.
     errors_seen: AtomicU64,
     writes: Arc<Gate>,
     syncs: Arc<Gate>,
@@ -202,7 +203,7 @@ impl DiskFile for SimulatedFile {
         state.meet(OperationKind::DropCache).map_err(|failed| failed.error)?;
         let is_pinned = state.cache_is_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
         if state.keeps_cache || is_pinned {
-            return Ok(state.keeps_cache); // a control claims to have done it
+            return Ok(state.keeps_cache); // when switched off, eviction still reports success
         }
         let on_device = state.device.file(self.inode).map(|content| content.drop_cache()).unwrap_or_default();
         if on_device.is_empty() {

@@ -1,13 +1,14 @@
-//! A disk that does not answer for a while.
+//! Simulation of a stalled disk.
 
 use crate::sync::{Arc, Condvar, Mutex};
 
-/// Operations of one kind wait as long as this is there: see [`SimulatedDisk::hold_writes`](super::SimulatedDisk::hold_writes).
+/// A guard that blocks one kind of operation until it is dropped. See
+/// [`SimulatedDisk::hold_writes`](super::SimulatedDisk::hold_writes).
 #[derive(Debug)]
-#[must_use = "what it holds goes on when it is dropped"]
+#[must_use = "the blocked operations resume as soon as this guard is dropped"]
 pub struct Held(Arc<Gate>);
 
-/// What operations of one kind go through.
+/// A gate that every write, or every sync, must pass, and that tests can close.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     state: Mutex<GateState>,
@@ -16,19 +17,20 @@ pub(super) struct Gate {
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// How many keep it shut.
+    /// Number of guards that keep the gate closed.
     holds: usize,
     waiting: usize,
 }
 
 impl Gate {
-    /// Shuts it.
+    /// Closes the gate until the returned guard is dropped.
     pub(super) fn hold(self: &Arc<Self>) -> Held {
         self.state.lock().holds += 1;
         Held(Arc::clone(self))
     }
 
-    /// Waits while it is shut. Called without any other lock of the disk, which goes on otherwise.
+    /// Blocks while the gate is closed. The caller must hold no other lock of the disk, so that other operations can
+    /// continue.
     pub(super) fn pass(&self) {
         let mut state = self.state.lock();
         if state.holds == 0 {
@@ -44,7 +46,7 @@ impl Gate {
 }
 
 impl Held {
-    /// Blocks until `count` operations wait.
+    /// Waits until at least `count` operations are blocked.
     pub fn wait_for(&self, count: usize) {
         let mut state = self.0.state.lock();
         while state.waiting < count {
@@ -52,7 +54,7 @@ impl Held {
         }
     }
 
-    /// How many operations wait now.
+    /// Returns the number of operations that are currently blocked.
     pub fn waiting(&self) -> usize {
         self.0.state.lock().waiting
     }

@@ -1,18 +1,19 @@
-//! A disk that forgets: what the device has, beside what the process sees.
+//! A simulated disk that tracks durable state separately from what the process sees.
 //!
-//! The process works on a real directory, which stands for the system's cache: maps, reads and names are real. Every
-//! change goes into one list of [`Change`]s, and a [`Device`] knows which of them a sync has made durable. A power cut is
-//! such a device at a place of the list, with a choice of what else it got.
+//! The process works on a real directory, which plays the role of the page cache, so maps, reads and names are real.
+//! Every modification is also appended to a log of [`Change`]s, and a [`Device`] tracks which of them are synced. A
+//! power cut replays a prefix of that log and chooses which unsynced changes survive.
 //!
-//! - A sync of a file makes its content and length durable and nothing else; a sync of a directory makes its names durable
-//!   and nothing else. Systems do more, but promise no more.
-//! - What was not synced survives by sectors of 512 bytes, in any order; a length survives by itself, and what it shows
-//!   without its content reads as zeros, or rarely as garbage. Each change of names survives whole or not at all.
-//! - Sectors can survive without the length that covers them. They stay in the file's last block, invisible, until the block is
-//!   written again: see [`SimulatedDisk::after`].
-//! - [`Survival::OldNames`] breaks the promise of a directory sync, as Btrfs does: former names of files come back.
-//! - After a failed sync the pages are clean in the cache and not on the device: a later sync has nothing to write, and
-//!   succeeds. Who has the file open at that time is told once; who opens it later only if nobody was told.
+//! - A file sync makes only that file's content and length durable, and a directory sync only that directory's entries.
+//!   Real systems often do more, but do not guarantee it.
+//! - Unsynced data survives in 512-byte sectors, in any order. A new length can survive without its content, which then
+//!   reads as zeros or, rarely, as garbage. Each change of a directory entry is atomic.
+//! - Sectors can survive without the length that covers them. They stay hidden in the file's last block until that
+//!   block is rewritten. See [`SimulatedDisk::after`].
+//! - [`Survival::OldNames`] violates the guarantee of a directory sync, as Btrfs does: former file names can reappear.
+//! - After a failed sync, the pages are clean in the cache but not on the device, so a later sync writes nothing and
+//!   succeeds. Each descriptor that was open at the time reports the error once. A descriptor opened later reports it
+//!   only if no other descriptor has.
 
 mod change;
 mod clock;

@@ -1,11 +1,11 @@
-//! Choices that a seed repeats.
+//! A seeded random number generator.
 
 /// SplitMix64.
 #[derive(Clone, Debug)]
 pub(super) struct Random(u64);
 
 impl Random {
-    /// The choices of `seed` in the matter of `subject`.
+    /// Creates a generator for `seed`. Each value of `subject` selects an independent stream.
     pub(super) fn new(seed: u64, subject: u64) -> Self {
         let mut random = Random(seed ^ subject.wrapping_mul(0xd6e8_feb8_6659_fd93));
         random.next();
@@ -19,12 +19,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`, which is not zero.
+    /// Returns a number below `end`, which must not be zero.
     pub(super) fn below(&mut self, end: usize) -> usize {
         (self.next() % end.max(1) as u64) as usize
     }
 
-    /// True in `eighths` of eight cases.
+    /// Returns true with a probability of `eighths` / 8.
     pub(super) fn chance(&mut self, eighths: u64) -> bool {
         self.next() % 8 < eighths
     }

@@ -1,4 +1,4 @@
-//! The cache: names and files as the process sees them, and the list of all that was done.
+//! The simulated page cache: the files and names that the process sees, and the log of all changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -13,22 +13,22 @@ use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::Timestamp;
 
-/// The directory that all paths begin with.
+/// The inode of the root directory.
 pub(super) const ROOT: Inode = 0;
 
-/// Everything about a simulated disk, behind one lock.
+/// The whole state of a simulated disk, guarded by one mutex.
 #[derive(Debug)]
 pub(super) struct DiskState {
-    /// No other disk of the process has it.
+    /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
-    /// What was there when it was first looked at.
+    /// The initial state for a replay: pre-existing files, recorded on first access, and the inodes of new files.
     found: Vec<Change>,
     changes: Vec<Change>,
-    /// As long as `changes`.
+    /// The public description of each entry of `changes`, at the same index.
     operations: Vec<Operation>,
-    /// After all of `changes`.
+    /// The device state after all of `changes`.
     pub(super) device: Device,
-    /// After the first of them, for a cut there, and how many.
+    /// A cached replay for simulating cuts: the number of changes applied, and the resulting device state.
     replay: Option<(usize, Device)>,
     tree: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
     nodes: Vec<Node>,
@@ -39,26 +39,26 @@ pub(super) struct DiskState {
     pub(super) keeps_cache: bool,
     pub(super) tells_whereabouts: bool,
     pub(super) cache_is_pinned: bool,
-    /// Whether the process is at its end: all that it still asks for fails.
+    /// Whether the process counts as killed, so that all its operations fail.
     pub(super) is_over: bool,
-    /// Bytes that files may have together.
+    /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
     used: u64,
 }
 
-/// A file or directory in the cache.
+/// The in-memory state of a simulated file or directory.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     is_dir: bool,
-    /// Whether everything in it is known.
+    /// Whether all entries of this directory have been registered.
     is_listed: bool,
     names: usize,
     pub(super) handles: usize,
-    /// Bytes that it has on the disk.
+    /// Disk space allocated to the file, in bytes.
     allocated: u64,
-    /// Grows when a write-back fails that others have been told of before.
+    /// The write-back error count. A new error increments it only if the previous one was already reported.
     pub(super) errors: u64,
-    /// Whether somebody was told of the last one.
+    /// Whether a sync has reported the latest write-back error.
     pub(super) is_told: bool,
     pub(super) is_mapped: bool,
     pub(super) modified: Timestamp,
@@ -97,7 +97,7 @@ impl DiskState {
         &self.operations
     }
 
-    /// Whether the operation is to fail.
+    /// Returns the injected failure for this operation, if there is one.
     pub(super) fn meet(&mut self, kind: OperationKind) -> Result<(), Failed> {
         if self.is_over {
             return Err(Failed::over());
@@ -105,13 +105,13 @@ impl DiskState {
         if self.faults.is_empty() { Ok(()) } else { self.faults.meet(kind) }
     }
 
-    /// A sync is asked for; returns whether it is to be done.
+    /// Counts a sync request. Returns false if syncs at `point` are switched off.
     pub(super) fn count(&mut self, point: SyncPoint) -> bool {
         *self.counts.entry(point).or_default() += 1;
         !self.switched_off.contains(&point)
     }
 
-    /// Takes note of what was done.
+    /// Appends a change to the log and applies it to the device.
     pub(super) fn note(&mut self, change: Change, operation: Operation) {
         self.device.apply(&change);
         self.changes.push(change);
@@ -122,9 +122,9 @@ impl DiskState {
         self.nodes.get_mut(inode)
     }
 
-    /// The file or directory of this name, if there is one.
+    /// Resolves `path` to its link and inode, or returns `None` if it does not exist.
     pub(super) fn look_up(&mut self, path: &Path) -> Option<(Link, Inode)> {
-        let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows with its drive
+        let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows this includes the drive
         let (mut at, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
         for name in names(path) {
             walked.push(&name);
@@ -137,7 +137,7 @@ impl DiskState {
         Some(at)
     }
 
-    /// What was there before.
+    /// Registers a file or directory that exists on the real disk but has not been accessed yet.
     fn find_real(&mut self, path: &Path, place: Place) -> Option<(Link, Inode)> {
         if !self.nodes.get(place.dir)?.is_dir {
             return None;
@@ -161,11 +161,11 @@ impl DiskState {
         let found = Change::Found { link, inode, place, content };
         self.device.apply(&found);
         self.found.push(found);
-        self.replay = None; // it was there then, too
+        self.replay = None; // the cached replay lacks this file
         (link, inode)
     }
 
-    /// Gives a file that was there before `bytes` beyond its length.
+    /// Sets the stale `bytes` that follow the end of a pre-existing file.
     pub(super) fn add_tail(&mut self, path: &Path, bytes: &[u8]) {
         let Some((_, inode)) = self.look_up(path) else { return };
         let tail = Change::Tail { inode, bytes: bytes.into() };
@@ -179,7 +179,7 @@ impl DiskState {
         self.links - 1
     }
 
-    /// Looks at everything in a directory that was there before.
+    /// Recursively registers all entries of a pre-existing directory.
     pub(super) fn list_all(&mut self, path: &Path) -> io::Result<()> {
         let Some((_, inode)) = self.look_up(path) else { return Ok(()) };
         match self.nodes.get_mut(inode) {
@@ -191,21 +191,21 @@ impl DiskState {
         paths.iter().try_for_each(|path| self.list_all(path))
     }
 
-    /// The directory that a name is in, and the name.
+    /// Splits `path` into the inode of its parent directory and its file name.
     pub(super) fn place(&mut self, path: &Path) -> io::Result<Place> {
         let name = names(path).pop().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = path.parent().and_then(|dir| self.look_up(dir)).ok_or(io::ErrorKind::NotFound)?.1;
         Ok(Place { dir, name })
     }
 
-    /// A new file or directory has come to `place`.
+    /// Records the creation of a file or directory, and returns its inode.
     pub(super) fn create(&mut self, place: Place, is_dir: bool, operation: Operation) -> Inode {
         let (inode, link) = (self.nodes.len(), self.next_link());
         self.nodes.push(Node { is_dir, is_listed: true, ..Node::default() });
         if is_dir {
             self.tree.insert(inode, BTreeMap::new());
         }
-        // No operation of its own: nothing can be seen of it before it has its name.
+        // Creating the inode is not a separate operation, because it is invisible until it has a name.
         let new = Change::New { inode, is_dir };
         self.device.apply(&new);
         self.found.push(new);
@@ -217,13 +217,13 @@ impl DiskState {
         inode
     }
 
-    /// A file has got another name beside the one that it has.
+    /// Records a new hard link to a file.
     pub(super) fn link(&mut self, inode: Inode, place: Place, operation: Operation) {
         let link = self.next_link();
         self.move_entry(EntryChange { link, inode, from: None, to: Some(place) }, operation);
     }
 
-    /// A name comes, moves or goes.
+    /// Records the creation, renaming or removal of a directory entry.
     pub(super) fn move_entry(&mut self, change: EntryChange, operation: Operation) {
         let is_name_more = change.from.is_none();
         if let Some(from) = &change.from {
@@ -246,7 +246,7 @@ impl DiskState {
         self.note(Change::Entry(change), operation);
     }
 
-    /// Gives back the space of a file that nobody can reach any more.
+    /// Frees a file's space if it has no names and no open descriptors left.
     pub(super) fn free(&mut self, inode: Inode) {
         if let Some(node) = self.nodes.get_mut(inode)
             && node.names == 0
@@ -257,7 +257,8 @@ impl DiskState {
         }
     }
 
-    /// Gives a file space for `len` bytes, as far as there is any: returns for how many, and the error if that is less.
+    /// Allocates space for a file length of `len` bytes, as far as the capacity allows. Returns the length that fits,
+    /// and `ENOSPC` if that is less than `len`.
     pub(super) fn allocate(&mut self, inode: Inode, len: u64) -> (u64, io::Result<()>) {
         let left = self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used));
         let Some(node) = self.nodes.get_mut(inode) else { return (len, Ok(())) };
@@ -269,7 +270,7 @@ impl DiskState {
         (len - (more - granted), outcome)
     }
 
-    /// A file was cut to `len` bytes.
+    /// Frees the space beyond `len` after a truncation.
     pub(super) fn truncate(&mut self, inode: Inode, len: u64) {
         if let Some(node) = self.nodes.get_mut(inode) {
             let less = node.allocated.saturating_sub(len);
@@ -278,7 +279,7 @@ impl DiskState {
         }
     }
 
-    /// A write-back of the file failed.
+    /// Records a failed write-back of the file.
     pub(super) fn fail_write_back(&mut self, inode: Inode, path: &Path) {
         self.note(Change::WriteBackFailed { inode }, Operation::new("write-back failed", path));
         if let Some(node) = self.nodes.get_mut(inode) {
@@ -289,7 +290,7 @@ impl DiskState {
         }
     }
 
-    /// Nobody has anything open or mapped any more.
+    /// Resets the per-process state: operations succeed again, and no file counts as mapped.
     pub(super) fn restart(&mut self) {
         self.is_over = false;
         self.nodes.iter_mut().for_each(|node| node.is_mapped = false);
@@ -311,7 +312,7 @@ impl DiskState {
     }
 }
 
-/// The names that a path goes through.
+/// Returns the normalized components of `path`.
 fn names(path: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for component in path.components() {

@@ -1,4 +1,4 @@
-//! The model against what it promises, each with its opposite: what must not get lost, and what must for some seed.
+//! Tests of the disk model in both directions: synced data always survives, and unsynced data is lost for some seed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ struct Place {
     path: PathBuf,
 }
 
-/// A directory whose name is durable.
+/// Creates a simulated disk with one durable, empty directory.
 fn place() -> Place {
     let dir = tempfile::tempdir().unwrap();
     let (disk, path) = (SimulatedDisk::new(), dir.path().join("x"));
@@ -31,7 +31,7 @@ impl Place {
         self.disk.open(&self.path.join(name), OpenMode::Create).unwrap()
     }
 
-    /// A file with this content, all of it durable.
+    /// Creates a file whose name and content are both durable.
     fn durable(&self, name: &str, content: &[u8]) -> Arc<dyn DiskFile> {
         let file = self.create(name);
         file.write_at(content, 0).unwrap();
@@ -55,7 +55,7 @@ impl Place {
         Left { dir: to, is_there }
     }
 
-    /// What is found in file `name` after many different cuts now.
+    /// Returns the distinct contents that file `name` has after many different power cuts.
     fn outcomes(&self, name: &str) -> BTreeSet<Option<Vec<u8>>> {
         let mut outcomes: BTreeSet<_> =
             Survival::ALL.iter().map(|survival| self.cut(*survival, 0).read(name)).collect();
@@ -63,7 +63,7 @@ impl Place {
         outcomes
     }
 
-    /// The sets of names that are found after many different cuts now.
+    /// Returns the distinct directory listings that remain after many different power cuts.
     fn names(&self) -> BTreeSet<Vec<String>> {
         let mut names: BTreeSet<_> = Survival::ALL.iter().map(|survival| self.cut(*survival, 0).names()).collect();
         names.extend((0..60).map(|seed| self.cut(Survival::Some, seed).names()));
@@ -98,7 +98,7 @@ fn names(list: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn what_was_synced_is_there_and_what_was_not_may_be() {
+fn synced_data_survives_and_unsynced_data_may_be_lost() {
     let place = place();
     let file = place.durable("f", b"one");
     assert_eq!(place.outcomes("f"), [Some(b"one".to_vec())].into());
@@ -111,11 +111,11 @@ fn what_was_synced_is_there_and_what_was_not_may_be() {
     file.sync(SyncPoint::Commit).unwrap();
     assert_eq!(place.outcomes("f"), [Some(b"onetwo".to_vec())].into());
     assert_eq!(place.cut_at(synced, Survival::Nothing, 0).read("f").unwrap(), b"one", "before the sync");
-    assert_eq!(place.cut_at(synced + 1, Survival::Nothing, 0).read("f").unwrap(), b"onetwo", "and after it");
+    assert_eq!(place.cut_at(synced + 1, Survival::Nothing, 0).read("f").unwrap(), b"onetwo", "after the sync");
 }
 
 #[test]
-fn a_sync_of_content_saves_no_name_and_one_of_names_no_content() {
+fn file_sync_and_directory_sync_are_independent() {
     let place = place();
     let file = place.create("f");
     file.write_at(b"one", 0).unwrap();
@@ -131,7 +131,7 @@ fn a_sync_of_content_saves_no_name_and_one_of_names_no_content() {
 }
 
 #[test]
-fn sectors_survive_each_for_itself() {
+fn sectors_survive_independently() {
     let place = place();
     let file = place.durable("f", &[1; 4 * 512]);
     file.write_at(&[2; 4 * 512], 0).unwrap();
@@ -148,7 +148,7 @@ fn sectors_survive_each_for_itself() {
 }
 
 #[test]
-fn a_length_survives_without_its_content_and_the_other_way_round() {
+fn length_and_content_survive_independently() {
     let place = place();
     let file = place.durable("f", b"old");
     file.reserve(1000).unwrap();
@@ -158,11 +158,11 @@ fn a_length_survives_without_its_content_and_the_other_way_round() {
     file.set_len(2).unwrap();
     file.reserve(6).unwrap();
     file.sync(SyncPoint::Commit).unwrap();
-    assert_eq!(place.outcomes("f"), [Some(b"ol\0\0\0\0".to_vec())].into(), "what was cut off does not come back");
+    assert_eq!(place.outcomes("f"), [Some(b"ol\0\0\0\0".to_vec())].into(), "truncated bytes must not reappear");
 }
 
 #[test]
-fn a_place_that_was_never_written_rarely_holds_garbage() {
+fn unwritten_sector_occasionally_contains_garbage() {
     let place = place();
     let file = place.durable("f", b"");
     file.write_at(&[7; 512], 0).unwrap();
@@ -175,7 +175,7 @@ fn a_place_that_was_never_written_rarely_holds_garbage() {
 }
 
 #[test]
-fn a_rename_moves_or_does_not_and_a_removal_comes_back() {
+fn unsynced_rename_and_removal_can_be_undone() {
     let place = place();
     place.durable("a", b"a");
     place.durable("b", b"b");
@@ -191,7 +191,7 @@ fn a_rename_moves_or_does_not_and_a_removal_comes_back() {
 }
 
 #[test]
-fn names_change_each_for_itself_and_a_file_is_never_in_two_places_of_one_name() {
+fn unsynced_rename_chain_leaves_exactly_one_name() {
     let place = place();
     place.durable("a", b"a");
     place.disk.rename(&place.path.join("a"), &place.path.join("b")).unwrap();
@@ -205,7 +205,7 @@ fn names_change_each_for_itself_and_a_file_is_never_in_two_places_of_one_name() 
 }
 
 #[test]
-fn a_second_name_is_of_the_same_file() {
+fn hard_links_share_content_after_power_cut() {
     let place = place();
     place.durable("a", b"a");
     place.disk.hard_link(&place.path.join("a"), &place.path.join("b")).unwrap();
@@ -217,19 +217,19 @@ fn a_second_name_is_of_the_same_file() {
 }
 
 #[test]
-fn directories_come_and_go_with_what_is_in_them() {
+fn file_survives_only_if_all_parent_directories_are_synced() {
     let place = place();
     place.disk.create_dir(&place.path.join("d/e")).unwrap();
     let file = place.disk.open(&place.path.join("d/e/f"), OpenMode::Create).unwrap();
     file.write_at(b"x", 0).unwrap();
     file.sync(SyncPoint::Commit).unwrap();
     place.disk.sync_dir(&place.path.join("d/e"), SyncPoint::Backup).unwrap();
-    assert!(place.outcomes("d/e/f").contains(&None), "the names of its directories are not durable");
+    assert!(place.outcomes("d/e/f").contains(&None), "neither parent directory is durable yet");
     place.sync_dir();
-    assert!(place.outcomes("d/e/f").contains(&None), "one of them is not");
+    assert!(place.outcomes("d/e/f").contains(&None), "one parent directory is not durable yet");
     place.disk.sync_dir(&place.path.join("d"), SyncPoint::Backup).unwrap();
     assert_eq!(place.outcomes("d/e/f"), [Some(b"x".to_vec())].into());
-    drop(file); // Windows renames no directory in which a file is open
+    drop(file); // Windows cannot rename a directory that contains an open file
     place.disk.rename(&place.path.join("d"), &place.path.join("g")).unwrap();
     place.sync_dir();
     assert_eq!(place.outcomes("g/e/f"), [Some(b"x".to_vec())].into());
@@ -240,7 +240,7 @@ fn directories_come_and_go_with_what_is_in_them() {
 }
 
 #[test]
-fn what_was_there_is_durable_also_what_was_not_looked_at() {
+fn preexisting_files_are_durable_even_if_never_accessed() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("sub")).unwrap();
     fs::write(dir.path().join("sub/f"), "before").unwrap();
@@ -251,7 +251,7 @@ fn what_was_there_is_durable_also_what_was_not_looked_at() {
 }
 
 #[test]
-fn the_name_of_the_directory_itself_can_be_lost() {
+fn unsynced_top_level_directory_can_be_lost() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, path) = (SimulatedDisk::new(), dir.path().join("x"));
     disk.create_dir(&path).unwrap();
@@ -261,7 +261,7 @@ fn the_name_of_the_directory_itself_can_be_lost() {
 }
 
 #[test]
-fn after_a_failed_sync_the_next_one_has_nothing_to_write() {
+fn sync_after_failed_sync_succeeds_without_writing_the_data() {
     let place = place();
     let file = place.durable("f", b"old");
     file.write_at(b"new", 0).unwrap();
@@ -271,15 +271,15 @@ fn after_a_failed_sync_the_next_one_has_nothing_to_write() {
     let path = place.path.join("f");
     let later = place.disk.open(&path, OpenMode::Write).unwrap();
     later.sync(SyncPoint::RecoveredSegment).unwrap();
-    assert_eq!(fs::read(&path).unwrap(), b"new", "the cache has it");
-    assert!(place.outcomes("f").contains(&Some(b"old".to_vec())), "the device may not");
+    assert_eq!(fs::read(&path).unwrap(), b"new", "the page cache should have the new data");
+    assert!(place.outcomes("f").contains(&Some(b"old".to_vec())), "the device may still have the old data");
     later.drop_cache().unwrap();
-    assert_eq!(fs::read(&path).unwrap(), b"old", "and now everybody knows");
+    assert_eq!(fs::read(&path).unwrap(), b"old", "eviction should expose the old data");
     assert_eq!(place.outcomes("f"), [Some(b"old".to_vec())].into());
 }
 
 #[test]
-fn a_page_that_is_written_again_is_written_as_a_whole() {
+fn rewriting_one_byte_makes_the_whole_page_dirty() {
     let place = place();
     let file = place.durable("f", &[1; 5000]);
     file.write_at(&[2; 5000], 0).unwrap();
@@ -294,7 +294,7 @@ fn a_page_that_is_written_again_is_written_as_a_whole() {
 }
 
 #[test]
-fn dropping_the_cache_can_be_switched_off_or_kept_from_working_by_a_map() {
+fn drop_cache_has_no_effect_when_switched_off_or_mapped() {
     for pinned in [false, true] {
         let place = place();
         let file = place.durable("f", b"old");
@@ -318,16 +318,16 @@ fn dropping_the_cache_can_be_switched_off_or_kept_from_working_by_a_map() {
 }
 
 #[test]
-fn a_failed_write_back_is_told_to_each_who_was_there_and_to_one_who_comes_later() {
+fn writeback_error_reaches_each_open_descriptor_and_later_ones_until_reported() {
     let place = place();
     let path = place.path.join("f");
     let [one, two] = [place.durable("f", b"old"), place.disk.open(&path, OpenMode::Write).unwrap()];
     one.write_at(b"new", 0).unwrap();
     place.disk.fail_writeback(&path).unwrap();
     let unaware = place.disk.open(&path, OpenMode::Write).unwrap();
-    assert!(unaware.sync(SyncPoint::Commit).is_err(), "nobody was told before");
+    assert!(unaware.sync(SyncPoint::Commit).is_err(), "the error has not been reported yet");
     let late = place.disk.open(&path, OpenMode::Write).unwrap();
-    assert!(late.sync(SyncPoint::Commit).is_ok(), "somebody was");
+    assert!(late.sync(SyncPoint::Commit).is_ok(), "the error was already reported");
     for file in [one, two] {
         assert!(file.sync(SyncPoint::Commit).is_err());
         assert!(file.sync(SyncPoint::Commit).is_ok(), "once");
@@ -336,7 +336,7 @@ fn a_failed_write_back_is_told_to_each_who_was_there_and_to_one_who_comes_later(
 }
 
 #[test]
-fn a_sync_that_is_switched_off_succeeds_and_saves_nothing() {
+fn switched_off_sync_succeeds_without_making_data_durable() {
     let place = place();
     place.disk.switch_off(SyncPoint::Commit);
     let file = place.create("f");
@@ -353,24 +353,24 @@ fn a_sync_that_is_switched_off_succeeds_and_saves_nothing() {
 }
 
 #[test]
-fn operations_fail_when_they_are_told_to() {
+fn injected_faults_fail_the_selected_operations() {
     let place = place();
     let file = place.create("f");
     place.disk.fail(Fault::of(OperationKind::Write).after(1).errno(ENOSPC).written(2));
     file.write_at(b"abc", 0).unwrap();
     assert_eq!(file.write_at(b"def", 3).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
-    assert_eq!(fs::read(place.path.join("f")).unwrap(), b"abcde", "in part");
+    assert_eq!(fs::read(place.path.join("f")).unwrap(), b"abcde", "the write should be partial");
     file.write_at(b"def", 3).unwrap();
     place.disk.fail(Fault::any().for_ever());
     assert!(file.set_len(1).is_err() && place.disk.create_dir(&place.path.join("d")).is_err());
     assert!(place.disk.remove_file(&place.path.join("f")).is_err());
-    assert!(file.len().is_ok(), "changes nothing");
+    assert!(file.len().is_ok(), "reads should not fail");
     place.disk.heal();
     file.set_len(1).unwrap();
 }
 
 #[test]
-fn all_files_share_the_space() {
+fn capacity_limit_is_shared_by_all_files() {
     let place = place();
     place.disk.set_capacity(Some(100));
     let (one, two) = (place.create("one"), place.create("two"));
@@ -378,7 +378,7 @@ fn all_files_share_the_space() {
     assert_eq!(two.reserve(50).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
     two.set_len(0).unwrap();
     assert_eq!(two.write_at(&[1; 50], 0).unwrap_err().raw_os_error(), crate::sys::error_of(ENOSPC).raw_os_error());
-    assert_eq!(two.len().unwrap(), 40, "as much as fits");
+    assert_eq!(two.len().unwrap(), 40, "the write should fill the remaining space");
     one.write_at(&[2; 60], 0).unwrap();
     drop(one);
     place.disk.remove_file(&place.path.join("one")).unwrap();
@@ -386,7 +386,7 @@ fn all_files_share_the_space() {
 }
 
 #[test]
-fn the_same_cut_leaves_the_same() {
+fn power_cut_is_deterministic_per_seed() {
     let place = place();
     for name in ["a", "b", "c"] {
         place.create(name).write_at(&[1; 3000], 0).unwrap();
@@ -395,11 +395,11 @@ fn the_same_cut_leaves_the_same() {
     let cuts: Vec<_> = (0..20).map(|seed| content(&place.cut(Survival::Some, seed))).collect();
     let again: Vec<_> = (0..20).map(|seed| content(&place.cut(Survival::Some, seed))).collect();
     assert_eq!(cuts, again);
-    assert!(cuts.iter().collect::<BTreeSet<_>>().len() > 10, "and another one something else");
+    assert!(cuts.iter().collect::<BTreeSet<_>>().len() > 10, "different seeds should give different results");
 }
 
 #[test]
-fn time_passes_when_it_is_told_to_and_with_each_look() {
+fn clock_advances_manually_and_on_each_monotonic_read() {
     use crate::clock::Clock;
     use std::time::Duration;
 
@@ -413,7 +413,7 @@ fn time_passes_when_it_is_told_to_and_with_each_look() {
 }
 
 #[test]
-fn a_path_has_its_meaning_however_it_is_written() {
+fn paths_with_dot_components_are_normalized() {
     let place = place();
     place.durable("f", b"x");
     let odd = place.path.join("../x/./g");

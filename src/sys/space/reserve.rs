@@ -1,61 +1,64 @@
-//! Space and inodes that are kept back for the time when a disk is full.
+//! Disk space and inodes that are held back for use when the disk is full.
 
 use std::io;
 use std::path::Path;
 
-use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use super::spare_files::SpareFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
+use crate::sys::disk::{Disk, DiskFile, OpenMode};
 
-/// Name of the file in the data directory that holds space. Its content means nothing.
+/// Name of the file in the data directory that holds the reserved space. Its content is irrelevant.
 pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
-/// Given up at a time: several blocks, and enough for some commits and a checkpoint.
+/// Bytes released per step: several blocks, enough for a few commits and a checkpoint.
 const PIECE: u64 = 64 * 1024;
 
-/// A reserve that was smaller than this at the open grows to this size once there is room.
+/// If the disk had less space than this for the reserve on open, the reserve grows to this size once space is
+/// available.
 const REGROWN_MAX: u64 = 1 << 20;
 
-/// What only some may use of the disk: removing records and topics, committing offsets and closing in order have to work on
-/// one that is full, too, and on one that can hold no more files. It is given up piece by piece when one of them finds no
-/// room, and taken back before anybody else gets some.
+/// Emergency disk space and inodes. Deleting records and topics, committing offsets and closing cleanly must work even
+/// if the disk is out of space or inodes. When such an operation fails for lack of space, the reserve is released step
+/// by step. It is reacquired before ordinary writes may use free space.
 ///
-/// The system has one error for a lack of space and of inodes, so there is a piece of both at a time.
+/// The system reports the same error for a lack of space and a lack of inodes, so each step releases some of both.
 ///
 /// The space has two parts. The base is `store.reserve.bytes`. The workspace grows and shrinks with the largest queue.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     held: Mutex<Held>,
-    /// Whether a part of the space was given up. Written under the lock of `held`; a stale value costs one failed write more.
+    /// Whether part of the reserve was released. Written under the `held` lock; a stale value costs one more failed
+    /// write.
     is_missing: AtomicBool,
     /// Whether the disk was full, and the reserve has not been complete since. A stale value delays reclaiming by one write.
     is_disk_full: AtomicBool,
-    /// The number of attempts to take space back. Raised under the lock of `held`, after each attempt.
+    /// The number of attempts to reacquire space. Incremented under the `held` lock after each attempt.
     attempts: AtomicU64,
 }
 
-/// What is kept back at the moment.
+/// The space and inodes that are currently reserved.
 #[derive(Debug, Default)]
 struct Held {
     space: Option<ReserveFile>,
     inodes: Option<SpareFiles>,
-    /// Operations that are making their last attempt. No space is taken back meanwhile.
+    /// Number of operations that are making their last attempt. No space is reacquired while it is nonzero.
     last_attempts: usize,
 }
 
 #[derive(Debug)]
 struct ReserveFile {
     file: Arc<dyn DiskFile>,
-    /// The part of `store.reserve.bytes` that the disk has had room for.
+    /// The part of `store.reserve.bytes` that could be allocated.
     base: u64,
-    /// What `base` should be at least.
+    /// The minimum that `base` should grow to.
     base_wanted: u64,
     workspace: u64,
-    /// Bytes that it has.
+    /// Current length of the reserve file in bytes.
     left: u64,
 }
 
-/// How much of the reserve an operation may use. Each leaves room for those above it, which free space.
+/// How much of the reserve an operation may use. Each variant leaves space for those listed before it, whose operations
+/// free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Share {
     All,
@@ -68,11 +71,12 @@ enum Share {
 }
 
 impl Reserve {
-    /// Takes `bytes` of the file system of `dir`, or as much as there is, and some inodes. What fails leaves a smaller
-    /// reserve, or none: it is no reason to keep a broker from opening. What the file has beyond `bytes` becomes the workspace.
+    /// Reserves up to `bytes` of space in `dir`, and a few inodes. Errors only make the reserve smaller or empty,
+    /// because they should not prevent the broker from opening. If the existing file is longer than `bytes`, the excess
+    /// becomes the workspace.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         if bytes == 0 {
-            let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually not there
+            let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually absent
             SpareFiles::remove(&**disk, dir);
             return Reserve::default();
         }
@@ -84,7 +88,8 @@ impl Reserve {
         Reserve { held, is_disk_full, ..Reserve::default() }
     }
 
-    /// Does something that must not fail for want of room, if there is any left.
+    /// Runs `work`. Whenever it fails for lack of space, releases part of the reserve and retries, until the reserve is
+    /// used up.
     pub(crate) fn with<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -93,12 +98,13 @@ impl Reserve {
         self.with_share(Share::All, work, wants_room)
     }
 
-    /// As [`with`](Reserve::with), for operations of a disk.
+    /// Like [`with`](Reserve::with), for work that returns an `io::Result`.
     pub(crate) fn with_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.with_share(Share::All, work, is_full)
     }
 
-    /// As [`with`](Reserve::with), for what may need more than there is: half of the base stays for others.
+    /// Like [`with`](Reserve::with), for work that might use up the reserve: half of the base is kept for other
+    /// operations.
     pub(crate) fn with_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -107,12 +113,12 @@ impl Reserve {
         self.with_share(Share::Half, work, wants_room)
     }
 
-    /// As [`with_half`](Reserve::with_half), for operations of a disk.
+    /// Like [`with_half`](Reserve::with_half), for work that returns an `io::Result`.
     pub(crate) fn with_half_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.with_share(Share::Half, work, is_full)
     }
 
-    /// Runs `work`, which copies a job that is already on the disk, with most of the workspace.
+    /// Runs `work`, which copies a job that is already on the disk, and lets it use most of the workspace.
     pub(crate) fn for_move<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -121,7 +127,7 @@ impl Reserve {
         self.with_share(Share::Move, work, wants_room)
     }
 
-    /// Runs `work`, which appends new jobs, with a small part of the workspace.
+    /// Runs `work`, which appends new jobs, and lets it use a small part of the workspace.
     ///
     /// The append that finds the disk full thus succeeds, and the next one knows in advance that it must reclaim space.
     pub(crate) fn for_push<T, E>(
@@ -157,7 +163,7 @@ impl Reserve {
         }
     }
 
-    /// Gives up a piece. False if there is none left.
+    /// Releases one step of the reserve. Returns false if `share` allows no more.
     fn release(&self, share: Share) -> bool {
         let mut held = self.held.lock();
         let inodes = held.inodes.as_mut().filter(|_| share != Share::Push);
@@ -179,18 +185,18 @@ impl Reserve {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
-    /// Takes back the space that was given up, before anybody else gets some.
+    /// Reacquires any released space, so that ordinary writes cannot consume it.
     ///
     /// # Errors
     ///
-    /// Why there is no room for anything else.
+    /// The allocation error, which means that there is no space for ordinary writes either.
     #[inline]
     pub(crate) fn make_whole(&self) -> io::Result<()> {
         if self.is_missing.load(Ordering::Relaxed) { self.take_back() } else { Ok(()) }
     }
 
-    /// As [`make_whole`](Reserve::make_whole), with the inodes, which matter to nobody but those who are going to make files:
-    /// what is there can be written to without them.
+    /// Like [`make_whole`](Reserve::make_whole), but always tries to reacquire the inodes too. Only callers that create
+    /// files need that; existing files can be written without free inodes.
     #[cold]
     pub(crate) fn take_back(&self) -> io::Result<()> {
         self.take_back_in(&mut self.held.lock())
@@ -211,7 +217,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Takes back as much as there is room for, so that another program does not get the space that was just freed.
+    /// Reacquires as much space as is available, so that another program cannot take the space that was just freed.
     pub(crate) fn refill(&self) {
         let mut held = self.held.lock();
         if self.take_back_in(&mut held).is_err()
@@ -244,7 +250,7 @@ impl Reserve {
     }
 }
 
-/// Ends a last attempt, even if it panics.
+/// A guard that decrements `last_attempts` when an operation's last attempt ends, even by a panic.
 struct LastAttempt<'a>(&'a Reserve);
 
 impl Drop for LastAttempt<'_> {
@@ -259,7 +265,7 @@ impl ReserveFile {
         let path = dir.join(RESERVE_FILE);
         let file = disk.open(&path, OpenMode::Write).or_else(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
-                let _ = disk.remove_file(&path); // another user's, as the directory was once
+                let _ = disk.remove_file(&path); // owned by the directory's previous user
             }
             disk.open(&path, OpenMode::Create)
         })?;
@@ -313,22 +319,22 @@ impl ReserveFile {
     /// Returns false if the file system cannot reserve space.
     fn grow_to(&mut self, len: u64) -> io::Result<bool> {
         let is_supported = self.file.reserve(len).inspect_err(|_| {
-            let _ = self.file.set_len(self.left); // a part may have been taken
+            let _ = self.file.set_len(self.left); // undo a partial allocation
         })?;
         self.left = len;
         Ok(is_supported)
     }
 }
 
-/// Whether an operation failed for want of space, of inodes, or by a quota.
+/// Returns whether `error` means that the disk is out of space or inodes, or that a quota is exceeded.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::sys::{Faults, FaultyDisk};
     use super::*;
+    use crate::sys::{Faults, FaultyDisk};
 
     const WHOLE: u64 = 4 * PIECE;
 
@@ -358,7 +364,7 @@ mod tests {
         }
     }
 
-    /// Fails so often for want of room.
+    /// Returns an operation that fails `failures` times with `StorageFull` and then succeeds.
     fn failing(mut failures: usize) -> impl FnMut() -> io::Result<u8> {
         move || {
             let is_over = failures == 0;
@@ -368,11 +374,11 @@ mod tests {
     }
 
     #[test]
-    fn it_is_given_up_piece_by_piece_and_taken_back() {
+    fn reserve_is_released_in_steps_and_reacquired() {
         let place = Place::new();
         let reserve = place.open(WHOLE);
         if place.len() == 0 {
-            return; // a file system that cannot
+            return; // the file system does not support preallocation
         }
         let files = place.files();
         assert_eq!(reserve.with_io(failing(2)).unwrap(), 7);
@@ -382,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_and_is_for_want_of_room_only() {
+    fn reserve_is_finite_and_released_only_for_disk_full_errors() {
         let place = Place::new();
         let reserve = place.open(WHOLE);
         if place.len() == 0 {
@@ -396,20 +402,20 @@ mod tests {
     }
 
     #[test]
-    fn who_may_need_more_than_there_is_leaves_half_of_it() {
+    fn with_half_keeps_half_of_the_reserve() {
         let place = Place::new();
         let reserve = place.open(WHOLE);
         if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
-            return; // no space is reserved
+            return; // these platforms reserve no space
         }
         let files = place.files() - 1;
         reserve.with_half_io(failing(usize::MAX)).unwrap_err();
         assert_eq!((place.len() / PIECE, place.files() - 1), (WHOLE / PIECE / 2, files / 2));
-        assert_eq!(reserve.with_io(failing(2)).unwrap(), 7, "for others");
+        assert_eq!(reserve.with_io(failing(2)).unwrap(), 7, "the other half should still be available");
     }
 
     #[test]
-    fn what_cannot_be_taken_back_is_missing() {
+    fn reacquiring_the_reserve_fails_while_the_disk_is_full() {
         let place = Place::new();
         let reserve = place.open(WHOLE);
         if place.len() == 0 || !reserve.release(Share::All) {
@@ -421,7 +427,7 @@ mod tests {
             assert_eq!(place.len(), WHOLE - PIECE);
         }
         reserve.make_whole().unwrap();
-        // On a disk that has less from the beginning, less is whole.
+        // If the disk had less space on open, the smaller reserve counts as complete.
         *place.faults.next_reserve.lock() = Some(io::ErrorKind::StorageFull);
         let reserve = place.open(2 * WHOLE);
         reserve.make_whole().unwrap();
@@ -429,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lack_of_inodes_keeps_nobody_from_writing_to_what_is_there() {
+    fn lack_of_inodes_does_not_block_writes_to_existing_files() {
         let place = Place::new();
         let reserve = place.open(WHOLE);
         let files = place.files();
@@ -445,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn there_may_be_none() {
+    fn reserve_of_zero_bytes_removes_the_reserve_files() {
         let place = Place::new();
         drop(place.open(WHOLE));
         let reserve = place.open(0);

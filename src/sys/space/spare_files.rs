@@ -1,38 +1,38 @@
-//! Inodes that are kept back for the time when a file system has no more.
+//! Inodes that are held back for use when the file system runs out of them.
 
 use std::path::Path;
 
-use crate::sys::disk::{Disk, OpenMode};
 use super::reserve::RESERVE_FILE;
 use crate::sync::Arc;
+use crate::sys::disk::{Disk, OpenMode};
 
-/// How many there are. Who removes a topic or records needs one at a time, or two where a segment is rolled over; several may
-/// be at it, and an index file that could wait may be faster than they are.
+/// Number of spare files. Deleting a topic or records needs one inode at a time, or two if a segment is rolled. Several
+/// deletions can run concurrently, and a less urgent index file may take a freed inode first.
 const COUNT: usize = 6;
 
-/// Empty files in the data directory. Each has an inode, which another file can get when this one is removed.
+/// Empty files in the data directory. Deleting one frees its inode for another file.
 #[derive(Debug)]
 pub(in crate::sys) struct SpareFiles {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
-    /// The first so many of them are there.
+    /// Number of spare files that exist. They are numbered from 0.
     left: usize,
 }
 
 impl SpareFiles {
-    /// Those that are there.
+    /// Counts the spare files that already exist in `dir`.
     pub(in crate::sys) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Self {
         let is_there = |number: &usize| disk.entry(&dir.join(name(*number))).is_ok();
         let left = (0..COUNT).take_while(is_there).count();
         SpareFiles { disk: Arc::clone(disk), dir: dir.into(), left }
     }
 
-    /// Removes those that an earlier broker made.
+    /// Removes the spare files that an earlier broker created.
     pub(in crate::sys) fn remove(disk: &dyn Disk, dir: &Path) {
-        let _ = (0..COUNT).try_for_each(|number| disk.remove_file(&dir.join(name(number)))); // usually not there
+        let _ = (0..COUNT).try_for_each(|number| disk.remove_file(&dir.join(name(number)))); // usually absent
     }
 
-    /// Gives up one. False if there is none left, or only half of them where that is to stay.
+    /// Deletes one spare file. Returns false if none is left, or if `keeps_half` is set and only half are left.
     pub(in crate::sys) fn release(&mut self, keeps_half: bool) -> bool {
         let kept = if keeps_half { COUNT / 2 } else { 0 };
         while kept < self.left {
@@ -44,7 +44,7 @@ impl SpareFiles {
         false
     }
 
-    /// Makes those that are missing, as far as there are inodes for them.
+    /// Recreates the missing spare files, as far as inodes are available.
     pub(in crate::sys) fn take_back(&mut self) {
         while self.left < COUNT && self.disk.open(&self.dir.join(name(self.left)), OpenMode::Create).is_ok() {
             self.left += 1;
@@ -52,7 +52,7 @@ impl SpareFiles {
     }
 }
 
-/// Whether a file of this name only keeps something back. Its content means nothing.
+/// Returns whether `name` is the reserve file or a spare file, whose content is irrelevant.
 pub(crate) fn is_reserve(name: &str) -> bool {
     name == RESERVE_FILE || (0..COUNT).any(|number| name == self::name(number))
 }

@@ -4,11 +4,7 @@
 //! - `sync_many` syncs several files concurrently, through io_uring (`ring`) or worker threads (`sync_pool`).
 //! - `sync_times` records how long syncs take.
 
-pub(super) mod sync_point;
-pub(super) mod sync_many;
-pub(super) mod sync_pool;
-pub(super) mod sync_times;
-#[allow(unsafe_code, reason = "a submission names a file by its number, with the proof beside it")]
+#[allow(unsafe_code, reason = "io_uring submissions use raw descriptors; see the SAFETY comment")]
 #[cfg_attr(
     not(all(
         target_os = "linux",
@@ -24,3 +20,7 @@ pub(super) mod sync_times;
     path = "no_ring.rs"
 )]
 mod ring;
+pub(super) mod sync_many;
+pub(super) mod sync_point;
+pub(super) mod sync_pool;
+pub(super) mod sync_times;

@@ -1,4 +1,4 @@
-//! Many `fdatasync`s with one system call.
+//! Submission of many `fdatasync` operations with one io_uring system call.
 
 use std::fmt;
 use std::fs::File;
@@ -9,41 +9,41 @@ use std::thread;
 use io_uring::{IoUring, Probe, opcode, types};
 use rustix::io::Errno;
 
-/// An io_uring that syncs files, and nothing else.
+/// An io_uring instance that is used only to sync files.
 pub(in crate::sys) struct Ring {
-    /// Empty while a round runs, so that a ring that a round could not finish is closed and never hands its completions
-    /// to the next one. The next round then opens another.
+    /// Taken out while a batch of syncs runs. If the batch cannot finish, the ring is closed, so that the next batch
+    /// never sees its completions and opens a new ring.
     ring: Option<IoUring>,
 }
 
 impl Ring {
-    /// Files in a round.
+    /// Maximum number of files per batch.
     pub(in crate::sys) const ENTRIES: usize = 64;
 
-    /// Kernel threads that sync for one of ours. The kernel's own limit is four a core: on two cores 64 files took
-    /// 3.3 ms with those 8, 2.7 ms with 16, and no less with 32 or 64.
+    /// Number of kernel worker threads per submitting thread. The kernel's default is four per core. On two cores,
+    /// syncing 64 files took 3.3 ms with those 8 workers and 2.7 ms with 16; 32 or 64 were no faster.
     const WORKERS: u32 = 16;
 
-    /// Opens a ring and has it sync something.
+    /// Opens a ring and checks that it can execute a sync.
     ///
     /// # Errors
     ///
-    /// What forbids it: the kernel is too old or was built without it, a container's system call filter, the sysctl
-    /// `kernel.io_uring_disabled`, a limit on handles or locked memory.
+    /// Fails if io_uring is unavailable: the kernel is too old or was built without it, a seccomp filter or the sysctl
+    /// `kernel.io_uring_disabled` forbids it, or a limit on descriptors or locked memory is reached.
     pub(in crate::sys) fn open() -> io::Result<Self> {
         let mut ring = Ring { ring: Some(open()?) };
-        // A pipe is no file system's, so asking costs no flush of a device, and the answer can only be that of a worker
-        // of the kernel which has tried: "invalid", as from a plain call.
+        // Syncing a pipe flushes no device, so this check is cheap. `EINVAL`, which a plain `fdatasync` also returns
+        // for a pipe, proves that a kernel worker attempted the sync.
         let pipe = File::from(OwnedFd::from(io::pipe()?.0));
         match ring.sync(&[&pipe]).pop().flatten() {
             Some(Err(error)) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(ring),
             Some(Err(error)) => Err(error),
-            Some(Ok(())) | None => Err(io::Error::other("io_uring takes an fdatasync and does not do it")),
+            Some(Ok(())) | None => Err(io::Error::other("io_uring accepted an fdatasync but did not execute it")),
         }
     }
 
-    /// Makes the content of up to [`ENTRIES`](Ring::ENTRIES) files durable. One result per file, in their order; `None`
-    /// where the sync did not run, so that the caller may still make it. Returns when the kernel is through with each.
+    /// Syncs up to [`ENTRIES`](Ring::ENTRIES) files, and blocks until the kernel has finished all of them. Returns one
+    /// result per file, in order. `None` means that the sync did not run, so the caller may still perform it.
     pub(in crate::sys) fn sync(&mut self, files: &[&File]) -> Vec<Option<io::Result<()>>> {
         let mut results: Vec<_> = files.iter().map(|_| None).collect();
         if let Some(mut ring) = self.ring.take().or_else(|| open().ok()) {
@@ -67,28 +67,28 @@ fn open() -> io::Result<IoUring> {
     let mut probe = Probe::new();
     ring.submitter().register_probe(&mut probe)?;
     if !probe.is_supported(opcode::Fsync::CODE) {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "this io_uring has no fsync"));
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring does not support fsync"));
     }
-    // Limits hold for a thread of ours with all rings it uses, so ours only raises them. Kernels before 5.15 have none
-    // to set, and lose nothing but speed.
-    let mut limits = [0, 0]; // asks: workers for files, workers for the rest
+    // The worker limit is shared by all rings of the calling thread, so only ever raise it. Kernels before 5.15 cannot
+    // set it, which only costs speed.
+    let mut limits = [0, 0]; // zeros query the limits: bounded workers (files), unbounded workers
     if ring.submitter().register_iowq_max_workers(&mut limits).is_ok() && limits[0] < Ring::WORKERS {
         let _ = ring.submitter().register_iowq_max_workers(&mut [Ring::WORKERS, 0]);
     }
     Ok(ring)
 }
 
-/// Puts an `fdatasync` of each file into the submission queue, named by the file's index. Returns how many fit.
+/// Queues an `fdatasync` for each file, tagged with the file's index. Returns how many fit into the submission queue.
 fn queue(ring: &mut IoUring, files: &[&File]) -> usize {
     let mut submissions = ring.submission();
     for (index, file) in files.iter().enumerate() {
         let fd = types::Fd(file.as_raw_fd());
         let entry = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build().user_data(index as u64);
-        // SAFETY: an entry must stay valid until it has completed. This one points to no memory: it is a file's number
-        // and flags. The number is that of an open file, because `Ring::sync`, the only caller, holds `files` and
-        // returns no earlier than `reap`, which waits for the completion of everything the kernel took. What the kernel
-        // did not take, it never will: the ring that holds it is closed. Should there be a panic in between, the
-        // kernel's own references keep the files open that it syncs, and the ring is closed with its completions.
+        // SAFETY: an entry must stay valid until it completes. This one references no memory, only a descriptor and
+        // flags. The descriptor stays open because the only caller, `Ring::sync`, borrows `files` until `reap` returns,
+        // and `reap` waits for every entry that the kernel consumed. Unconsumed entries are never submitted, because
+        // their ring is closed. If a panic occurs in between, the kernel holds its own references to the files that it
+        // is syncing, and the ring is closed along with its completions.
         if unsafe { submissions.push(&entry) }.is_err() {
             return index;
         }
@@ -96,8 +96,8 @@ fn queue(ring: &mut IoUring, files: &[&File]) -> usize {
     files.len()
 }
 
-/// Submits what is queued and waits until all of it is completed. False if the kernel did not take everything: `ring`
-/// must not be used any more then. In no case is anything still running afterwards.
+/// Submits the queued entries and waits for their completions. Returns false if the kernel did not consume all of them,
+/// in which case `ring` must not be reused. No sync is still running on return.
 fn reap(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>]) -> bool {
     let (mut completed, mut is_refused) = (0, false);
     loop {
@@ -112,21 +112,22 @@ fn reap(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>
             return not_taken == 0;
         }
         if is_refused {
-            thread::yield_now(); // the kernel writes completions into the ring without being asked
+            thread::yield_now(); // the kernel posts completions without a further system call
             continue;
         }
         match ring.submit_and_wait(queued - completed) {
-            Ok(_) => {} // perhaps of a part only: the kernel then takes the rest next time round
+            Ok(_) => {} // if only some were submitted, the next iteration submits the rest
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(_) => is_refused = true,
         }
     }
 }
 
-/// What the code of a completion says. `None`: the sync did not run. It was interrupted, which the standard library
-/// repeats too, or cancelled, as when the process may start no more threads and the kernel no worker. Any other error may
-/// be the only report of pages that were lost, also one that sounds harmless: the code of a device's error is handed
-/// through, "try again" and "not supported" included, and a second sync would succeed.
+/// Converts a completion code into a result. Returns `None` if the sync did not run: it was interrupted, which the
+/// standard library also retries, or cancelled, for example because the kernel could not start a worker thread.
+///
+/// Every other error is final, because it may be the only report of lost pages and a second sync would succeed. That
+/// includes harmless-looking codes such as `EAGAIN` and `EOPNOTSUPP`, which the kernel passes through from the device.
 fn outcome(code: i32) -> Option<io::Result<()>> {
     const INTERRUPTED: i32 = -Errno::INTR.raw_os_error();
     const CANCELLED: i32 = -Errno::CANCELED.raw_os_error();
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_sync_that_did_not_run_may_be_repeated() {
+    fn only_interrupted_or_cancelled_syncs_may_be_retried() {
         assert!(matches!(outcome(0), Some(Ok(()))));
         for did_not_run in [Errno::INTR, Errno::CANCELED] {
             assert!(outcome(-did_not_run.raw_os_error()).is_none());
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_was_lost_is_opened_again() {
+    fn closed_ring_is_reopened() {
         let Ok(mut ring) = Ring::open() else { return println!("skipped: no io_uring here") };
         let file = tempfile::tempfile().unwrap();
         ring.ring = None;
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn more_files_than_entries_are_left_to_the_caller() {
+    fn files_beyond_ring_capacity_are_left_to_the_caller() {
         let Ok(mut ring) = Ring::open() else { return println!("skipped: no io_uring here") };
         let file = tempfile::tempfile().unwrap();
         let results = ring.sync(&vec![&file; Ring::ENTRIES + 3]);

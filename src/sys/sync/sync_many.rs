@@ -1,4 +1,4 @@
-//! Syncing many files in less than the sum of their times.
+//! Concurrent syncing of several files.
 
 use std::fmt;
 use std::fs::File;
@@ -8,13 +8,13 @@ use super::ring::Ring;
 use super::sync_pool::{SyncFile, SyncPool};
 use crate::sync::{Mutex, OnceLock};
 
-/// How many files are synced together.
+/// The mechanism that syncs several files concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SyncMethod {
-    /// The kernel's threads do it, ordered through an io_uring.
+    /// The syncs are submitted through io_uring and run on kernel threads.
     IoUring,
-    /// Threads of the process do it.
+    /// The syncs run on a thread pool in this process.
     Threads,
 }
 
@@ -27,17 +27,18 @@ impl fmt::Display for SyncMethod {
     }
 }
 
-/// Makes many files durable at once: their writes reach the device together, and it flushes for several of them in one
-/// go.
+/// Syncs several files concurrently, so that their writes reach the device together and can share one cache flush.
 ///
-/// The ring is opened with the first sync or the first question, threads with the first sync that needs them.
+/// The io_uring instance is opened on the first multi-file sync or query of the method. Threads are started when a sync
+/// first needs them.
 #[derive(Debug)]
 pub(crate) struct SyncMany {
     preferred: SyncMethod,
-    /// Makes one file durable.
+    /// The function that syncs a single file.
     pub(in crate::sys) sync_file: SyncFile,
-    /// Opened at the first use; the error is why there is none. A caller that comes while another one's round runs takes
-    /// the threads: two callers with 8 files each were through after 0.8 ms so, and after 1.4 if the second waited.
+    /// The io_uring instance, opened on first use, or the error that made it unavailable. If the ring is busy, a caller
+    /// uses the thread pool instead: two callers with 8 files each finished in 0.8 ms that way, and in 1.4 ms if the
+    /// second waited.
     ring: OnceLock<io::Result<Mutex<Ring>>>,
     pool: SyncPool,
 }
@@ -49,12 +50,13 @@ impl Default for SyncMany {
 }
 
 impl SyncMany {
-    /// With [`SyncMethod::IoUring`] threads still do it where the system has no io_uring or forbids it.
+    /// Creates the syncer. [`SyncMethod::IoUring`] falls back to threads if the system lacks or forbids io_uring.
     pub(crate) fn new(preferred: SyncMethod) -> Self {
         SyncMany { preferred, sync_file: File::sync_data, ring: OnceLock::new(), pool: SyncPool::default() }
     }
 
-    /// How it is done on this system. The first call, or the first [`sync`](SyncMany::sync) of many files, finds out.
+    /// Returns the method in use. The first call, or the first multi-file [`sync`](SyncMany::sync), probes for
+    /// io_uring.
     pub(crate) fn method(&self) -> SyncMethod {
         match self.ring() {
             Some(Ok(_)) => SyncMethod::IoUring,
@@ -62,14 +64,14 @@ impl SyncMany {
         }
     }
 
-    /// Why io_uring was preferred and not taken.
+    /// Returns the error that prevented the use of io_uring, if it was preferred.
     pub(crate) fn refusal(&self) -> Option<&io::Error> {
         self.ring()?.as_ref().err()
     }
 
-    /// Makes the content of each file durable, as [`File::sync_data`] does. One result per file, in their order. A file
-    /// that fails does not keep the others from being synced, and is not tried again: after a failure a second try
-    /// proves nothing.
+    /// Syncs each file like [`File::sync_data`], and returns one result per file, in order. A failure does not prevent
+    /// the other files from being synced. It is not retried, because a successful retry would not prove that the data
+    /// is durable.
     pub(crate) fn sync(&self, files: &[&File]) -> Vec<io::Result<()>> {
         if files.len() < 2 {
             return files.iter().map(|file| (self.sync_file)(file)).collect();
@@ -93,7 +95,7 @@ impl SyncMany {
     }
 }
 
-/// On Linux, which has files that cannot be synced.
+/// These tests need Linux, which offers files that cannot be synced.
 #[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
@@ -104,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// The threads, and the ring where there is one.
+    /// Returns a syncer that uses threads, and one that uses io_uring if available.
     fn methods() -> Vec<SyncMany> {
         let ring = SyncMany::new(SyncMethod::IoUring);
         let threads = SyncMany::new(SyncMethod::Threads);
@@ -113,7 +115,7 @@ mod tests {
             None => vec![threads, ring],
             Some(error) => {
                 assert_eq!(ring.method(), SyncMethod::Threads);
-                println!("skipped: the half with io_uring: {error}");
+                println!("skipped the io_uring cases: {error}");
                 vec![threads]
             }
         }
@@ -128,7 +130,7 @@ mod tests {
         (0..count).map(file).collect()
     }
 
-    /// Files that cannot be synced: without an open description, of a pipe that nobody reads, of a device.
+    /// Returns files that cannot be synced: an `O_PATH` descriptor, a pipe without a reader, and a device.
     fn bad_files() -> [File; 3] {
         const O_PATH: i32 = 0o10_000_000;
         let bare = OpenOptions::new().read(true).custom_flags(O_PATH).open("/").unwrap();
@@ -141,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn each_file_has_the_result_that_it_has_alone() {
+    fn each_result_matches_a_single_file_sync() {
         let (good, bad) = (dirty_files(200), bad_files());
         let read_only = File::open("/proc/self/exe").unwrap();
         for sync_many in methods() {
             for count in [0, 1, 2, 5, 64, 65, 200] {
                 let mut files: Vec<_> = good.iter().take(count).collect();
-                // At either end, in the middle, and at the edge of a round.
+                // Put failing files at both ends, in the middle, and at a batch boundary.
                 for (at, file) in
                     [(0, &bad[0]), (count / 2, &read_only), (count, &bad[1]), (63, &bad[2]), (64, &bad[0])]
                 {
@@ -157,13 +159,17 @@ mod tests {
                 assert!(codes(&alone).iter().flatten().count() == 4);
                 assert_eq!(codes(&sync_many.sync(&files)), codes(&alone), "{} with {count}", sync_many.method());
                 let only_good: Vec<_> = good.iter().take(count).collect();
-                assert_eq!(codes(&sync_many.sync(&only_good)), vec![None; count], "after those that failed");
+                assert_eq!(
+                    codes(&sync_many.sync(&only_good)),
+                    vec![None; count],
+                    "earlier failures should not affect later syncs"
+                );
             }
         }
     }
 
     #[test]
-    fn callers_at_the_same_time_get_their_own_results() {
+    fn concurrent_callers_get_their_own_results() {
         for sync_many in methods() {
             thread::scope(|scope| {
                 for caller in 0..4 {
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_is_taken_keeps_nobody_waiting() {
+    fn busy_ring_does_not_block_other_callers() {
         let sync_many = SyncMany::new(SyncMethod::IoUring);
         let Some(Ok(ring)) = sync_many.ring() else { return println!("skipped: no io_uring here") };
         let _taken = ring.lock();
@@ -194,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn where_io_uring_is_forbidden_threads_do_it_and_the_reason_is_told() {
+    fn forbidden_io_uring_falls_back_to_threads_and_reports_the_reason() {
         let mut sync_many = SyncMany::new(SyncMethod::IoUring);
         sync_many.ring = OnceLock::from(Err(io::ErrorKind::PermissionDenied.into()));
         assert_eq!(sync_many.method(), SyncMethod::Threads);
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_opens_no_ring() {
+    fn single_file_sync_does_not_open_the_ring() {
         let sync_many = SyncMany::new(SyncMethod::IoUring);
         let file = tempfile::tempfile().unwrap();
         assert!(sync_many.sync(&[]).is_empty());
@@ -215,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_method_has_a_name() {
+    fn sync_method_displays_its_name() {
         assert_eq!(
             [SyncMethod::IoUring, SyncMethod::Threads].map(|method| method.to_string()),
             ["io_uring", "threads"]

@@ -1,22 +1,23 @@
-//! Every place where the engine makes something durable, and what would be lost without it.
+//! The list of all syncs that the engine performs, each with the reason why it is needed.
 
-/// Every sync names its point, so that a test can switch off one of them at a time and see that something is lost.
+/// Defines `SyncPoint`. Every sync passes its point, so that a test can disable one at a time and check that data is
+/// lost.
 macro_rules! sync_points {
     ($($(#[doc = $doc:literal])+ $point:ident,)+) => {
-        /// A sync of the engine: which one, and why it is needed.
+        /// Identifies one of the engine's syncs. Each variant documents why that sync is needed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
-        #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "public with the feature"))]
+        #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "public only with this feature"))]
         pub enum SyncPoint {
             $($(#[doc = $doc])+ $point,)+
         }
 
         impl SyncPoint {
-            /// All of them.
+            /// All sync points.
             #[cfg(any(test, feature = "simulation"))]
             pub const ALL: &[SyncPoint] = &[$(SyncPoint::$point),+];
 
-            /// What would be lost without it.
+            /// Returns a description of why this sync is needed.
             #[cfg(any(test, feature = "simulation"))]
             pub fn reason(self) -> &'static str {
                 match self {

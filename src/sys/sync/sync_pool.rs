@@ -1,4 +1,4 @@
-//! Threads that sync files beside the caller.
+//! A thread pool that helps the caller sync several files.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,15 +10,15 @@ use std::vec;
 
 use crate::sync::{Arc, Condvar, Mutex};
 
-/// A few threads, started when they are first needed and ended on drop. A caller works along with them, so it gets on
-/// with none: where the system starts no thread, or all are busy.
+/// A small pool of sync threads, started on demand and joined on drop. The caller syncs files too, so it makes progress
+/// even if no thread can be started or all are busy.
 #[derive(Debug, Default)]
 pub(in crate::sys) struct SyncPool {
     orders: Arc<Orders>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// What the threads wait for.
+/// The work queue of the pool's threads.
 #[derive(Debug, Default)]
 struct Orders {
     state: Mutex<OrdersState>,
@@ -27,25 +27,27 @@ struct Orders {
 
 #[derive(Debug, Default)]
 struct OrdersState {
-    /// A batch stands here once for each thread that is asked to help with it, and not longer than it has files to take.
+    /// One entry per thread that should help with a batch. The entries are removed once all files of the batch are
+    /// claimed.
     batches: VecDeque<Arc<Batch>>,
     is_closed: bool,
 }
 
-/// What is done with a file.
+/// A function that syncs one file.
 pub(in crate::sys) type SyncFile = fn(&File) -> io::Result<()>;
 
 impl SyncPool {
-    /// One after the other, 8 and 64 files took 0.97 and 7.9 ms; with 7 threads and the caller 0.4 and 3.0, with 15 and
-    /// the caller 0.4 and 2.4.
+    /// Maximum number of threads. Syncing 8 and 64 files took 0.97 and 7.9 ms sequentially, 0.4 and 3.0 ms with 7
+    /// threads plus the caller, and 0.4 and 2.4 ms with 15 threads plus the caller.
     const THREADS: usize = 8;
 
-    /// Does `sync` with every file and returns when all are done. One result per file, in their order.
+    /// Calls `sync` on every file, and blocks until all calls have returned. Returns one result per file, in order.
     pub(in crate::sys) fn sync(&self, files: &[&File], sync: SyncFile) -> Vec<io::Result<()>> {
         if files.len() < 2 {
             return files.iter().map(|file| sync(file)).collect();
         }
-        // Copies, because the threads outlive what was lent. Without handles for them the caller is on its own.
+        // Duplicate the descriptors, because the threads outlive the borrow. If that fails, the caller syncs all files
+        // itself.
         let copies = files.iter().map(|file| file.try_clone()).collect::<io::Result<Vec<_>>>();
         let Ok(copies) = copies else { return files.iter().map(|file| sync(file)).collect() };
         let batch = Arc::new(Batch::new(copies, sync));
@@ -66,7 +68,7 @@ impl SyncPool {
         }
     }
 
-    /// Starts threads until there are `wanted`, or the system starts no more. Returns how many there are.
+    /// Starts threads until there are `wanted` of them or spawning fails. Returns the number of threads.
     fn start(&self, wanted: usize) -> usize {
         let mut threads = self.threads.lock();
         while threads.len() < wanted {
@@ -91,7 +93,7 @@ impl Drop for SyncPool {
 }
 
 impl Orders {
-    /// Runs on each of the threads.
+    /// Runs the main loop of a pool thread.
     fn serve(&self) {
         let mut state = self.state.lock();
         while !state.is_closed {
@@ -108,10 +110,10 @@ impl Orders {
     }
 }
 
-/// Files that are synced together, by whoever has time.
+/// A set of files that the caller and any idle pool threads sync together.
 #[derive(Debug)]
 struct Batch {
-    /// Those that nobody has taken yet. Who takes one also closes it.
+    /// The files that no thread has claimed yet. The thread that claims a file also closes it.
     files: Mutex<std::iter::Enumerate<vec::IntoIter<File>>>,
     sync: SyncFile,
     results: Mutex<Results>,
@@ -121,7 +123,7 @@ struct Batch {
 #[derive(Debug)]
 struct Results {
     by_file: Vec<io::Result<()>>,
-    /// Files without a result.
+    /// Number of files that have no result yet.
     left: usize,
 }
 
@@ -132,7 +134,7 @@ impl Batch {
         Batch { files: Mutex::new(files.into_iter().enumerate()), sync, results, finished: Condvar::new() }
     }
 
-    /// Syncs file after file until none is left to take.
+    /// Claims and syncs files until none is left.
     fn work(&self) {
         while let Some((index, file)) = self.take() {
             let result = catch_unwind(AssertUnwindSafe(|| (self.sync)(&file)));
@@ -152,7 +154,7 @@ impl Batch {
         self.files.lock().next()
     }
 
-    /// The results, when all are there.
+    /// Blocks until every file has a result, and returns the results.
     fn wait(&self) -> Vec<io::Result<()>> {
         let mut results = self.results.lock();
         while results.left > 0 {
@@ -174,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn files_are_synced_at_the_same_time() {
+    fn files_are_synced_concurrently() {
         static ALL: OnceLock<Barrier> = OnceLock::new();
         ALL.set(Barrier::new(SyncPool::THREADS + 1)).unwrap();
         let pool = SyncPool::default();
         let files = files(SyncPool::THREADS + 1);
         let files: Vec<_> = files.iter().collect();
-        // Hangs unless each file has a thread of its own.
+        // This hangs unless each file is synced on its own thread.
         let results = pool.sync(&files, |_| {
             ALL.get().unwrap().wait();
             Ok(())
@@ -190,7 +192,7 @@ mod tests {
 
     /// Defends D10.
     #[test]
-    fn a_panic_is_the_error_of_its_file() {
+    fn panic_during_sync_becomes_that_files_error() {
         let pool = SyncPool::default();
         let mut files = files(20);
         for index in [3, 17] {
@@ -200,7 +202,7 @@ mod tests {
         let files: Vec<_> = files.iter().collect();
         for _ in 0..3 {
             let results = pool.sync(&files, |file| {
-                assert_eq!(file.metadata().unwrap().len(), 0, "the panic of this test");
+                assert_eq!(file.metadata().unwrap().len(), 0, "intentional panic for this test");
                 file.sync_data()
             });
             for (index, result) in results.iter().enumerate() {
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_start_when_needed_and_end_on_drop() {
+    fn threads_start_on_demand_and_stop_on_drop() {
         let pool = SyncPool::default();
         let count = |pool: &SyncPool| pool.threads.lock().len();
         let files = files(40);
@@ -218,16 +220,16 @@ mod tests {
         for (synced, threads) in [(0, 0), (1, 0), (3, 2), (2, 2), (40, SyncPool::THREADS), (40, SyncPool::THREADS)] {
             assert_eq!(pool.sync(&files[..synced], File::sync_data).len(), synced);
             assert_eq!(count(&pool), threads, "after {synced} files");
-            assert!(pool.orders.state.lock().batches.is_empty(), "nobody is asked to help with what is done");
+            assert!(pool.orders.state.lock().batches.is_empty(), "a finished batch should leave the queue");
         }
         let orders = Arc::downgrade(&pool.orders);
         drop(pool);
-        assert!(orders.upgrade().is_none(), "each thread holds the orders while it runs");
+        assert!(orders.upgrade().is_none(), "all threads should have exited and released the queue");
     }
 
     #[test]
     #[cfg(unix)]
-    fn no_copy_stays_open() {
+    fn duplicated_descriptors_are_closed_after_sync() {
         let pool = SyncPool::default();
         for _ in 0..50 {
             let (reader, writer) = io::pipe().unwrap();
@@ -236,7 +238,7 @@ mod tests {
             let files: Vec<_> = [&writer].into_iter().chain(&others).collect();
             assert!(pool.sync(&files, File::sync_data)[0].is_err());
             drop(writer);
-            // Ends at once if nobody else has the writing end open, and hangs otherwise.
+            // This returns immediately if all copies of the write end are closed, and hangs otherwise.
             assert_eq!(io::read_to_string(reader).unwrap(), "");
         }
     }

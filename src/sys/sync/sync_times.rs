@@ -1,35 +1,37 @@
-//! How long syncs take.
+//! Statistics on the duration of syncs.
 
 use std::time::Duration;
 
 use crate::clock::Stopwatch;
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
-/// Syncs of which each one's time is remembered: enough for a 99th percentile, and few enough to be of the last minutes.
+/// Number of recent sync durations that are kept: enough for a 99th percentile, and few enough to cover only the last
+/// minutes.
 const REMEMBERED: usize = 256;
 
-/// The syncs of the files of a broker. Values of different moments may stand beside each other.
+/// Records the durations of a broker's file syncs. The fields are updated independently, so a snapshot can be slightly
+/// inconsistent.
 #[derive(Debug)]
 pub(crate) struct SyncTimes {
     count: AtomicU64,
     micros: AtomicU64,
-    /// Microseconds of the last ones, in a ring.
+    /// Ring buffer of the most recent durations, in microseconds.
     last: [AtomicU32; REMEMBERED],
 }
 
-/// How long syncs of the device took: files that are synced together count once.
+/// Statistics on the duration of syncs. Files that are synced together count as one sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SyncStats {
-    /// Syncs since the broker was opened.
+    /// Number of syncs since the broker was opened.
     pub count: u64,
-    /// Time of all of them.
+    /// Total duration of all syncs.
     pub total: Duration,
-    /// Of the last 256, half were faster.
+    /// Median duration of the last 256 syncs.
     pub median: Duration,
-    /// Of the last 256, one in a hundred was slower.
+    /// 99th percentile of the duration of the last 256 syncs.
     pub p99: Duration,
-    /// The slowest of the last 256.
+    /// Maximum duration of the last 256 syncs.
     pub max: Duration,
 }
 
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_ones_are_told_apart_from_all() {
+    fn percentiles_cover_recent_syncs_and_totals_cover_all() {
         let times = SyncTimes::default();
         assert_eq!(times.stats(), SyncStats::default());
         let millis = Duration::from_millis;

@@ -1,8 +1,8 @@
-//! Errors that are made up for tests, and mean the same on every system.
+//! Construction of OS errors for tests, with the same meaning on every platform.
 
 use std::io;
 
-/// The number on Linux, on macOS and on Windows.
+/// Equivalent error codes on Linux, macOS and Windows.
 const NUMBERS: [[i32; 3]; 9] = [
     [5, 5, 1117],    // EIO
     [11, 35, 10035], // EAGAIN
@@ -17,7 +17,8 @@ const NUMBERS: [[i32; 3]; 9] = [
 
 const EINTR: i32 = 4;
 
-/// This system's error for a number of Linux. Other numbers than those of a disk's usual errors stay as they are.
+/// Returns this platform's error for a Linux errno. Only common disk errors are translated; other codes are used
+/// unchanged.
 pub(crate) fn error_of(errno: i32) -> io::Error {
     io::Error::from_raw_os_error(match NUMBERS.into_iter().find(|[linux, ..]| *linux == errno) {
         Some([_, apple, _]) if cfg!(target_vendor = "apple") => apple,

@@ -1,4 +1,4 @@
-//! What each system says of files and limits, in its own way.
+//! Platform-specific queries about file permissions, free space and resource limits.
 
 #[cfg(any(test, feature = "simulation"))]
 mod errno;
@@ -14,12 +14,12 @@ pub(crate) use unix::{access, free_bytes, handles_allowed, inode, is_out_of_hand
 #[cfg(windows)]
 pub(crate) use windows::{access, free_bytes, handles_allowed, inode, is_out_of_handles, owner};
 
-/// Whose a file is, for the message to a user who may not write it.
+/// The owner of a file, for the error message shown to a user who cannot write to it.
 #[derive(Debug)]
-#[cfg_attr(windows, allow(dead_code, reason = "nobody is told there"))]
+#[cfg_attr(windows, allow(dead_code, reason = "Windows does not report the owner"))]
 pub(crate) enum Owner {
-    /// This user's, who has taken the permission away.
+    /// The current user owns the file, but `mode` denies the access.
     Ours { mode: u32 },
-    /// Another user's: the names of both.
+    /// Another user owns the file. Holds the names of the owner and of the current user.
     Other { owner: String, user: String },
 }

@@ -1,4 +1,4 @@
-//! What Unix systems say of files and limits.
+//! Unix queries about file permissions, free space and resource limits.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,13 +10,14 @@ use rustix::process::geteuid;
 
 use super::Owner;
 
-/// Whether this user may read and write a file, or make and remove names in a directory. An error also where that cannot be asked.
+/// Checks that the current user may read and write a file, or create and remove entries in a directory. Also fails if
+/// the check itself is not possible.
 pub(crate) fn access(path: &Path, is_dir: bool) -> io::Result<()> {
     let directory = if is_dir { Access::EXEC_OK } else { Access::empty() };
     Ok(accessat(CWD, path, Access::READ_OK | Access::WRITE_OK | directory, AtFlags::EACCESS)?)
 }
 
-/// Whose a file is; `None` if it cannot be asked.
+/// Returns the owner of a file, or `None` if its metadata cannot be read.
 pub(crate) fn owner(path: &Path) -> Option<Owner> {
     let (found, user) = (fs::metadata(path).ok()?, geteuid().as_raw());
     if found.uid() == user {
@@ -25,33 +26,32 @@ pub(crate) fn owner(path: &Path) -> Option<Owner> {
     Some(Owner::Other { owner: user_name(found.uid()), user: user_name(user) })
 }
 
-/// What tells the file from another one that has its name later.
+/// Returns the inode number, which distinguishes this file from one that later replaces it at the same path.
 pub(crate) fn inode(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.ino())
 }
 
-/// Room that the file system of a file has for others than root; `None` if that is not told.
-#[allow(clippy::unnecessary_cast, reason = "its types depend on the system")]
+/// Returns the bytes available to non-root users on the file's file system, or `None` if the query fails.
+#[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
 pub(crate) fn free_bytes(file: &File) -> Option<u64> {
     let found = rustix::fs::fstatvfs(file).ok()?;
     Some((found.f_bavail as u64).saturating_mul(found.f_frsize as u64))
 }
 
-/// File handles that this process may have.
+/// Returns the process's limit on open file descriptors.
 pub(crate) fn handles_allowed() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Whether an operation failed because the process or the system has no more file handles: nothing is wrong with the
-/// disk then.
+/// Returns whether `error` means that the process or the system is out of file descriptors, which is not a disk fault.
 pub(crate) fn is_out_of_handles(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// The name of a user, or the number of one that has none here.
+/// Returns the user's name from `/etc/passwd`, or the numeric id if it is not listed.
 fn user_name(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name_of = |line: &str| {

@@ -1,18 +1,19 @@
-//! A sync that keeps writes in order and does not wait for the drive to empty its cache.
+//! A barrier sync, which orders writes without waiting for the drive to flush its cache.
 
 use std::fs::File;
 use std::io;
 
-/// Has the device keep what was written before apart from what comes later.
+/// Issues `F_BARRIERFSYNC`, so that the device persists earlier writes before later ones. Falls back to a full sync if
+/// that is unsupported.
 #[cfg(target_vendor = "apple")]
 pub(crate) fn barrier_sync(file: &File) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
-    // SAFETY: the handle is open as long as `file`, and the command takes no argument.
+    // SAFETY: the descriptor is open while `file` is borrowed, and this command takes no argument.
     while unsafe { libc::fcntl(file.as_raw_fd(), libc::F_BARRIERFSYNC) } == -1 {
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
-            Some(libc::EINTR) => {} // as a failed sync, a signal would stop the log
+            Some(libc::EINTR) => {} // retry: reporting a signal as a failed sync would stop the log
             Some(libc::ENOTSUP | libc::EINVAL | libc::ENOTTY) => return file.sync_data(),
             _ => return Err(error),
         }
@@ -20,7 +21,7 @@ pub(crate) fn barrier_sync(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Elsewhere a sync does both.
+/// Performs a full sync, because only Apple platforms have a separate barrier.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn barrier_sync(file: &File) -> io::Result<()> {
     file.sync_data()

@@ -1,4 +1,4 @@
-//! Which file it is, and in which life of the system's cache.
+//! The identity of a file within the current boot and mount, which determine the lifetime of its cached pages.
 
 use std::os::fd::BorrowedFd;
 use std::path::Path;
@@ -7,12 +7,12 @@ use rustix::fs::{AtFlags, statat};
 #[cfg(target_os = "linux")]
 use rustix::fs::{StatxFlags, statx};
 
-/// The number of a mount that no other one gets, since Linux 6.8.
+/// `STATX_MNT_ID_UNIQUE`: requests a mount id that is never reused. Available since Linux 6.8.
 #[cfg(target_os = "linux")]
 const UNIQUE_MOUNT: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
-/// The mount that something lies on, or its device where the system does not tell mounts apart.
-#[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+/// Returns the unique id of the mount that contains `name`, or its device number if the system has no such ids.
+#[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
 pub(super) fn mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
     unique_mount(dir, name).or_else(|| Some(statat(dir, name, AtFlags::empty()).ok()?.st_dev as u64))
 }
@@ -28,22 +28,24 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
     None
 }
 
-/// See [`Disk::whereabouts`](super::Disk::whereabouts).
+/// Implements [`Disk::whereabouts`](crate::sys::Disk::whereabouts).
 ///
-/// - The boot id is another one after each start of the system, the id of a mount is never given twice.
-/// - A file that is copied, or unpacked where the first one was, can have its number, and its times but for that of its making.
-/// - Only file systems are asked that read past the cache when they are told to, and that make no snapshots with the numbers and
+/// - The boot id changes with every boot, and a mount id is never reused.
+/// - A file that is copied or unpacked over the original can get the same inode number and timestamps, except for the
+///   birth time.
+/// - Only file systems qualify that honor direct reads and have no snapshots that keep the original's inode numbers and
+///   timestamps.
 ///   times of the original.
 #[cfg(target_os = "linux")]
 pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     use rustix::fs::{Mode, OFlags, fstatfs, openat};
 
     const EXT4: u32 = 0xef53;
-    const TMPFS: u32 = 0x0102_1994; // there is no device behind it
+    const TMPFS: u32 = 0x0102_1994; // has no backing device
     const XFS: u32 = 0x5846_5342;
 
     let file = openat(dir, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
     let kind = fstatfs(&file).ok()?.f_type as u32;
     let needed = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | UNIQUE_MOUNT;
     let found = statx(&file, "", AtFlags::EMPTY_PATH, needed | StatxFlags::DIOALIGN).ok()?;

@@ -1,4 +1,4 @@
-//! Reading past the system's cache: what comes is what the device has.
+//! Direct reads, which bypass the page cache and return the bytes on the device.
 
 use std::fs::File;
 use std::io;
@@ -9,35 +9,36 @@ use rustix::fs::OFlags;
 
 use crate::types::resize_with_zeros;
 
-/// Opens a file so that it can be read like that.
+/// The open flag for direct reads.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 
-/// Nobody is asked there: see [`whereabouts`](super::cache_identity::whereabouts).
+/// No flag is needed on other platforms, because they have no [cache identity](super::cache_identity) and so never read
+/// directly.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub(super) const DIRECT: OFlags = OFlags::empty();
 
-/// Where such reads begin and end, in the file and in memory; on any device.
+/// Alignment of direct reads, both in the file and in memory. It is sufficient for any device.
 const BLOCK: usize = 4096;
 
-/// Bytes that are read at a time: enough for the device, and few enough for others to get a turn in between.
+/// Bytes per read: large enough for good throughput, and small enough not to starve other I/O.
 const WINDOW: usize = 2 << 20;
 
-/// A part of a file as the device has it, for those who read from front to back.
+/// An aligned read buffer for sequential direct reads of a file.
 #[derive(Debug, Default)]
 pub(super) struct DeviceWindow {
-    /// With room for an even beginning.
+    /// The allocation, with one extra block so that an aligned start can be chosen.
     room: Vec<u8>,
-    /// Where in `room` it is.
+    /// The range of `buffer` that holds valid data.
     blocks: Range<usize>,
-    /// Where in the file.
+    /// The file position of the buffered data.
     from: u64,
-    /// Whether the file ends there.
+    /// Whether the buffered data reaches the end of the file.
     is_last: bool,
 }
 
 impl DeviceWindow {
-    /// Reads up to `buffer.len()` bytes at `pos`; fewer only at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `pos`. The read is short only at the end of the file.
     pub(super) fn read(&mut self, file: &File, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         if self.bytes(pos).is_none_or(|bytes| bytes.len() < buffer.len() && !self.is_last) {
             self.fill(file, pos, buffer.len())?;
@@ -50,7 +51,7 @@ impl DeviceWindow {
         Ok(count)
     }
 
-    /// What it has from `pos` on.
+    /// Returns the buffered bytes from file position `pos` onward.
     fn bytes(&self, pos: u64) -> Option<&[u8]> {
         let ahead = usize::try_from(pos.checked_sub(self.from)?).ok()?;
         self.room.get(self.blocks.clone())?.get(ahead..)
@@ -68,7 +69,7 @@ impl DeviceWindow {
             match file.read_at(rest, self.from + filled as u64) {
                 Ok(read) => {
                     filled += read;
-                    // A part of a block comes at the end of the file only.
+                    // A partial block only occurs at the end of the file.
                     self.is_last = read == 0 || filled % BLOCK != 0;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -89,7 +90,7 @@ mod tests {
     use crate::sys::{Disk, OpenMode, SyncPoint};
 
     #[test]
-    fn all_places_are_read_as_they_are() {
+    fn direct_reads_return_correct_bytes_at_any_alignment() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
         let content: Vec<u8> = (0..20_001u32).map(|at| (at % 251) as u8).collect();
@@ -97,7 +98,7 @@ mod tests {
         file.write_at(&content, 0).unwrap();
         file.sync(SyncPoint::Commit).unwrap();
         let Ok(device) = disk.open(&path, OpenMode::Device) else {
-            return println!("skipped: this file system is read through the cache only");
+            return println!("skipped: this file system does not support direct reads");
         };
         for pos in [0, 1, 4095, 4096, 4097, 12_288, 19_999, 20_000, 20_001, 30_000] {
             for len in [0, 1, 4096, 5000, 40_000] {

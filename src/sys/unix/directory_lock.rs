@@ -12,22 +12,23 @@ use super::super::lock::{LockFailure, LockFiles, read_pid, write_pid};
 use super::process::Process;
 use super::record_lock::{lock_records, unlock_records};
 
-/// A data directory's lock, for as long as the value lives. The system releases it when the process ends, however it ends.
-/// The lock file holds the owner's process id, for the message that a second opener gets.
+/// The lock on a data directory, held until this value is dropped. The kernel releases it when the process exits for
+/// any reason. The lock file contains the owner's process id, for the error message of a second opener.
 ///
-/// There are two kinds of locks on it: `flock`, as thalweg has always taken it, and a record lock, which Apache Kafka takes.
+/// The file is locked in two ways: with `flock`, which all versions of thalweg use, and with the `fcntl` record lock
+/// that Apache Kafka uses.
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,
     mark: Option<File>,
-    /// The only one that may release it.
+    /// The process that acquired the lock. A forked child must not release it.
     process: Process,
 }
 
 impl DirectoryLock {
-    /// Takes the lock, or fails at once.
+    /// Acquires the lock, or fails immediately if another owner holds it.
     pub(super) fn acquire(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Self, LockFailure> {
-        // In this order: whoever is refused by the owner never has the lock file, not even for a moment.
+        // Lock the marker file first, so that a rejected opener never holds the lock file, even briefly.
         let mark = lock_mark(dir, files)?;
         let file = lock_file(dir, files.lock).inspect_err(|_| {
             let _ = mark.as_ref().map(File::unlock);
@@ -35,20 +36,20 @@ impl DirectoryLock {
         Ok(DirectoryLock { file, mark, process: Process::current() })
     }
 
-    /// Locks the mark of a directory that had none when the lock was taken. Waits for those who have it for a moment: the lock
-    /// file refuses them.
+    /// Locks the marker file if it did not exist when the lock was acquired. This can block briefly on a competing
+    /// opener, which releases the marker as soon as it fails to get the lock file.
     pub(super) fn add_mark(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
         if self.mark.is_none() {
             self.mark = open(dir, files.mark, OFlags::RDONLY).ok().filter(|mark| mark.lock().is_ok());
         }
     }
 
-    /// Takes the lock once more if its file was removed or replaced, unless the mark was, too.
+    /// Reacquires the lock if the lock file was removed or replaced, provided that the marker file is still the same.
     ///
     /// # Errors
     ///
-    /// [`Held`](LockFailure::Held) if somebody else came in between, and an error of kind `NotFound` if this is not what was
-    /// locked any more.
+    /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if the marker file
+    /// was removed or replaced too.
     pub(super) fn renew(&mut self, dir: BorrowedFd<'_>, files: LockFiles) -> Result<(), LockFailure> {
         if is_at(&self.file, dir, files.lock) {
             return Ok(());
@@ -59,16 +60,16 @@ impl DirectoryLock {
         match lock_file(dir, files.lock) {
             Ok(file) => self.file = file,
             Err(LockFailure::Held(pid)) => return Err(LockFailure::Held(pid)),
-            Err(LockFailure::Io(_)) => {} // no room for it, say: the mark is still locked
+            Err(LockFailure::Io(_)) => {} // for example a full disk; the marker is still locked
         }
         Ok(())
     }
 }
 
 impl Drop for DirectoryLock {
-    /// Unlocks, rather than leaving that to the closing of the files: a process that another thread is just starting has a
-    /// copy of the handles until it executes its program, and would keep the lock for that long. A process that was forked
-    /// off has copies, too, and its parent's lock is none of its business.
+    /// Unlocks explicitly instead of just closing the files. A child process that another thread is spawning holds
+    /// copies of the descriptors until `exec`, and would keep the lock that long. A forked child skips the unlock,
+    /// because the lock belongs to its parent.
     fn drop(&mut self) {
         if self.process.is_current() {
             unlock_records(&self.file);
@@ -88,13 +89,14 @@ fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
     lock_records(&file).inspect_err(|_| {
         let _ = file.unlock();
     })?;
-    // The process id is a courtesy to the next opener; a full disk must not keep the owner out.
+    // Best effort: the process id only improves an error message, and a full disk must not prevent locking.
     let _ = write_pid(&mut file);
     Ok(file)
 }
 
-/// `None` where there is no mark yet. Where the system refuses to lock it, or it has another name in a copy of the directory
-/// that is in use, the lock file has to do.
+/// Locks the marker file. Returns `None` if it does not exist yet, or if it is locked but hard-linked, since the holder
+/// may be using a copy of the directory. In those cases, and if the system cannot lock the file, only the lock file
+/// protects the directory.
 fn lock_mark(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, LockFailure> {
     let Ok(mark) = open(dir, files.mark, OFlags::RDONLY) else { return Ok(None) };
     if matches!(mark.try_lock(), Err(TryLockError::WouldBlock)) {
@@ -112,9 +114,9 @@ fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
     Ok(File::from(retry_on_intr(open)?))
 }
 
-/// Whether the name still stands for the file. A process that may not look any more, since it has become another user's, has no
-/// reason to think that it does not.
-#[allow(clippy::unnecessary_cast, reason = "its types depend on the system")]
+/// Returns whether `name` still refers to `file`. Errors other than `ENOENT` count as true, because the process may
+/// merely have lost permission by switching users.
+#[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
 fn is_at(file: &File, dir: BorrowedFd<'_>, name: &str) -> bool {
     match (file.metadata(), statat(dir, name, AtFlags::empty())) {
         (Ok(file), Ok(there)) => (file.dev(), file.ino()) == (there.st_dev as u64, there.st_ino as u64),
@@ -143,19 +145,19 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_the_handle_does_not_keep_the_lock() {
+    fn duplicated_descriptor_does_not_keep_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
         let locked = lock(&dir).unwrap();
         let copies = [&locked.file, locked.mark.as_ref().unwrap()].map(|file| file.try_clone().unwrap());
         drop(locked);
-        lock(&dir).unwrap(); // as a child has them between fork and exec
+        lock(&dir).unwrap(); // the copies simulate a child between fork and exec
         drop(copies);
     }
 
     /// Defends D18.
     #[test]
-    fn a_second_owner_is_refused_and_told_the_pid() {
+    fn second_opener_is_rejected_with_the_owners_pid() {
         let dir = tempfile::tempdir().unwrap();
         let locked = lock(&dir).unwrap();
         assert_held(lock(&dir), Some(std::process::id()));
@@ -165,7 +167,7 @@ mod tests {
 
     /// Defends D18.
     #[test]
-    fn a_lock_file_that_was_removed_lets_nobody_in() {
+    fn deleting_the_lock_file_does_not_admit_a_second_owner() {
         let dir = tempfile::tempdir().unwrap();
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();
@@ -173,23 +175,26 @@ mod tests {
         locked.add_mark(handle.as_fd(), FILES);
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         assert_held(lock(&dir), None);
-        assert!(!dir.path().join(".lock").exists(), "who is refused leaves nothing");
+        assert!(!dir.path().join(".lock").exists(), "a rejected opener should not create the lock file");
 
         locked.renew(handle.as_fd(), FILES).unwrap();
-        std::fs::remove_file(dir.path().join("mark")).unwrap(); // as programs that do not know it
+        std::fs::remove_file(dir.path().join("mark")).unwrap(); // simulates a program that ignores the marker
         assert_held(lock(&dir), Some(std::process::id()));
         locked.renew(handle.as_fd(), FILES).unwrap();
 
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         let _other = lock(&dir).unwrap();
-        assert!(matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Io(_))), "all of it was replaced");
+        assert!(
+            matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Io(_))),
+            "renewal should fail once both files are replaced"
+        );
         locked.mark = None;
         assert!(matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Held(_))));
     }
 
-    /// A copy by hard links has the same mark, and a lock file of its own.
+    /// A hard-linked copy shares the marker file, but has its own lock file.
     #[test]
-    fn a_copy_by_links_is_another_directory() {
+    fn hard_linked_copy_can_be_locked_independently() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(dir.path().join("mark"), "").unwrap();
         std::fs::hard_link(dir.path().join("mark"), copy.path().join("mark")).unwrap();
@@ -197,9 +202,9 @@ mod tests {
         lock(&copy).unwrap();
     }
 
-    /// Two that come to a new directory at the same time: who is refused has the mark for a moment.
+    /// When two processes open a new directory concurrently, the rejected one holds the marker's lock briefly.
     #[test]
-    fn whoever_has_the_lock_file_gets_the_mark() {
+    fn lock_owner_waits_for_briefly_locked_marker() {
         let dir = tempfile::tempdir().unwrap();
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();
@@ -215,10 +220,11 @@ mod tests {
         assert!(locked.mark.is_some());
     }
 
-    /// Defends D18: Apache Kafka takes a record lock. One of this process excludes others that belong to a handle.
+    /// Defends D18: Apache Kafka takes a POSIX record lock. Such a lock conflicts with an open file description lock
+    /// even within one process.
     #[test]
     #[cfg(target_os = "linux")]
-    fn kafka_is_kept_out_and_keeps_others_out() {
+    fn directory_lock_and_kafka_lock_exclude_each_other() {
         use rustix::fs::{FlockOperation, fcntl_lock};
 
         let dir = tempfile::tempdir().unwrap();

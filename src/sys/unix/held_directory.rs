@@ -1,4 +1,4 @@
-//! The directory that was opened, whatever its path leads to by now.
+//! The data directory, pinned by its descriptor so that it is unaffected by changes to its path.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -17,32 +17,30 @@ use super::directory_lock::DirectoryLock;
 use super::process::Process;
 use crate::sync::{Mutex, OnceLock};
 
-/// A directory that is reached by its handle and not by its path.
+/// A data directory that is accessed through its descriptor instead of its path, and locked against other writers.
 ///
-/// Somebody may rename it, or put a backup in its place, while a broker works in it. What that broker creates, renames and
-/// removes then still goes where its records are, and harms no other directory. The same holds for each directory in it:
-/// one that was put in the place of another is refused.
+/// A user may rename the directory, or restore a backup at its path, while a broker is running. The broker's file
+/// operations then still apply to the directory that holds its records, and cannot damage another one. Subdirectories
+/// are protected too: access to one that was replaced is rejected.
 ///
-/// It is also locked, so that nobody else writes in it.
-///
-/// What is left: a directory in it can be replaced between the look at it and a rename or removal of the directory as a whole,
-/// for which no system has a call by handle. Where the file system gives no lasting numbers (overlays, networks, FUSE), only
-/// the directory itself is held.
+/// Two gaps remain. A subdirectory can be replaced between the identity check and its own rename or removal, because no
+/// system offers these calls by descriptor. And on file systems without stable inode numbers (overlayfs, network file
+/// systems, FUSE), only the data directory itself is protected.
 #[derive(Debug)]
 pub(crate) struct HeldDirectory {
     path: PathBuf,
     dir: File,
     files: LockFiles,
-    /// `None` before it is locked, and when others may have it.
+    /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
-    /// The directories in it, as they were when they were first met; `None` for one that cannot be known again.
+    /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     inner: Mutex<HashMap<OsString, Option<Identity>>>,
-    /// Why nothing may be done in it any more.
+    /// Set to the reason once ownership of the directory is lost. All changes are then rejected.
     lost: OnceLock<String>,
     process: Process,
 }
 
-/// What tells a directory from one that has its name later, also if that has its number.
+/// Distinguishes a directory from one that later replaces it, even if the inode number is reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Identity {
     device: u64,
@@ -50,7 +48,7 @@ struct Identity {
     created: Option<SystemTime>,
 }
 
-/// A name, and the directory that it is looked up in.
+/// A path for the `*at` system calls: a base directory and a name relative to it.
 #[derive(Debug)]
 pub(super) struct Place<'a> {
     start: Start<'a>,
@@ -59,15 +57,15 @@ pub(super) struct Place<'a> {
 
 #[derive(Debug)]
 enum Start<'a> {
-    /// The working directory, for paths that are absolute.
+    /// The current working directory, for paths outside the data directory.
     Anywhere,
     Held(&'a File),
-    /// A directory in the one that is held.
+    /// A subdirectory of the data directory.
     Inner(File),
 }
 
 impl HeldDirectory {
-    /// Takes the directory that `path` leads to now.
+    /// Opens and pins the directory that is currently at `path`, without locking it.
     pub(crate) fn open(path: &Path, files: LockFiles) -> io::Result<Self> {
         Ok(HeldDirectory {
             path: path.to_owned(),
@@ -80,26 +78,27 @@ impl HeldDirectory {
         })
     }
 
-    /// Where it was opened.
+    /// Returns the path at which the directory was opened.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Keeps others out, until it is [released](HeldDirectory::release), or fails at once.
+    /// Locks the directory until [`release`](HeldDirectory::release) is called. Fails immediately if it is already
+    /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
         *self.lock.lock() = Some(DirectoryLock::acquire(self.dir.as_fd(), self.files)?);
         Ok(())
     }
 
-    /// Locks the mark, too, of a directory that got it after it was locked.
+    /// Also locks the marker file, if it was created after the directory was locked.
     pub(crate) fn lock_mark(&self) {
         if let Some(lock) = self.lock.lock().as_mut() {
             lock.add_mark(self.dir.as_fd(), self.files);
         }
     }
 
-    /// Lets others have it. In a process that was forked off this only closes the copies of the handles, so that the lock goes
-    /// when its parent ends.
+    /// Releases the directory lock. In a forked child this only closes the inherited descriptors, so that the lock ends
+    /// with the parent.
     pub(crate) fn release(&self) {
         if self.process.is_current() {
             self.lock.lock().take();
@@ -108,17 +107,18 @@ impl HeldDirectory {
         }
     }
 
-    /// Refuses a change in it, if it is lost or belongs to the parent of this process.
+    /// Fails if ownership of the directory was lost, or if the caller is a forked child. Called before each change.
     #[inline]
     pub(super) fn check(&self) -> io::Result<()> {
         self.process.check().map_err(io::Error::other)?;
         self.lost.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }
 
-    /// Whether it is still the directory that its path leads to, and ours. If not, it is lost: nothing is changed in it any
-    /// more. Asked before anything counts as durable, since nobody would look for it here, and every now and then.
+    /// Checks that no other directory has taken this one's path, and that this process still holds the lock. Otherwise
+    /// ownership is lost, and all further changes are rejected.
     ///
-    /// One that was renamed, with nothing in its place, is still what it was.
+    /// Called periodically, and before any data counts as durable, because a restart would not find data in a replaced
+    /// directory. A directory that was only renamed, with nothing new at its path, passes the check.
     pub(super) fn confirm(&self) -> io::Result<()> {
         self.check()?;
         let mut lock = self.lock.lock();
@@ -126,7 +126,9 @@ impl HeldDirectory {
         let found = if self.is_replaced() {
             let now = self.place_now().map(|place| place.display().to_string());
             match now.as_deref() {
-                Some(now) if now.ends_with(" (deleted)") => format!("{REPLACED}, which was removed with its records"),
+                Some(now) if now.ends_with(" (deleted)") => {
+                    format!("{REPLACED}, which was deleted along with its records")
+                }
                 Some(now) => format!("{REPLACED}: its records are in {now}"),
                 None => REPLACED.to_owned(),
             }
@@ -149,7 +151,7 @@ impl HeldDirectory {
         (there.dev(), there.ino()) != (held.dev(), held.ino())
     }
 
-    /// Where it is now, if the system tells.
+    /// Returns the directory's current path, if the system can report it.
     #[cfg(target_vendor = "apple")]
     fn place_now(&self) -> Option<PathBuf> {
         use std::os::unix::ffi::OsStringExt;
@@ -157,7 +159,7 @@ impl HeldDirectory {
         Some(OsString::from_vec(rustix::fs::getpath(&self.dir).ok()?.into_bytes()).into())
     }
 
-    /// Where it is now, if the system tells.
+    /// Returns the directory's current path, if the system can report it.
     #[cfg(not(target_vendor = "apple"))]
     fn place_now(&self) -> Option<PathBuf> {
         use std::os::fd::AsRawFd;
@@ -165,7 +167,8 @@ impl HeldDirectory {
         fs::read_link(format!("/proc/self/fd/{}", self.dir.as_raw_fd())).ok()
     }
 
-    /// Where to look for `path`, if it lies in this directory. One that is lost can still be read.
+    /// Resolves `path` relative to this directory, or returns `None` if it lies outside. This still works after
+    /// ownership was lost, so that reads can continue.
     pub(super) fn find<'a>(&'a self, path: &'a Path) -> io::Result<Option<Place<'a>>> {
         let Ok(name) = path.strip_prefix(&self.path) else { return Ok(None) };
         self.process.check().map_err(io::Error::other)?;
@@ -179,14 +182,14 @@ impl HeldDirectory {
         }))
     }
 
-    /// Opens a directory in it, unless it is another one than before.
+    /// Opens a subdirectory. Fails if it was replaced since its first access.
     fn open_inner(&self, name: &OsStr) -> io::Result<File> {
         let dir = open_dir(self.dir.as_fd(), Path::new(name))?;
         self.compare(name, &dir)?;
         Ok(dir)
     }
 
-    /// Refuses a directory that was put in the place of another one. The first that comes with a name counts.
+    /// Records the identity of subdirectory `name` on first access, and fails later if `dir` has a different identity.
     fn compare(&self, name: &OsStr, dir: &File) -> io::Result<()> {
         if let Some(known) = self.inner.lock().get(name).copied() {
             let is_known = known.is_none_or(|known| Identity::read(dir).is_ok_and(|found| found == known));
@@ -197,7 +200,8 @@ impl HeldDirectory {
         Ok(())
     }
 
-    /// Opens a directory, unless it lies in this one and is another one than before.
+    /// Opens the directory at `path`, or returns `None` if it lies outside this one. Fails for a subdirectory that was
+    /// replaced.
     pub(super) fn open_dir(&self, path: &Path) -> io::Result<Option<File>> {
         let Some(place) = self.find(path)? else { return Ok(None) };
         let dir = open_dir(place.dir(), place.name)?;
@@ -207,8 +211,8 @@ impl HeldDirectory {
         Ok(Some(dir))
     }
 
-    /// Has `act` rename or remove what is at `path`, unless that is another directory than before. What has its name
-    /// afterwards may be one.
+    /// Runs `act`, which renames or removes `path`, unless that is a subdirectory that was replaced. Then forgets its
+    /// identity, so that the name can be reused.
     pub(super) fn take_away(&self, path: &Path, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let known = self.inner_name(path).filter(|name| self.inner.lock().contains_key(*name));
         if let Some(name) = known {
@@ -219,21 +223,21 @@ impl HeldDirectory {
         Ok(())
     }
 
-    /// Takes note that a directory was made at `path`, whatever had its name.
+    /// Forgets the recorded identity for `path`, because the engine has just created a new directory there.
     pub(super) fn note_made(&self, path: &Path) {
         if let Some(name) = self.inner_name(path) {
             self.inner.lock().remove(name);
         }
     }
 
-    /// The name of something that lies right in it.
+    /// Returns the file name of `path` if it is a direct child of this directory.
     fn inner_name<'a>(&self, path: &'a Path) -> Option<&'a OsStr> {
         path.file_name().filter(|_| path.parent() == Some(&self.path))
     }
 }
 
 impl<'a> Place<'a> {
-    /// A path that belongs to no directory that is held.
+    /// Wraps a path that is outside the data directory.
     pub(super) fn anywhere(path: &'a Path) -> Self {
         Place { start: Start::Anywhere, name: path }
     }
@@ -264,7 +268,7 @@ pub(super) fn open_dir(start: BorrowedFd<'_>, name: &Path) -> io::Result<File> {
     Ok(File::from(retry_on_intr(|| openat(start, name, flags, Mode::empty()))?))
 }
 
-/// Whether the file system is one that keeps a directory's number as long as the directory is there.
+/// Returns whether the file system keeps a directory's inode number stable for the directory's lifetime.
 #[cfg(target_os = "linux")]
 fn has_lasting_numbers(dir: &File) -> bool {
     const BCACHEFS: u32 = 0xca45_1a4e;
@@ -274,7 +278,7 @@ fn has_lasting_numbers(dir: &File) -> bool {
     const TMPFS: u32 = 0x0102_1994;
     const XFS: u32 = 0x5846_5342;
     const ZFS: u32 = 0x2fc1_2fc1;
-    #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
     let kind = rustix::fs::fstatfs(dir).map(|found| found.f_type as u32);
     kind.is_ok_and(|kind| [BCACHEFS, BTRFS, EXT4, F2FS, TMPFS, XFS, ZFS].contains(&kind))
 }

@@ -1,7 +1,7 @@
-//! The budget for maps of log files: their number, and their address space.
+//! The budget for maps of log files, in number and in address space.
 //!
-//! A process that runs out of either cannot allocate memory or start a thread, and the allocator aborts it. Logs therefore leave
-//! room for those. A file whose map is refused is read with `pread` and written with `pwrite`.
+//! A process that exhausts either cannot allocate memory or start a thread, and the allocator aborts it. Logs therefore
+//! use only part of each. If a map is denied, the file is read with `pread` and written with `pwrite`.
 
 use rustix::process::{Resource, getrlimit};
 
@@ -10,7 +10,8 @@ use crate::sync::{AtomicUsize, OnceLock, Ordering};
 /// The maps of log files in this process, over all its brokers.
 static MAPS: Maps = Maps::new();
 
-/// Totals that any thread changes when it maps or unmaps. They publish nothing; a stale value refuses a map that would fit.
+/// Totals that any thread updates when it maps or unmaps a file. They synchronize no other memory; a stale value at
+/// worst rejects a map that would fit.
 #[derive(Debug)]
 struct Maps {
     count: AtomicUsize,
@@ -23,7 +24,7 @@ impl Maps {
     }
 }
 
-/// A map that is counted until this is dropped.
+/// A permit for one map, which counts against the budget until it is dropped.
 #[derive(Debug)]
 pub(super) struct MapCount {
     maps: &'static Maps,
@@ -31,8 +32,8 @@ pub(super) struct MapCount {
 }
 
 impl MapCount {
-    /// Counts a map of `len` bytes. Returns `None` beyond three quarters of the number that the system allows, or beyond the
-    /// [budget of address space](bytes_allowed).
+    /// Acquires a permit for a map of `len` bytes. Returns `None` if that would exceed three quarters of the system's
+    /// map limit, or the [address space budget](bytes_allowed).
     pub(super) fn take(len: usize) -> Option<Self> {
         MapCount::take_from(&MAPS, len, allowed(), bytes_allowed(MAPS.bytes.load(Ordering::Relaxed)))
     }
@@ -46,8 +47,9 @@ impl MapCount {
     }
 }
 
-/// Address space for all maps, of which `mapped` bytes exist: a quarter of what the rest of the process leaves of `RLIMIT_AS`, or
-/// half of the address space without a limit. The limit is read each time, because a process can lower it.
+/// Returns the address space budget for all maps, given that they currently use `mapped` bytes. It is a quarter of the
+/// `RLIMIT_AS` that the rest of the process leaves unused, or half of the address space if there is no limit. The limit
+/// is read on each call, because a process can lower it.
 fn bytes_allowed(mapped: usize) -> usize {
     let unlimited = address_space() / 2;
     let Some(limit) = getrlimit(LIMIT).current else { return unlimited };
@@ -60,13 +62,13 @@ const LIMIT: Resource = Resource::As;
 #[cfg(target_os = "openbsd")]
 const LIMIT: Resource = Resource::Data;
 
-/// Bytes of address space that the process uses, where the system tells.
+/// Returns the bytes of address space that the process uses, if the system reports it.
 fn address_space_used() -> Option<usize> {
     let pages: usize = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').next()?.parse().ok()?;
     pages.checked_mul(rustix::param::page_size())
 }
 
-/// The size of the user address space. Some Linux kernels for ARM and RISC-V have only 39 bits.
+/// Returns the size of the user address space. Some Linux kernels for ARM and RISC-V have only 39 bits.
 fn address_space() -> usize {
     // The kernel puts the program's name at the top of the initial stack, which is at the top of the address space.
     #[cfg(target_os = "linux")]
@@ -91,7 +93,7 @@ impl Drop for MapCount {
     }
 }
 
-/// Maps that the system allows a process: `vm.max_map_count`, or Linux' default where that is not told.
+/// Returns the per-process map limit: `vm.max_map_count`, or Linux's default if that cannot be read.
 pub(crate) fn allowed() -> usize {
     static ALLOWED: OnceLock<usize> = OnceLock::new();
     *ALLOWED.get_or_init(|| {
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_map_is_not_counted() {
+    fn rejected_map_is_not_counted() {
         static MAPS: Maps = Maps::new();
         let totals = || (MAPS.count.load(Ordering::Relaxed), MAPS.bytes.load(Ordering::Relaxed));
         for (bytes_allowed, granted) in [(1000, 30), (125, 12)] {
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quarter_of_the_maps_is_left_to_others() {
+    fn quarter_of_the_map_limit_is_left_to_the_application() {
         let count = AtomicUsize::new(0);
         assert_eq!((0..100).filter(|_| take_of(&count, 40)).count(), 30);
         count.fetch_sub(1, Ordering::Relaxed);

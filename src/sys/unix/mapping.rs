@@ -1,4 +1,4 @@
-//! A read-only map of a file that only grows.
+//! A read-only memory map of an append-only file.
 
 use std::fs::File;
 use std::io;
@@ -16,16 +16,19 @@ use super::page_cache::CacheProbe;
 use crate::sync::{Arc, AtomicU32, Ordering};
 use crate::types::FilePos;
 
-/// A read-only map over the first `capacity` bytes of a file, of which the first [`published`](Mapping::published) may
-/// be read. The map is made once: a file that grows into it needs no remapping, so slices never move.
+/// A read-only map of the first `capacity` bytes of a file, of which the first [`published`](Mapping::published) are
+/// readable. The file grows into the map without remapping, so slices never move.
 ///
-/// What makes the slices sound, and who upholds it: bytes below the published end are never written again and never
-/// cut off while the map lives. [`AppendFile`](super::AppendFile), the only one that writes to a mapped file, writes
-/// behind the published end only and has no way to shrink the file below it; the lock of the data directory keeps
-/// other brokers out. A process that only reads, through [`FollowedFile`](super::FollowedFile), publishes batches that it
-/// found whole, and maps finished segments; the owner shortens neither in place, but puts another file under their
-/// name. What would break it: somebody who edits or truncates files of an open data directory by hand, or a
-/// medium that loses a page (the process then gets SIGBUS).
+/// The slices are sound because bytes below the published end are never modified or truncated while the map exists:
+///
+/// - [`AppendFile`](crate::sys::AppendFile) is the only writer of a mapped file. It writes only after the published end
+///   and cannot shrink the file below it. The directory lock excludes other brokers.
+/// - A read-only process publishes only batches that it verified as complete, through
+///   [`FollowedFile`](crate::sys::FollowedFile), and maps sealed segments. The owning process never shortens either in
+///   place, but replaces the file.
+///
+/// The guarantee breaks if a user edits or truncates files in an open data directory, or if the device loses a page.
+/// The process then receives SIGBUS.
 #[derive(Debug)]
 pub(crate) struct Mapping {
     map: Mmap,
@@ -33,38 +36,39 @@ pub(crate) struct Mapping {
     identity: Option<(u64, u64)>,
     #[cfg(target_os = "linux")]
     probe: CacheProbe,
-    /// Bytes that may be read. Stored by the writer with release after its write returned, loaded by readers with
-    /// acquire; a stale value only hides the newest bytes. Shared by all maps of a file that is written to.
+    /// Number of readable bytes, shared by all maps of an active file. The writer stores it with release ordering after
+    /// its write returns, and readers load it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
-    /// Behind the map, so that it is counted for as long as it is there.
+    /// Declared after `map`, so that the permit is released only after the file is unmapped.
     _count: MapCount,
 }
 
-/// Has the device begin with what was written to a range of a file.
+/// Starts write-back of a range of `file` without waiting for it.
 #[cfg(target_os = "linux")]
 pub(crate) fn begin_sync(file: &File, range: Range<u64>) {
     let (Ok(from), Ok(len)) = (i64::try_from(range.start), i64::try_from(range.end - range.start)) else { return };
-    // SAFETY: the call takes numbers only. What it answers says nothing: the sync that counts reports what fails.
+    // SAFETY: the call takes only integers and accesses no memory of this process. Its result can be ignored, because
+    // the real sync reports any error.
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-/// Device and inode.
+/// Returns the file's device and inode numbers.
 #[cfg(any(target_os = "linux", feature = "server"))]
 pub(super) fn identity(file: &File) -> Option<(u64, u64)> {
     file.metadata().ok().map(|found| (found.dev(), found.ino()))
 }
 
 impl Mapping {
-    /// Maps `capacity` bytes of `file`, of which `published` are there and final. A capacity beyond the end of the
-    /// file reserves address space for growth; it costs no memory. An error if this process has as many maps, or as much
-    /// address space in them, as logs may have, or the system refuses one.
+    /// Maps `capacity` bytes of `file`, of which the first `published` must exist and be final. Capacity beyond the end
+    /// of the file reserves address space for growth and uses no memory. Fails if the process's budget for maps is
+    /// exhausted or the system rejects the map.
     pub(crate) fn new(file: &File, capacity: FilePos, published: &Arc<AtomicU32>) -> io::Result<Self> {
         debug_assert!(published.load(Ordering::Relaxed) <= capacity);
-        let len = capacity.max(1) as usize; // a map of no bytes is an error on every system
+        let len = capacity.max(1) as usize; // every system rejects an empty map
         let count = MapCount::take(len).ok_or(io::ErrorKind::OutOfMemory)?;
-        // SAFETY: the map is private to this struct and `slice` is the only way into it; see the contract above for
-        // why the bytes it lends do not change. Bytes beyond the end of the file are never touched, because
-        // `published` never exceeds what was written.
+        // SAFETY: the map is private to this struct, and `slice` is the only access to its bytes. The type's
+        // documentation explains why the borrowed bytes never change. Bytes beyond the end of the file are never
+        // accessed, because `published` never exceeds what was written.
         let map = unsafe { MmapOptions::new().len(len).map(file) }?;
         Ok(Mapping {
             map,
@@ -77,30 +81,30 @@ impl Mapping {
         })
     }
 
-    /// Whether this is the file that is mapped. No other can get its number while the map is there.
+    /// Returns whether this is a map of `file`. The inode number cannot be reused while the map exists.
     #[cfg(feature = "server")]
     pub(crate) fn is_of(&self, file: &File) -> bool {
         self.identity.is_some() && self.identity == identity(file)
     }
 
-    /// Bytes reserved.
+    /// Returns the length of the map in bytes.
     pub(crate) fn capacity(&self) -> FilePos {
         FilePos::try_from(self.map.len()).unwrap_or(FilePos::MAX)
     }
 
-    /// Bytes that may be read.
+    /// Returns the number of readable bytes.
     pub(crate) fn published(&self) -> FilePos {
         self.published.load(Ordering::Acquire)
     }
 
-    /// Makes bytes up to `end` readable. They are there, and whoever writes the file never changes them: the caller has
-    /// written them, or found whole batches with the right checksums where another process writes.
+    /// Makes the bytes up to `end` readable. They must exist and must never change again: the caller either wrote them,
+    /// or verified that they are complete batches with valid CRCs written by another process.
     pub(crate) fn publish(&self, end: FilePos) {
         debug_assert!(self.published() <= end && end <= self.capacity());
         self.published.store(end, Ordering::Release);
     }
 
-    /// The bytes of `range`, if all of them are published.
+    /// Returns the bytes of `range`, or `None` if it is not fully published.
     #[inline]
     pub(crate) fn slice(&self, range: Range<FilePos>) -> Option<&[u8]> {
         if range.end > self.published() {
@@ -109,7 +113,8 @@ impl Mapping {
         self.map.get(range.start as usize..range.end as usize)
     }
 
-    /// Whether all pages of `range` are known to be in memory: reading them waits for no device. Does not touch the map.
+    /// Returns whether all pages of `range` are known to be in memory, so that reading them does not wait for the
+    /// device. Does not access the mapped bytes.
     #[cfg(target_os = "linux")]
     pub(crate) fn is_resident(&self, range: Range<FilePos>) -> bool {
         let start = u64::from(range.start);
@@ -121,20 +126,20 @@ impl Mapping {
         false
     }
 
-    /// Whether one byte in every `step` bytes of `range` is known to be in memory.
+    /// Returns whether one byte in every `step` bytes of `range` is known to be in memory.
     #[cfg(all(target_os = "linux", feature = "server"))]
     pub(crate) fn are_samples_resident(&self, range: Range<FilePos>, step: usize) -> bool {
         let start = u64::from(range.start);
         self.slice(range).is_some_and(|bytes| self.probe.are_samples_resident(bytes, start, step))
     }
 
-    /// Tells the system that `range` is going to be read. Waits for nothing.
+    /// Advises the kernel that `range` will be read soon. Does not block.
     pub(crate) fn will_need(&self, range: Range<FilePos>) {
-        let _ = self.map.advise_range(Advice::WillNeed, range.start as usize, range.len()); // advice
+        let _ = self.map.advise_range(Advice::WillNeed, range.start as usize, range.len()); // only a hint
     }
 
-    /// Reads all pages of `range` in, and waits until they are there. An error of the device is an error here, not a
-    /// signal.
+    /// Loads all pages of `range`, and blocks until they are in memory. Since Linux 5.14, a device error is returned
+    /// instead of raising a signal.
     pub(crate) fn populate(&self, range: Range<FilePos>) -> io::Result<()> {
         let bytes = self.slice(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
         #[cfg(target_os = "linux")]

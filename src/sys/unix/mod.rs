@@ -1,23 +1,24 @@
-//! The file system of a Unix: directories by handle, maps, locks. Linux has more to offer than others, which the files say.
+//! The Unix file system implementation: descriptor-relative directory access, memory maps and locks. Some features need
+//! Linux, as each file notes.
 
-#[cfg_attr(target_vendor = "apple", allow(unsafe_code, reason = "one system call, with the proof beside it"))]
+#[cfg_attr(target_vendor = "apple", allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment"))]
 mod barrier;
+mod cache_identity;
 mod direct_read;
 mod directory_lock;
 mod held_directory;
 mod map_count;
-#[allow(unsafe_code, reason = "the one place, with the proof beside each block")]
+#[allow(unsafe_code, reason = "mmap and sync_file_range; see the SAFETY comments")]
 mod mapping;
 mod overlay;
 #[cfg(target_os = "linux")]
 mod page_cache;
-#[allow(unsafe_code, reason = "one call that notes forks, with the proof beside it")]
+#[allow(unsafe_code, reason = "registers a fork handler; see the SAFETY comment")]
 mod process;
 mod real_disk;
-#[cfg_attr(target_os = "linux", allow(unsafe_code, reason = "one system call, with the proof beside it"))]
+#[cfg_attr(target_os = "linux", allow(unsafe_code, reason = "one fcntl call; see the SAFETY comments"))]
 mod record_lock;
-mod cache_identity;
-#[allow(unsafe_code, reason = "memory maps, with the proof beside it")]
+#[allow(unsafe_code, reason = "a writable memory map; see the SAFETY comment")]
 mod write_map;
 
 pub(crate) use held_directory::HeldDirectory;

@@ -1,17 +1,17 @@
-//! Files whose map does not show what is written to them later.
+//! Detection of overlayfs, where a map may not show later writes to its file.
 
 use std::fs::File;
 
-/// Whether a map of the file shows what others append to it after it was opened.
+/// Returns whether a map of `file` shows data that another process appends later.
 ///
-/// On overlayfs, the file system of containers, a file that came with the image is copied when it is opened for writing for
-/// the first time. Who has it open reads the copy from then on, but a map goes on showing the original, and what lies behind
-/// its end must not be touched. Nothing tells the two apart: device and inode stay the same.
+/// On overlayfs, which containers use, a file from the image is copied up when it is first opened for writing. Open
+/// descriptors then read the copy, but a map keeps showing the original, and must not be accessed beyond the original's
+/// end. The two cannot be distinguished, because the device and inode numbers stay the same.
 pub(crate) fn map_follows_writes(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
         const OVERLAYFS: i64 = 0x794c_7630;
-        #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+        #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
         let is_overlay = rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type as i64 == OVERLAYFS);
         !is_overlay
     }

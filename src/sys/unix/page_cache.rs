@@ -17,14 +17,16 @@ use rustix::param::page_size;
 use super::direct_read::DeviceWindow;
 use super::mapping::identity;
 
-/// Finds out whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
+/// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
 #[derive(Debug)]
 pub(super) enum CacheProbe {
-    /// Nothing is reported, as with `mincore`: a user who may not write a file must not learn what others read of it.
+    /// Residency is not reported. As with `mincore`, a user who may not write a file must not learn which parts others
+    /// read.
     Forbidden,
-    /// The file has no device.
+    /// The file is on tmpfs, so it is always in memory.
     InMemory,
-    /// The file is opened again by the path that it had when it was mapped, and recognised by device and inode.
+    /// Each query reopens the file by the path that it had when it was mapped, and verifies its device and inode
+    /// numbers.
     OnDevice { path: CString, identity: Option<(u64, u64)> },
 }
 
@@ -43,9 +45,10 @@ impl CacheProbe {
         CacheProbe::OnDevice { path: readlink(&link, Vec::new()).unwrap_or_default(), identity }
     }
 
-    /// Whether `mapped`, which shows the file from byte `pos` on, is known to be in memory. Does not wait for the device.
+    /// Returns whether `mapped`, which maps the file from byte `pos`, is known to be in memory. Does not wait for the
+    /// device.
     pub(super) fn is_resident(&self, mapped: &[u8], pos: u64) -> bool {
-        // The page table answers faster than a long copy.
+        // For a long range, checking the page table is faster than copying it.
         let is_long = SCRATCH_LEN < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
         (is_long && is_in_page_table(mapped))
             || self.probe(mapped, |file| reads_without_waiting(file, pos, mapped.len()))
@@ -61,7 +64,8 @@ impl CacheProbe {
         })
     }
 
-    /// Asks `read`, or else the page table: the file may have been renamed, and overlayfs lacks `RWF_NOWAIT`.
+    /// Probes with `read` on the reopened file. Falls back to the page table if the file was renamed or the file system
+    /// lacks `RWF_NOWAIT`, as overlayfs does.
     fn probe(&self, mapped: &[u8], read: impl FnOnce(&File) -> Option<bool>) -> bool {
         let (path, expected) = match self {
             CacheProbe::Forbidden => return false,
@@ -82,7 +86,8 @@ fn descriptor_path(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// Whether `len` bytes at `pos` are in the page cache; `None` if the file system cannot tell. A miss starts an asynchronous read.
+/// Returns whether `len` bytes at `pos` are in the page cache, or `None` if the file system cannot report that. A miss
+/// starts an asynchronous read.
 fn reads_without_waiting(file: &File, mut pos: u64, mut len: usize) -> Option<bool> {
     let scratch: &mut [u8] = if len == 1 { &mut [0] } else { &mut [0; SCRATCH_LEN] };
     while 0 < len {
@@ -97,7 +102,7 @@ fn reads_without_waiting(file: &File, mut pos: u64, mut len: usize) -> Option<bo
     Some(true)
 }
 
-/// Whether accessing `mapped` causes no page fault.
+/// Returns whether `mapped` can be accessed without a page fault.
 fn is_in_page_table(mapped: &[u8]) -> bool {
     const PRESENT: u64 = 1 << 63;
     let Ok(pagemap) = File::open("/proc/self/pagemap") else { return false };
@@ -112,14 +117,15 @@ fn is_in_page_table(mapped: &[u8]) -> bool {
     })
 }
 
-/// Whether the file is on tmpfs, where the page cache is the only copy.
+/// Returns whether the file is on tmpfs, where the page cache is the only copy.
 pub(super) fn is_in_memory_only(file: &File) -> bool {
     const TMPFS: i64 = 0x0102_1994;
-    #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+    #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
     fstatfs(file).is_ok_and(|found| found.f_type as i64 == TMPFS)
 }
 
-/// Whether most of a few evenly spread pages are missing from the page cache. Leaves the cache as it was, and may block for that.
+/// Returns whether most of a few evenly spaced pages are missing from the page cache. May block, because it evicts the
+/// pages that the probe loaded.
 pub(super) fn is_cold(file: &File) -> bool {
     const SAMPLES: u64 = 7;
     let page = page_size() as u64;
@@ -136,7 +142,8 @@ pub(super) fn is_cold(file: &File) -> bool {
     samples < 2 * missing.len() as u64
 }
 
-/// Whether the page cache and the device hold the same bytes in `range`. They can differ after a failed write-back.
+/// Returns whether the page cache and the device hold the same bytes in `range`. They can differ after a failed
+/// write-back.
 pub(super) fn matches_device(file: &File, range: Range<u64>) -> io::Result<bool> {
     const CHUNK: u64 = 256 << 10;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::DIRECT;
@@ -160,7 +167,7 @@ mod tests {
 
     const LEN: usize = 4 << 20;
 
-    /// A synced file, or `None` if its file system has no device or lacks `RWF_NOWAIT`.
+    /// Returns a synced file, or `None` if its file system has no device or lacks `RWF_NOWAIT`.
     fn synced_file() -> Option<File> {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&vec![7; LEN], 0).unwrap();

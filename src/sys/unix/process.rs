@@ -1,20 +1,20 @@
-//! Telling a process from those that are forked off it.
+//! Detection of forked child processes.
 
 use crate::sync::{AtomicU64, OnceLock, Ordering};
 
-/// The process that made this value.
+/// Identifies the process that created this value, in order to detect use after `fork`.
 ///
-/// A child that is forked off has a copy of everything but the threads: what one of them had locked stays locked, what waits
-/// for one waits for ever, and what the child writes gets between the bytes of its parent. So whoever has such a value asks
-/// whether it still runs [there](Process::is_current) before it takes a lock, waits or writes.
+/// A forked child inherits all memory but none of the other threads. Their locks stay locked, waits for them never end,
+/// and the child's writes would interleave with the parent's. Code that holds this value therefore checks
+/// [`is_current`](Process::is_current) before it locks, waits or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process(u64);
 
-/// How often this process, and those it was forked off, began as a child. Changed before the child runs anything else.
+/// Number of forks between the original process and this one. A child increments it before running any other code.
 static FORKS: AtomicU64 = AtomicU64::new(0);
 
 unsafe extern "C" {
-    /// POSIX's, which the `libc` crate does not declare for Linux.
+    /// The POSIX function, which the `libc` crate does not declare for Linux.
     fn pthread_atfork(
         prepare: Option<unsafe extern "C" fn()>,
         parent: Option<unsafe extern "C" fn()>,
@@ -27,52 +27,52 @@ extern "C" fn note_fork() {
 }
 
 impl Process {
-    /// The one that calls.
+    /// Returns the identity of the calling process.
     pub(crate) fn current() -> Self {
         static IS_NOTED: OnceLock<()> = OnceLock::new();
         IS_NOTED.get_or_init(|| {
-            // SAFETY: the function lives as long as the program and takes no argument. In the child it changes one atomic, which
-            // is allowed there whatever the threads of the parent were doing. An error means that there is no memory for the
-            // note; then children are not told from their parent.
+            // SAFETY: the handler takes no arguments and exists for the life of the program. It only increments an
+            // atomic, which is allowed in a forked child regardless of what the parent's threads were doing. The call
+            // fails only if memory is exhausted, and forks then remain undetected.
             let _ = unsafe { pthread_atfork(None, None, Some(note_fork)) };
         });
         Process(FORKS.load(Ordering::Relaxed))
     }
 
-    /// Whether the caller runs in that process: one look at memory.
+    /// Returns whether the caller runs in the process that created this value. Costs one atomic load.
     #[inline]
     pub(crate) fn is_current(self) -> bool {
         self.0 == FORKS.load(Ordering::Relaxed)
     }
 
-    /// Refuses a process that was forked off it, and says what to do there.
+    /// Fails with an explanatory message if the caller runs in a forked child.
     #[inline]
     pub(crate) fn check(self) -> Result<(), &'static str> {
         if self.is_current() { Ok(()) } else { Err(FORKED) }
     }
 }
 
-const FORKED: &str = "this process was forked off the one that opened the broker, and has neither its threads nor its lock: \
-                      fork first, and open the broker in the process that uses it";
+const FORKED: &str = "this process was forked off the one that opened the broker, and has neither its threads nor its lock: fork \
+ first, and open the broker in the process that uses it";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn who_made_it_is_told_from_a_child() {
+    fn forked_child_is_detected() {
         let process = Process::current();
         assert!(process.is_current() && process.check().is_ok());
         assert_eq!(process, Process::current());
-        // SAFETY: the child looks at memory, and ends without running anything of the test.
+        // SAFETY: the child only reads memory and then calls `_exit`, so it runs no other test code.
         let child = unsafe { libc::fork() };
         if child == 0 {
             let is_told = !process.is_current() && process.check().is_err() && Process::current().is_current();
-            // SAFETY: it never returns.
+            // SAFETY: `_exit` has no preconditions and never returns.
             unsafe { libc::_exit(i32::from(is_told)) }
         }
         let mut status = 0;
-        // SAFETY: the call writes one number.
+        // SAFETY: `status` is a valid location for the one integer that the call writes.
         assert_eq!(unsafe { libc::waitpid(child, &mut status, 0) }, child);
         assert_eq!(libc::WEXITSTATUS(status), 1);
         assert!(process.is_current());

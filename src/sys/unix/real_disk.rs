@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! The real file system on Unix.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -15,36 +15,36 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
-use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
-use crate::sys::sync::sync_point::SyncPoint;
-use crate::sys::sync::sync_pool::SyncFile;
-use crate::sys::file::full_io::{read_full, write_full};
 use super::barrier::barrier_sync;
+use super::cache_identity::{mount, whereabouts};
 use super::direct_read::{DIRECT, DeviceWindow};
 use super::held_directory::{HeldDirectory, Place, open_dir};
-use super::cache_identity::{mount, whereabouts};
 use super::write_map::{Window, keeps_blocks};
 #[cfg(target_os = "linux")]
 use super::{mapping::begin_sync, page_cache};
 use crate::sync::{Arc, Mutex, OnceLock};
+use crate::sys::file::full_io::{read_full, write_full};
+use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
+use crate::sys::sync::sync_point::SyncPoint;
+use crate::sys::sync::sync_pool::SyncFile;
 use crate::types::{FilePos, ReadMode, Timestamp};
 
-/// The file system of the machine.
+/// The real file system.
 #[derive(Debug, Default)]
 pub(crate) struct RealDisk {
     many: SyncMany,
     read_mode: ReadMode,
-    /// The data directory, once it is [held](Disk::hold).
+    /// The data directory, once it is [pinned](Disk::hold).
     held: OnceLock<Arc<HeldDirectory>>,
 }
 
 impl RealDisk {
-    /// With [`ReadMode::Pread`] nothing of a file is mapped.
+    /// Creates the disk. With [`ReadMode::Pread`], no file is ever mapped.
     pub(crate) fn reading(read_mode: ReadMode) -> Self {
         RealDisk { read_mode, ..RealDisk::default() }
     }
 
-    /// With `barrier` a sync on macOS keeps writes in order, and waits for no more.
+    /// If `barrier` is set, syncs on macOS only order writes and do not wait for the drive to flush its cache.
     pub(crate) fn with_barrier(mut self, barrier: bool) -> Self {
         if barrier {
             self.many.sync_file = barrier_sync;
@@ -52,13 +52,14 @@ impl RealDisk {
         self
     }
 
-    /// Where to look for `path`.
+    /// Resolves `path` relative to the pinned data directory if it lies inside it.
     fn find<'a>(&'a self, path: &'a Path) -> io::Result<Place<'a>> {
         let held = self.held.get().map_or(Ok(None), |held| held.find(path))?;
         Ok(held.unwrap_or_else(|| Place::anywhere(path)))
     }
 
-    /// As [`find`](RealDisk::find), for a change of names.
+    /// Like [`find`](RealDisk::find), but also checks ownership of the data directory. Used before changing a directory
+    /// entry.
     fn find_to_change<'a>(&'a self, path: &'a Path) -> io::Result<Place<'a>> {
         let place = self.find(path)?;
         if !place.is_anywhere() {
@@ -75,7 +76,7 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn hold(&self, dir: &Arc<HeldDirectory>) {
-        let _ = self.held.set(Arc::clone(dir)); // one disk serves one broker
+        let _ = self.held.set(Arc::clone(dir)); // a disk serves only one broker
     }
 
     fn confirm(&self) -> io::Result<()> {
@@ -194,7 +195,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// The names in a directory, each once, but for itself and its parent.
+/// Returns the names in a directory, without duplicates and without `.` and `..`.
 fn names(dir: &File) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in rustix::fs::Dir::read_from(dir)? {
@@ -205,12 +206,12 @@ fn names(dir: &File) -> io::Result<Vec<OsString>> {
         }
     }
     names.sort_unstable();
-    names.dedup(); // a file that gets a name during the listing can be found under it once more
+    names.dedup(); // a concurrent rename can list a name twice
     Ok(names)
 }
 
-/// What a name stands for; a link that leads nowhere, for itself.
-#[allow(clippy::unnecessary_cast, reason = "its types depend on the system")]
+/// Returns the metadata of `name`, following symbolic links. For a dangling link, returns the link's own metadata.
+#[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
 fn entry(dir: BorrowedFd<'_>, name: &Path) -> io::Result<DiskEntry> {
     let stat = statat(dir, name, AtFlags::empty()).or_else(|_| statat(dir, name, AtFlags::SYMLINK_NOFOLLOW))?;
     Ok(DiskEntry {
@@ -222,10 +223,10 @@ fn entry(dir: BorrowedFd<'_>, name: &Path) -> io::Result<DiskEntry> {
     })
 }
 
-/// Removes a file, or a directory with all that is in it. A link is removed, and not what it leads to.
+/// Removes a file, or a directory recursively. Symbolic links are removed, not followed.
 fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let refused = match unlinkat(start, name, AtFlags::empty()) {
-        Err(refused @ (Errno::ISDIR | Errno::PERM)) => refused, // PERM is POSIX's word for a directory
+        Err(refused @ (Errno::ISDIR | Errno::PERM)) => refused, // POSIX specifies EPERM for a directory
         removed => return Ok(removed?),
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -233,7 +234,7 @@ fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let dir = File::from(opened.map_err(|error| if error == Errno::NOTDIR { refused } else { error })?);
     for inner in names(&dir)? {
         match remove_all(dir.as_fd(), Path::new(&inner)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // somebody else removed it
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // removed concurrently
             removed => removed?,
         }
     }
@@ -244,16 +245,16 @@ fn remove_all(start: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
 struct RealFile {
     file: File,
     read_mode: ReadMode,
-    /// Makes it durable.
+    /// The function that syncs the file.
     sync_file: SyncFile,
-    /// The data directory that it belongs to.
+    /// The pinned data directory, if the file is inside it.
     held: Option<Arc<HeldDirectory>>,
-    /// What was read last, if it is read past the system's cache.
+    /// The read buffer, if the file was opened for direct reads.
     device: Option<Mutex<DeviceWindow>>,
 }
 
 impl RealFile {
-    /// Refuses a change that would be lost, or not ours.
+    /// Fails if ownership of the data directory was lost, or if the caller is a forked child.
     #[inline]
     fn check(&self) -> io::Result<()> {
         self.held.as_ref().map_or(Ok(()), |held| held.check())
@@ -287,8 +288,8 @@ impl DiskFile for RealFile {
         write_full(bytes, pos, |rest, pos| self.file.write_at(rest, pos))
     }
 
-    /// The cache keeps in one piece what comes in one call. That is quicker to map and to read; but a store makes the whole piece
-    /// dirty, and a sync writes it back.
+    /// Writes zeros in large calls, because the page cache keeps the data of one call in one folio. Large folios are
+    /// faster to map and read, but a mapped write dirties the whole folio, and a sync writes all of it back.
     #[cfg(target_os = "linux")]
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         use super::super::disk::ZEROS;
@@ -336,9 +337,9 @@ impl DiskFile for RealFile {
 
         self.check()?;
         if len == 0 {
-            return Ok(false); // an error for the system
+            return Ok(false); // `fallocate` rejects a length of 0
         }
-        // On a full disk XFS refuses even a range that is already allocated.
+        // On a full disk, XFS rejects even a range that is already allocated.
         let metadata = self.file.metadata()?;
         let from = if metadata.len() <= metadata.blocks() * 512 { metadata.len() } else { 0 };
         if len <= from {
@@ -396,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_zeros_behind_what_is_there() {
+    fn reserve_extends_the_file_with_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         assert!(!file.reserve(0).unwrap());
@@ -404,7 +405,7 @@ mod tests {
         if file.reserve(10_000).unwrap() {
             assert_eq!(file.len().unwrap(), 10_000);
             assert!(file.reserve(2).unwrap());
-            assert_eq!(file.len().unwrap(), 10_000, "never shorter");
+            assert_eq!(file.len().unwrap(), 10_000, "reserve should never shrink the file");
             let mut content = vec![1; 10_000];
             assert_eq!(file.read_at(&mut content, 0).unwrap(), 10_000);
             assert!(content.starts_with(b"abc") && content[3..].iter().all(|byte| *byte == 0));

@@ -1,11 +1,12 @@
-//! Record locks: what Apache Kafka takes on a data directory, and `flock` does not see.
+//! `fcntl` record locks, which Apache Kafka uses on its data directory and which do not conflict with `flock`.
 
 use std::fs::File;
 
 use super::super::lock::LockFailure;
 
-/// Locks all of a file, for its open file description and not for the process: `F_SETLK`'s lock would go with any close of
-/// the file in the process, whoever does it. A file system or a system without such locks has nobody who could hold one.
+/// Locks the whole file with an open file description lock. A per-process `F_SETLK` lock would be released whenever any
+/// code in the process closes the file. Succeeds if the system does not support such locks, because no other process
+/// can hold one then.
 #[cfg(target_os = "linux")]
 pub(super) fn lock_records(file: &File) -> Result<(), LockFailure> {
     use std::io;
@@ -28,7 +29,7 @@ pub(super) fn lock_records(_file: &File) -> Result<(), LockFailure> {
     Ok(())
 }
 
-/// Gives the lock up, also where a process that is just starting has a copy of the handle.
+/// Releases the record lock explicitly, even if a child that is being spawned holds a copy of the descriptor.
 pub(super) fn unlock_records(_file: &File) {
     #[cfg(target_os = "linux")]
     let _ = call(_file, libc::F_OFD_SETLK, libc::F_UNLCK);
@@ -38,11 +39,13 @@ pub(super) fn unlock_records(_file: &File) {
 fn call(file: &File, command: libc::c_int, kind: libc::c_int) -> std::io::Result<libc::flock> {
     use std::os::fd::AsRawFd;
 
-    // SAFETY: all its fields are numbers, and zeros stand for the whole file.
+    // SAFETY: `flock` has only integer fields, so all zeros is a valid value. A start and length of zero select the
+    // whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = kind as libc::c_short;
     lock.l_whence = libc::SEEK_SET as libc::c_short;
-    // SAFETY: the handle is open as long as `file`, and both commands read or write one `flock`.
+    // SAFETY: the descriptor is open while `file` is borrowed, and both commands access only the one `flock` that is
+    // passed.
     match unsafe { libc::fcntl(file.as_raw_fd(), command, &mut lock) } {
         -1 => Err(std::io::Error::last_os_error()),
         _ => Ok(lock),

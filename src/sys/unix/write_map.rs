@@ -1,4 +1,4 @@
-//! A place in a file where bytes are stored instead of written.
+//! A writable memory map for appending without system calls.
 
 use std::fs::File;
 use std::io;
@@ -11,40 +11,42 @@ use super::map_count::MapCount;
 use crate::sync::Arc;
 use crate::types::FilePos;
 
-/// A writable map of a part of a file that nobody reads yet: zeros, which were written there so that a full disk is an error of
-/// that write and no signal of a store.
+/// A writable map of a file range that is not readable yet. The range was first filled with zeros, so that a full disk
+/// fails that write instead of raising a signal on a mapped write.
 ///
-/// What is stored survives the process as what is written does, and takes no system call. A sync writes back whole pieces of the
-/// cache then, so that it is no place for what is synced record by record.
+/// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash and need no system
+/// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
+/// every record.
 #[derive(Debug)]
 pub(crate) struct Window {
     map: MmapMut,
     from: FilePos,
-    /// The data directory, whose loss ends all changes in it.
+    /// The pinned data directory. Writes are rejected once its ownership is lost.
     held: Option<Arc<HeldDirectory>>,
     _count: MapCount,
 }
 
 impl Window {
-    /// Maps `range` of a file that [`keeps_blocks`], with all its pages there.
+    /// Maps `range` of `file` and prefaults its pages. [`keeps_blocks`] must be true for the file.
     pub(super) fn open(file: &File, range: Range<FilePos>, held: Option<&Arc<HeldDirectory>>) -> io::Result<Self> {
         let count = MapCount::take(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
-        // SAFETY: `at` is the only way into the map, for the one who appends to the file. The bytes lie behind the end that
-        // readers go by, so no reference to them exists in this process, and nobody cuts them off: whoever cuts or leaves the file
-        // has dropped the window before. Other processes that look at them compare checksums.
+        // SAFETY: `slice_mut` is the only access to the map, and only the file's single appender uses it. It writes
+        // only after the published end, so no other reference to those bytes exists in this process. The range is not
+        // truncated while it is mapped, because the writer drops the map before it truncates or stops using the file.
+        // Other processes that read these bytes verify their CRCs.
         let map = unsafe { options.map_mut(file) }?;
         #[cfg(target_os = "linux")]
         match map.advise(memmap2::Advice::PopulateWrite) {
-            Err(error) if error.kind() != io::ErrorKind::InvalidInput => return Err(error), // not known before Linux 5.14
+            Err(error) if error.kind() != io::ErrorKind::InvalidInput => return Err(error), // InvalidInput: before Linux 5.14
             _ => {}
         }
         Ok(Window { map, from: range.start, held: held.cloned(), _count: count })
     }
 
-    /// The `len` bytes of the file at `pos`, for whoever appends there; `None` if the window has not all of them, or nothing is
-    /// to be changed any more.
+    /// Returns the `len` bytes at file position `pos` for the appender to fill. Returns `None` if they are not all
+    /// mapped, or if the data directory may no longer be changed.
     #[inline]
     pub(crate) fn at(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
         if self.held.as_ref().is_some_and(|held| held.check().is_err()) {
@@ -55,14 +57,14 @@ impl Window {
     }
 }
 
-/// Whether bytes that have their blocks keep them, so that there is always room for a store. One that copies on write needs new
-/// ones, also where somebody has shared the file with a copy since it was opened.
+/// Returns whether the file system overwrites blocks in place, so that a mapped write never needs new disk space. A
+/// copy-on-write file system can need new blocks, for example if the file was reflinked after it was opened.
 pub(super) fn keeps_blocks(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
         const EXT: i64 = 0xef53;
         const TMPFS: i64 = 0x0102_1994;
-        #[allow(clippy::unnecessary_cast, reason = "its type depends on the system")]
+        #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
         let found = rustix::fs::fstatfs(file).map(|found| found.f_type as i64);
         matches!(found, Ok(EXT | TMPFS))
     }

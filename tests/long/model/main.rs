@@ -14,8 +14,8 @@
 
 mod compact;
 mod fetches;
-mod regressions;
 mod properties;
+mod regressions;
 mod runner;
 mod sabotage;
 mod soak;

@@ -11,11 +11,11 @@
 #[path = "../model/runner/batches.rs"]
 mod batches;
 mod campaign;
+mod clients;
 mod content;
 mod files;
 mod inspect;
 mod mutation;
-mod clients;
 
 use campaign::{Table, run};
 use inspect::Outcome;

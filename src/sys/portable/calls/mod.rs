@@ -1,4 +1,4 @@
-//! The calls that the standard library has under another name on each system.
+//! File operations whose standard library API differs between Unix and Windows.
 
 #[cfg(unix)]
 mod unix;

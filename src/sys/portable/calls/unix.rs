@@ -1,4 +1,4 @@
-//! The calls of a Unix.
+//! The Unix implementation of the portable file operations.
 
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;
@@ -15,7 +15,7 @@ pub(crate) fn write_at(file: &File, bytes: &[u8], pos: u64) -> io::Result<usize>
     file.write_at(bytes, pos)
 }
 
-/// What tells a file from others, and how many names it has.
+/// Returns the file's inode number and its number of hard links.
 pub(crate) fn identity(_path: &Path, metadata: &Metadata) -> io::Result<(u64, u64)> {
     Ok((metadata.ino(), metadata.nlink()))
 }
@@ -46,12 +46,12 @@ pub(crate) fn reserve(_file: &File, _len: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, which makes changes to its entries durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Opens the lock file and keeps others out as long as it is open.
+/// Opens and locks the lock file. The lock is held while the returned file is open.
 pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
     let mut file = file.map_err(LockFailure::Io)?;
@@ -60,6 +60,6 @@ pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
         Err(TryLockError::WouldBlock) => return Err(LockFailure::Held(read_pid(&mut file))),
         Err(TryLockError::Error(error)) => return Err(LockFailure::Io(error)),
     }
-    let _ = write_pid(&mut file); // a courtesy to the next opener; a full disk must not keep the owner out
+    let _ = write_pid(&mut file); // best effort: a full disk must not prevent locking
     Ok(file)
 }

@@ -1,4 +1,4 @@
-//! The calls of Windows.
+//! The Windows implementation of the portable file operations.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
@@ -13,7 +13,8 @@ use super::super::super::lock::{LockFailure, read_pid, write_pid};
 const ERROR_SHARING_VIOLATION: i32 = 32;
 const ERROR_HANDLE_EOF: i32 = 38;
 
-/// `ERROR_INVALID_FUNCTION`, `ERROR_ACCESS_DENIED`, `ERROR_NOT_SUPPORTED` and `ERROR_INVALID_PARAMETER`.
+/// The errors that mean that a directory cannot be synced: `ERROR_INVALID_FUNCTION`, `ERROR_ACCESS_DENIED`,
+/// `ERROR_NOT_SUPPORTED` and `ERROR_INVALID_PARAMETER`.
 const NOT_FOR_DIRECTORIES: [i32; 4] = [1, 5, 50, 87];
 
 const FILE_SHARE_READ: u32 = 1;
@@ -30,41 +31,42 @@ pub(crate) fn write_at(file: &File, bytes: &[u8], pos: u64) -> io::Result<usize>
     file.seek_write(bytes, pos)
 }
 
-/// What tells a file from others, and how many names it has.
+/// Returns the file's index, which corresponds to an inode number, and its number of hard links.
 pub(crate) fn identity(path: &Path, _metadata: &Metadata) -> io::Result<(u64, u64)> {
-    // Without the right to read, which whoever has the file open can deny. One that is just being removed is refused for a moment.
+    // Request no read access, because another process that has the file open can deny it. Retry, because opening a file
+    // that is being deleted fails briefly.
     let open = || OpenOptions::new().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     let found = information(try_again(MOMENT, open)?)?;
     Ok((found.file_index(), found.number_of_links()))
 }
 
-/// Opened for writing as well, where that is allowed: the system syncs no other handle.
+/// Opens a file for reading, and also for writing if permitted, because Windows only syncs handles with write access.
 pub(crate) fn open_to_read(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open(path).or_else(|_| File::open(path))
 }
 
-/// See [`Disk::rename`](super::super::super::Disk::rename). A directory takes the place of no other, not even of an empty one, and
-/// stays where it is while a file in it is open.
+/// See [`Disk::rename`](crate::sys::Disk::rename). Windows cannot rename a directory over another one, even an empty
+/// one, or while a file in it is open.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return try_again(SECOND, || std::fs::rename(from, to));
     }
     if to.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
-        return Err(io::ErrorKind::CrossesDevices.into()); // it leads elsewhere
+        return Err(io::ErrorKind::CrossesDevices.into()); // the link points to another location
     }
-    let _ = std::fs::remove_dir(to); // usually not there; one that is not empty stays
+    let _ = std::fs::remove_dir(to); // usually absent; a non-empty directory is not removed
     match try_again(MOMENT, || std::fs::rename(from, to)) {
         Err(error) if is_in_use(&error) => Err(io::Error::new(io::ErrorKind::CrossesDevices, error)),
         renamed => renamed,
     }
 }
 
-/// Removes a file. Its name is gone at once, and its content with the last who has it open.
+/// Removes a file. The name disappears immediately, and the content when the last handle is closed.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     try_again(SECOND, || std::fs::remove_file(path))
 }
 
-/// Removes a directory with all that is in it.
+/// Removes a directory recursively.
 pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
     try_again(SECOND, || std::fs::remove_dir_all(dir))
 }
@@ -83,13 +85,14 @@ fn is_in_use(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied || error.raw_os_error() == Some(ERROR_SHARING_VIOLATION)
 }
 
-/// Milliseconds between two tries, for about a second.
+/// Delays between retries in milliseconds, about one second in total.
 const SECOND: &[u64] = &[1, 4, 16, 64, 256, 512];
 
-/// The same for what has another way, and may be asked of many in a row.
+/// Shorter retry delays in milliseconds, for operations that have a fallback or may run on many files in a row.
 const MOMENT: &[u64] = &[1, 4, 16, 64];
 
-/// Programs that search files for viruses or words keep new ones open for a moment, in ways that forbid a change.
+/// Retries `change` while the file is in use. Virus scanners and search indexers briefly open new files in a mode that
+/// forbids changes.
 fn try_again<T>(pauses: &[u64], change: impl Fn() -> io::Result<T>) -> io::Result<T> {
     for milliseconds in pauses {
         match change() {
@@ -100,7 +103,8 @@ fn try_again<T>(pauses: &[u64], change: impl Fn() -> io::Result<T>) -> io::Resul
     change()
 }
 
-/// See [`DiskFile::reserve`](super::super::super::DiskFile::reserve): a new length has its room, and reads as zeros.
+/// See [`DiskFile::reserve`](crate::sys::DiskFile::reserve). On Windows, extending a file allocates the space, which
+/// reads as zeros.
 pub(crate) fn reserve(file: &File, len: u64) -> io::Result<bool> {
     if file.metadata()?.len() < len {
         file.set_len(len)?;
@@ -108,8 +112,8 @@ pub(crate) fn reserve(file: &File, len: u64) -> io::Result<bool> {
     Ok(len > 0)
 }
 
-/// Has the system write the names of a directory down. The file system keeps a journal of them, in their order, which every sync of
-/// a file brings up to date as well; so a system that takes no such order for a directory is no error.
+/// Syncs a directory's entries. Succeeds even if the system cannot sync directories, because the file system journals
+/// directory changes in order and every file sync also flushes that journal.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
     match dir.and_then(|dir| dir.sync_all()) {
@@ -118,13 +122,14 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens the lock file so that nobody else can open it for writing, rename it or remove it. Apache Kafka opens it for writing.
+/// Opens the lock file so that no other process can open it for writing, rename it or remove it. This also excludes
+/// Apache Kafka, which opens it for writing.
 pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).share_mode(FILE_SHARE_READ).open(path);
     match file {
         Ok(mut file) => {
-            let _ = write_pid(&mut file); // a courtesy to the next opener; a full disk must not keep the owner out
+            let _ = write_pid(&mut file); // best effort: a full disk must not prevent locking
             Ok(file)
         }
         Err(error) if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) => {
@@ -142,14 +147,14 @@ mod tests {
     use crate::sys::{FollowedFile, RealDisk, is_sync_refused};
     use crate::types::ReadMode;
 
-    /// Makes a file, and keeps it open as a virus scanner does.
+    /// Creates a file and holds it open the way a virus scanner does.
     fn scanned(path: &Path) -> File {
         fs::write(path, "content").unwrap();
         OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).unwrap()
     }
 
     #[test]
-    fn a_directory_is_removed_when_the_scanner_is_done() {
+    fn remove_dir_retries_until_virus_scanner_closes_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let scanner = scanned(&dir.path().join("x"));
         fs::remove_dir_all(dir.path()).unwrap_err();
@@ -163,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_followed_file_is_synced_when_the_scanner_is_done() {
+    fn followed_file_syncs_after_virus_scanner_closes_it() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
         let scanner = scanned(&path);

@@ -15,8 +15,8 @@
 //! | `wait` | fetches that wait |
 
 mod batch;
-mod prepare;
 mod model;
+mod prepare;
 mod run;
 pub mod script;
 mod wait;

@@ -13,8 +13,8 @@ use thalweg::{
 use super::super::batches::compare_batches;
 use super::super::directory::Directory;
 use super::batch::{TIMESTAMP, encode, value};
-use super::prepare::lay;
 use super::model::{Answer, Model};
+use super::prepare::lay;
 use super::script::{Limits, Op, PARTITIONS, Place, Sabotage, Setup};
 use super::wait::{Waiting, options};
 
