@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use super::backup::{copy_directory, has_backup_mark, remove_backup_mark};
-use super::directory::DataDirectory;
+use super::background::threads::{Background, Schedule, Threads};
+use super::directory::backup::{copy_directory, has_backup_mark, remove_backup_mark};
+use super::directory::data_directory::DataDirectory;
+use super::directory::producer_ids::ProducerIds;
 use super::engine::Engine;
-use super::producer_ids::ProducerIds;
-use super::publisher::Publisher;
-use super::tasks::{Background, Schedule, Threads};
+use super::monitoring::publisher::Publisher;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::producer_ids::ProducerIds;
+use super::directory::producer_ids::ProducerIds;
 use super::schemas::KnownSchemas;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;

@@ -15,36 +15,21 @@
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod broker;
 
-mod administration;
-mod backup;
-#[cfg(feature = "simulation")]
-mod by_hand;
-mod compaction;
+mod admin;
+mod background;
 mod directory;
 mod engine;
-mod groups;
-mod metrics;
-#[cfg(test)]
-mod no_inodes_tests;
-mod producer_ids;
-mod publisher;
+mod monitoring;
 mod read_only;
-mod scheduled;
 mod schemas;
-mod share_groups;
-mod stats;
-mod tasks;
-mod throttle;
-mod topic_changes;
-mod writable;
 
+pub use admin::compaction::Compacted;
+pub use admin::groups::OffsetReset;
+#[cfg(feature = "simulation")]
+pub(crate) use background::threads::Background;
 pub use broker::Broker;
-pub use compaction::Compacted;
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorCounts;
-pub use groups::OffsetReset;
+pub use monitoring::stats::BrokerStats;
 pub use read_only::ReadOnlyBroker;
-pub use stats::BrokerStats;
-#[cfg(feature = "simulation")]
-pub(crate) use tasks::Background;

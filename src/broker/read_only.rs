@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::directory::check_is_data_directory;
-use super::groups::OffsetReset;
-use super::share_groups::with_overdue;
+use super::admin::groups::OffsetReset;
+use super::admin::share_groups::with_overdue;
+use super::directory::data_directory::check_is_data_directory;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};

@@ -22,32 +22,16 @@
 //! It does not look into the records of the engine's own topics, and runs no recovery: what the next open will do to a torn
 //! end is said but not done.
 
-mod aborted_transactions;
-mod classify;
-mod closed_directory;
 mod dump;
-mod dump_log;
-mod dump_side;
-mod embedded;
 mod finding;
-mod index_check;
-mod lost_markers;
+mod inspect;
+mod locked_directory;
 mod repair;
-mod repair_batches;
-mod repair_log;
-mod repair_partition;
-mod repair_segment;
-mod repair_topic;
-mod salvage;
-mod segment_walk;
-mod verification;
 mod verify;
-mod verify_live;
-mod verify_partition;
 
-pub use dump::{DumpOptions, dump};
+pub use dump::file::{DumpOptions, dump};
 pub use finding::{Finding, Severity};
-pub use repair::{LostRecords, RepairOptions, RepairReport, RepairStep, repair};
-pub use verification::Verification;
-pub use verify::verify;
-pub use verify_live::verify_live;
+pub use repair::directory::{LostRecords, RepairOptions, RepairReport, RepairStep, repair};
+pub use verify::directory::verify;
+pub use verify::live::verify_live;
+pub use verify::report::Verification;

@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::report::RecoveryReport;
+use super::directory::report::RecoveryReport;
+use super::directory::topic_file::{TopicFile, TopicState};
 use super::topic::Topic;
-use super::topic_file::{TopicFile, TopicState};
 use super::topic_name::{check_portable_name, check_topic_name};
 use super::topics::{Changing, Deletion, MAX_PARTITIONS, Topics};
 use crate::config::TopicConfig;

@@ -5,8 +5,8 @@ use std::fmt;
 
 use uuid::Uuid;
 
+use super::directory::topic_file::{TopicFile, TopicState};
 use super::partition::Partition;
-use super::topic_file::{TopicFile, TopicState};
 use super::topic_name::is_internal;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};

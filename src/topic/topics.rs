@@ -3,16 +3,16 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use super::clock_watch::ClockWatch;
-use super::compaction::Compaction;
-use super::flusher::Flusher;
-use super::opening::Opening;
+use super::background::clock_jump::ClockWatch;
+use super::background::compaction::Compaction;
+use super::background::flusher::Flusher;
+use super::directory::layout::TopicPlace;
+use super::directory::load::Opening;
+use super::directory::report::RecoveryReport;
+use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
-use super::report::RecoveryReport;
 use super::topic::Topic;
-use super::topic_file::TopicFile;
 use super::topic_map::TopicMap;
-use super::topic_place::TopicPlace;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LeftBy, Log, Removed};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering, RwLock};

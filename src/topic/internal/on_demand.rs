@@ -14,12 +14,12 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::topic::administration::check_partition_count;
+use crate::topic::directory::import::is_created_before_its_file;
+use crate::topic::directory::topic_file::{TopicFile, TopicState};
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
-use crate::topic::topic_file::{TopicFile, TopicState};
 use crate::topic::topic_name::{holds_state, is_kafkas_own_topic};
 use crate::topic::topics::Topics;
-use crate::topic::without_file::is_created_before_its_file;
 use crate::types::TopicPartition;
 use uuid::Uuid;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Partition, RETRY_AFTER, UNAWAITED};
 use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
-use crate::topic::flusher::Flush;
+use crate::topic::background::flusher::Flush;
 use crate::types::{Durability, Offset};
 
 impl Partition {

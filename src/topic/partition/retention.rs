@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::read_marks::{ReadMark, Unread};
 use crate::error::Result;
 use crate::log::{Log, OldestSegment, Removed, UnfinishedOffsets, Urgency};
 use crate::sync::Arc;
-use crate::topic::read_marks::{ReadMark, Unread};
 use crate::types::{Offset, Timestamp};
 
 impl Partition {

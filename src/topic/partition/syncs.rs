@@ -4,7 +4,7 @@ use super::{Partition, RETRY_AFTER};
 use crate::error::Result;
 use crate::log::Log;
 use crate::sync::{Arc, Ordering, Weak};
-use crate::topic::flusher::Flush;
+use crate::topic::background::flusher::Flush;
 use crate::types::{Durability, Offset};
 
 /// Batches that are not written yet, of a producer for a partition.

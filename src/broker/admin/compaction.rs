@@ -1,0 +1,64 @@
+//! Compaction by call.
+
+use crate::broker::Broker;
+use crate::error::Result;
+
+/// The result of [`Broker::compact_now`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Compacted {
+    /// Bytes of record batches that were read.
+    pub bytes_read: u64,
+    /// Bytes of record batches that were written.
+    pub bytes_written: u64,
+    /// Bytes by which the logs shrank.
+    pub bytes_removed: u64,
+    /// Number of records that were removed.
+    pub records_removed: u64,
+}
+
+impl Broker {
+    /// Compacts all topics with a compacting `cleanup.policy` now, and removes expired tombstones.
+    ///
+    /// This call is meant for tests and tools, and runs even if there is little to compact. The broker normally compacts a log in
+    /// the background, when its share of new bytes exceeds
+    /// [`min_cleanable_dirty_ratio`](crate::TopicConfig::min_cleanable_dirty_ratio).
+    ///
+    /// The active segment is not compacted, nor are records that [`min_compaction_lag`](crate::TopicConfig::min_compaction_lag)
+    /// protects. Reads and appends continue during the call. If a partition is being compacted in the background, the call waits
+    /// for that to finish.
+    ///
+    /// ```
+    /// use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
+    ///
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// let broker = Broker::open(dir.path())?;
+    /// let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000);
+    /// broker.create_topic("prices", 1, config)?;
+    /// let producer = broker.producer(ProducerConfig::new().batch_size(0))?;
+    /// for price in 0..100 {
+    ///     producer.send(ProducerRecord::new("prices", &price.to_string()).key("pears"))?.detach();
+    /// }
+    /// producer.close()?;
+    /// let compacted = broker.compact_now()?; // the background may have been there before
+    /// println!("{} records and {} bytes went", compacted.records_removed, compacted.bytes_removed);
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The error of the first partition that could not be compacted. That partition is unchanged, and the others are still
+    /// compacted. [`CorruptRecord`](crate::ErrorKind::CorruptRecord) identifies a corrupt batch.
+    pub fn compact_now(&self) -> Result<Compacted> {
+        self.engine().check_open()?;
+        let (cleaned, outcome) = self.engine().topics.compact_all();
+        outcome.map(|()| Compacted {
+            bytes_read: cleaned.bytes_read,
+            bytes_written: cleaned.bytes_written,
+            bytes_removed: cleaned.bytes_removed,
+            records_removed: cleaned.records_removed,
+        })
+    }
+}

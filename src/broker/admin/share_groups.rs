@@ -1,0 +1,141 @@
+//! Looking after share groups.
+
+use std::collections::HashMap;
+
+use super::groups::OffsetReset;
+use crate::broker::Broker;
+use crate::broker::Engine;
+use crate::error::Result;
+use crate::schedule::Overdue;
+use crate::share::{ShareGroupDescription, ShareRecordDescription};
+use crate::topic::SCHEDULE_TOPIC;
+use crate::types::{Offset, TopicPartition};
+
+impl Engine {
+    /// As [`Broker::share_group`].
+    pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
+        // The schedule is asked before the topics, so that a record that moves in between is not missed.
+        let mut overdue = HashMap::new();
+        let first = self.shares.describe(group)?;
+        if self.topics.get(SCHEDULE_TOPIC).is_err() {
+            return Ok(first);
+        }
+        for share in first.partitions.iter().filter(|share| share.partition.partition() == 0) {
+            overdue.insert(share.partition.topic().to_owned(), self.schedule.overdue(share.partition.topic())?);
+        }
+        Ok(with_overdue(self.shares.describe(group)?, &overdue))
+    }
+}
+
+/// Adds the overdue records of each topic to the backlog of its partition 0.
+pub(in crate::broker) fn with_overdue(
+    mut group: ShareGroupDescription,
+    overdue: &HashMap<String, Overdue>,
+) -> ShareGroupDescription {
+    for share in group.partitions.iter_mut().filter(|share| share.partition.partition() == 0) {
+        let Some(overdue) = overdue.get(share.partition.topic()) else { continue };
+        share.backlog = share.backlog.map(|backlog| backlog.saturating_add_unsigned(overdue.count));
+        share.oldest = share.oldest.into_iter().chain(overdue.earliest).min();
+    }
+    group
+}
+
+impl Broker {
+    /// Describes a share group: its members and its progress. The result implements `Display`.
+    ///
+    /// Scheduled records that are due and not yet in their topic count toward the backlog of the topic's partition 0.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
+    pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
+        self.engine().check_open()?;
+        self.engine().describe_share_group(group)
+    }
+
+    /// Lists the records of a partition that members of a share group currently hold, or that wait for redelivery.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound),
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
+    pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
+        self.engine().check_open()?;
+        self.engine().shares.records(group, partition)
+    }
+
+    /// Resets the offsets of a share group that has no members, and returns the new offsets in the order of `partitions`.
+    ///
+    /// The delivery state of individual records is discarded. The change is durable when the call returns. An offset that is out
+    /// of range is replaced by the nearest valid one.
+    ///
+    /// ```
+    /// use thalweg::queue::ShareConsumerConfig;
+    /// use thalweg::{Broker, OffsetReset, TopicConfig, TopicPartition};
+    ///
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// broker.create_topic("mails", 1, TopicConfig::new())?;
+    /// drop(broker.share_consumer(ShareConsumerConfig::new().group_id("mail"))?);
+    /// let mails = [TopicPartition::new("mails", 0)];
+    /// let plan = broker.plan_share_group_offsets("mail", &mails, OffsetReset::Latest)?; // changes nothing
+    /// assert_eq!(broker.reset_share_group_offsets("mail", &mails, OffsetReset::Latest)?, plan);
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup) while the group has members.
+    /// - [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound) if the group does not exist.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if a partition does not exist.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a shift in a partition in which the group has no offset.
+    pub fn reset_share_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        let plan = self.plan_share_group_offsets(group, partitions, to)?;
+        self.engine().shares.reset(group, &plan)?;
+        Ok(plan)
+    }
+
+    /// Returns the offsets that [`reset_share_group_offsets`](Broker::reset_share_group_offsets) would set, without changing
+    /// anything.
+    ///
+    /// # Errors
+    ///
+    /// The same as `reset_share_group_offsets`, except that the group may have members.
+    pub fn plan_share_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        let engine = self.engine();
+        engine.check_open()?;
+        engine.shares.known(group)?;
+        let plan = |name: &TopicPartition| {
+            let partition = engine.topics.partition(name)?;
+            // Only a shift needs the current offset. Any other reset repairs corrupt state.
+            let is_shift = matches!(to, OffsetReset::ShiftBy(_));
+            let current = if is_shift { engine.shares.start(group, &partition)? } else { None };
+            let offset = to.resolve(&partition, current, engine.clock.now())?;
+            Ok((name.clone(), offset))
+        };
+        partitions.iter().map(plan).collect()
+    }
+
+    /// Deletes a share group's progress in a topic. The group must have no members. The deletion is durable when the call
+    /// returns.
+    ///
+    /// # Errors
+    ///
+    /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup), [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
+    pub fn delete_share_group_offsets(&self, group: &str, topic: &str) -> Result<()> {
+        self.engine().check_open()?;
+        self.engine().shares.delete_offsets(group, topic)
+    }
+}

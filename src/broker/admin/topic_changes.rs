@@ -1,0 +1,73 @@
+//! What follows from a change of topics: groups begin in new ones, and forget those that are gone.
+
+use crate::broker::Engine;
+use crate::config::TopicConfig;
+use crate::error::{Error, ErrorKind, Result};
+use crate::sync::Arc;
+use crate::topic::{Topic, is_internal};
+
+impl Engine {
+    /// As [`Broker::create_topic`](crate::Broker::create_topic).
+    pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
+        self.create_topic_after(name, partitions, config, self.shares.was_queue(name))
+    }
+
+    /// Creates a topic. If its name `was_queue`, the dead letters of that deleted queue are discarded first.
+    pub(crate) fn create_topic_after(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: TopicConfig,
+        was_queue: bool,
+    ) -> Result<Arc<Topic>> {
+        self.check_change(name)?;
+        if was_queue && 0 < partitions && config.check().and_then(|()| config.check_codec()).is_ok() {
+            self.shares.discard_letters_of_deleted(name)?;
+        }
+        let topic = self.topics.create(name, partitions, config)?;
+        self.coordinator.begin_with(&topic);
+        Ok(topic)
+    }
+
+    /// As [`Broker::alter_topic`](crate::Broker::alter_topic).
+    pub(crate) fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
+        self.check_change(name)?;
+        self.topics.alter(name, config)
+    }
+
+    /// As [`Broker::create_partitions`](crate::Broker::create_partitions).
+    pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
+        self.check_change(name)?;
+        let topic = self.topics.create_partitions(name, count)?;
+        self.coordinator.begin_with(&topic);
+        Ok(topic)
+    }
+
+    /// As [`Broker::delete_topic`](crate::Broker::delete_topic).
+    pub(crate) fn delete_topic(&self, name: &str) -> Result<()> {
+        self.delete_topic_with_id(name, None)
+    }
+
+    /// With an `id`, another topic that has got the name meanwhile stays.
+    pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
+        self.check_change(name)?;
+        let forget = |topic: &str| {
+            self.shares.forget_topic(topic)?;
+            self.schedule.forget_topic(topic)?;
+            self.coordinator.forget_topic(topic)
+        };
+        let outcome = self.topics.delete(name, id, forget);
+        self.lingering.run_now(&*self.clock); // producers let go of it
+        outcome
+    }
+
+    /// Refuses changes of topics after the close, and of those that belong to the engine.
+    pub(crate) fn check_change(&self, name: &str) -> Result<()> {
+        self.check_open()?;
+        if is_internal(name) {
+            let reason = "the engine alone creates, changes and uses it";
+            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+        }
+        Ok(())
+    }
+}

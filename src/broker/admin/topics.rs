@@ -1,0 +1,458 @@
+//! Creating, changing and deleting topics.
+
+use crate::broker::Broker;
+use crate::config::TopicConfig;
+use crate::error::Result;
+use crate::topic::TopicDescription;
+
+impl Broker {
+    /// Creates a topic with the partitions `0..partitions`. The topic is durable when the call returns.
+    ///
+    /// # Errors
+    ///
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for a name that Kafka would reject.
+    /// - [`TopicAlreadyExists`](crate::ErrorKind::TopicAlreadyExists) if the name is taken.
+    /// - [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) unless `partitions` is between 1 and
+    ///   [`MAX_PARTITIONS`](crate::MAX_PARTITIONS).
+    /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid setting.
+    pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
+        Ok(self.engine().create_topic(name, partitions, config)?.describe())
+    }
+
+    /// Replaces all settings of a topic.
+    ///
+    /// The new settings are durable and in effect when the call returns. They also apply to running producers and consumers, and
+    /// to existing records. To change one setting, start from the topic's current settings:
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use thalweg::{Broker, TopicConfig};
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let broker = Broker::open(dir.path())?;
+    /// # broker.create_topic("orders", 4, TopicConfig::new())?;
+    /// let config = broker.topic("orders")?.config().clone();
+    /// broker.alter_topic("orders", config.retention(Some(Duration::from_secs(3600))))?;
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// `index.interval.bytes` and a larger `segment.bytes` take effect with the next segment.
+    ///
+    /// After a change to `durability=fsync`, existing records are synced in the background. Consumers see new records only after
+    /// their sync. Records that were visible stay visible.
+    ///
+    /// If you lower `max.message.bytes`, a producer splits an open batch that exceeds the new limit. A record that is too large
+    /// by itself fails.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic,
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition),
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), or a disk error. The old settings then stay in effect.
+    pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
+        Ok(self.engine().alter_topic(name, config)?.describe())
+    }
+
+    /// Adds partitions to a topic until it has `count` of them. They are durable when the call returns.
+    ///
+    /// Running producers can use the new partitions for their next record, and subscribed consumers at their next poll. Groups
+    /// that are subscribed to the topic read them from the start. For other groups, `auto.offset.reset` decides.
+    ///
+    /// The partition of a key depends on the number of partitions. New records of a key may therefore go to a different partition
+    /// than its old records. Records are ordered only within a partition.
+    ///
+    /// # Errors
+    ///
+    /// - [`InvalidPartitions`](crate::ErrorKind::InvalidPartitions) unless `count` is larger than the current number and at most
+    ///   [`MAX_PARTITIONS`](crate::MAX_PARTITIONS).
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), or a disk error.
+    ///
+    /// No partition is added after an error.
+    pub fn create_partitions(&self, name: &str, count: i32) -> Result<TopicDescription> {
+        Ok(self.engine().create_partitions(name, count)?.describe())
+    }
+
+    /// Deletes a topic, its records, and the offsets that groups have committed for it.
+    ///
+    /// When the call returns, the deletion is durable and the name can be reused.
+    ///
+    /// Records that producers have not written yet fail with
+    /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition). So do calls on the topic's
+    /// [`Partition`](crate::Partition)s, and on consumers that read it. Records that were already fetched stay readable. Their
+    /// disk space is freed when they and every [`Partition`](crate::Partition) of the topic have been dropped.
+    ///
+    /// # Errors
+    ///
+    /// - [`InvalidTopic`](crate::ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
+    /// - [`IllegalState`](crate::ErrorKind::IllegalState) if directories were added from outside for partitions that the topic
+    ///   does not have.
+    /// - A disk error.
+    ///
+    /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the name. Repeat
+    /// the call, or reopen the broker, to remove them.
+    pub fn delete_topic(&self, name: &str) -> Result<()> {
+        self.engine().delete_topic(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::client::OffsetAndMetadata;
+    use crate::client::ProducerRecord;
+    use crate::clock::SystemClock;
+    use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig};
+    use crate::error::{Error, ErrorKind};
+    use crate::sync::{Arc, Ordering};
+    use crate::sys::{Faults, FaultyDisk};
+    use crate::types::{Durability, Offset, TopicPartition};
+
+    /// How a disk fails, and what is done about it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    enum Failing {
+        /// Once.
+        Once,
+        /// Once, and the change is tried again.
+        Retried,
+        /// From then on, as if the process had ended.
+        ForEver,
+    }
+
+    /// Fails the n-th operation of `change`, for every n. `check` gets what opens the directory afterwards, whether the
+    /// change succeeded in the end, and whether nothing but the one operation failed.
+    fn fail_everywhere(
+        prepare: impl Fn(&Broker),
+        change: impl Fn(&Broker) -> Result<()>,
+        check: impl Fn(&Broker, bool, bool),
+    ) {
+        fail_everywhere_on(|_| {}, prepare, change, check);
+    }
+
+    /// As [`fail_everywhere`], on a disk with further peculiarities.
+    fn fail_everywhere_on(
+        set_up: impl Fn(&Faults),
+        prepare: impl Fn(&Broker),
+        change: impl Fn(&Broker) -> Result<()>,
+        check: impl Fn(&Broker, bool, bool),
+    ) {
+        for failing in [Failing::Once, Failing::Retried, Failing::ForEver] {
+            for changes in 0.. {
+                let dir = tempfile::tempdir().unwrap();
+                let (broker, _) = open(dir.path());
+                prepare(&broker);
+                broker.close().unwrap();
+                let (broker, faults) = open(dir.path());
+                set_up(&faults);
+                faults.breaks.store(failing == Failing::ForEver, Ordering::SeqCst);
+                *faults.changes_left.lock() = Some(changes);
+                let mut outcome = change(&broker);
+                let is_enough = faults.are_changes_left();
+                assert!(outcome.is_ok() || !is_enough);
+                if outcome.is_err() && failing == Failing::Retried {
+                    outcome = change(&broker);
+                    let is_storage = |error: &Error| matches!(error.kind(), ErrorKind::Storage { .. });
+                    assert!(outcome.as_ref().err().is_none_or(is_storage), "{changes}: {outcome:?}");
+                }
+                if failing != Failing::ForEver {
+                    *faults.changes_left.lock() = None;
+                }
+                drop(broker);
+                let (broker, _) = open(dir.path());
+                println!("{failing:?} at {changes}: {outcome:?}; {}", broker.recovery());
+                assert!(broker.recovery().failed.is_empty() && broker.recovery().adopted.is_empty());
+                check(&broker, outcome.is_ok(), failing == Failing::Once);
+                broker.close().unwrap();
+                assert_tidy(dir.path());
+                if is_enough {
+                    assert!(changes > 3);
+                    break;
+                }
+            }
+        }
+    }
+
+    fn open(dir: &Path) -> (Broker, Arc<Faults>) {
+        let disk = FaultyDisk::default();
+        let faults = disk.faults();
+        faults.pretends.store(true, Ordering::SeqCst);
+        (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+    }
+
+    /// Nothing is left of what was cut short.
+    fn assert_tidy(dir: &Path) {
+        for entry in std::fs::read_dir(dir).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            assert!(!name.ends_with("-delete"), "{name}");
+            if let Some((topic, _)) = name.rsplit_once('-').filter(|(_, number)| number.parse::<i32>().is_ok()) {
+                assert!(dir.join(format!("{topic}.topic")).exists(), "{name} without a topic file");
+            }
+            let text = std::fs::read_to_string(dir.join(&name)).unwrap_or_default();
+            assert!(!text.contains("state="), "{name}");
+        }
+    }
+
+    fn partition(broker: &Broker, number: i32) -> Result<Arc<crate::Partition>> {
+        broker.partition(&TopicPartition::new("t", number))
+    }
+
+    /// Topic `t` with two partitions and ten records, of which group `g` has read seven.
+    fn prepare(broker: &Broker) {
+        broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+        broker.create_topic("other", 1, TopicConfig::new()).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for topic in ["t", "other"] {
+            let send = || producer.send(ProducerRecord::new(topic, "v").partition(0)).unwrap();
+            (0..10).map(|_| send()).collect::<Vec<_>>().into_iter().for_each(|ack| drop(ack.wait().unwrap()));
+        }
+        let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
+        let offsets = ["t", "other"].map(|topic| (TopicPartition::new(topic, 0), OffsetAndMetadata::new(7)));
+        consumer.commit_sync_offsets(&offsets).unwrap();
+    }
+
+    fn committed(broker: &Broker, topic: &str) -> Option<Offset> {
+        let consumer = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
+        let committed = consumer.committed(&[TopicPartition::new(topic, 0)]).unwrap();
+        committed[0].1.as_ref().map(OffsetAndMetadata::offset)
+    }
+
+    /// Topic `t` is as [`prepare`] made it, as far as its records go.
+    fn assert_prepared(broker: &Broker) {
+        let ends = [0, 1].map(|number| partition(broker, number).unwrap().high_watermark().unwrap());
+        assert_eq!(ends, [10, 0]);
+        let records = partition(broker, 0).unwrap().fetch(0, &Default::default()).unwrap().decode(true).unwrap();
+        assert_eq!(records.len(), 10);
+        assert_eq!(committed(broker, "t"), Some(7));
+    }
+
+    /// Defends D8.
+    #[test]
+    fn a_creation_that_fails_anywhere_is_whole_or_never_was() {
+        let create = |broker: &Broker| broker.create_topic("t", 2, TopicConfig::new()).map(drop);
+        fail_everywhere(
+            |_| {},
+            create,
+            |broker, succeeded, taken_back| {
+                let is_there = broker.topic("t").is_ok();
+                assert!(is_there || !succeeded);
+                assert!(!is_there || succeeded || !taken_back);
+                if !is_there {
+                    create(broker).unwrap();
+                }
+                assert_eq!(broker.topic("t").unwrap().partitions(), 2);
+                assert_eq!(partition(broker, 1).unwrap().log_end().unwrap(), 0);
+            },
+        );
+    }
+
+    /// Defends D8.
+    #[test]
+    fn settings_whose_change_fails_anywhere_are_the_old_or_the_new_ones() {
+        let new = || TopicConfig::new().max_message_bytes(54_321).retention_bytes(Some(1 << 30));
+        fail_everywhere(
+            prepare,
+            |broker| broker.alter_topic("t", new()).map(drop),
+            |broker, succeeded, taken_back| {
+                let topic = broker.topic("t").unwrap();
+                let is_new = topic.config() == &new();
+                assert!(is_new || topic.config() == &TopicConfig::new());
+                assert!(is_new || !succeeded);
+                assert!(!is_new || succeeded || !taken_back);
+                assert_prepared(broker);
+            },
+        );
+    }
+
+    /// Defends D8.
+    #[test]
+    fn partitions_whose_creation_fails_anywhere_are_all_there_or_none() {
+        fail_everywhere(
+            prepare,
+            |broker| broker.create_partitions("t", 4).map(drop),
+            |broker, succeeded, taken_back| {
+                let count = broker.topic("t").unwrap().partitions();
+                assert!(count == 4 || (count == 2 && !succeeded));
+                assert!(count == 2 || succeeded || !taken_back);
+                assert_prepared(broker);
+                broker.create_partitions("t", 5).unwrap();
+                for number in 2..5 {
+                    assert_eq!(partition(broker, number).unwrap().log_end().unwrap(), 0);
+                }
+            },
+        );
+    }
+
+    /// Defends D8.
+    #[test]
+    fn a_topic_whose_deletion_fails_anywhere_is_there_or_gone() {
+        check_deletion(|_| {});
+    }
+
+    /// Defends D8.
+    #[test]
+    fn a_topic_whose_directories_cannot_be_moved_can_be_deleted() {
+        check_deletion(|faults| faults.moves_no_dirs.store(true, Ordering::SeqCst));
+    }
+
+    fn check_deletion(set_up: impl Fn(&Faults)) {
+        fail_everywhere_on(
+            set_up,
+            prepare,
+            |broker| broker.delete_topic("t"),
+            |broker, succeeded, _| {
+                assert_eq!(committed(broker, "other"), Some(7));
+                if broker.topic("t").is_ok() {
+                    assert!(!succeeded);
+                    assert_prepared(broker);
+                    broker.delete_topic("t").unwrap();
+                }
+                assert_eq!(committed(broker, "t"), None);
+                broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+                assert_eq!(partition(broker, 0).unwrap().log_end().unwrap(), 0);
+                assert!(partition(broker, 1).is_err());
+            },
+        );
+    }
+
+    /// Defends D14.
+    #[test]
+    fn a_first_commit_that_fails_anywhere_is_made_by_the_next_attempt() {
+        let commit = |broker: &Broker| {
+            let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
+            consumer.commit_sync_offsets(&[(TopicPartition::new("t", 0), OffsetAndMetadata::new(0))])
+        };
+        fail_everywhere(
+            |broker| drop(broker.create_topic("t", 1, TopicConfig::new()).unwrap()),
+            commit,
+            |broker, succeeded, _| {
+                assert!(committed(broker, "t").is_some() || !succeeded);
+                commit(broker).unwrap();
+                assert_eq!(committed(broker, "t"), Some(0));
+            },
+        );
+    }
+
+    #[test]
+    fn a_change_looks_at_no_other_topic() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, faults) = open(dir.path());
+        let listed_by = |change: &dyn Fn()| {
+            let before = faults.listed.load(Ordering::SeqCst);
+            change();
+            faults.listed.load(Ordering::SeqCst) - before
+        };
+        let change = || {
+            broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+            broker.alter_topic("t", TopicConfig::new().max_message_bytes(54_321)).unwrap();
+            broker.create_partitions("t", 3).unwrap();
+            broker.delete_topic("t").unwrap();
+        };
+        let alone = listed_by(&change);
+        (0..20).for_each(|other| drop(broker.create_topic(&format!("other-{other}"), 1, TopicConfig::new()).unwrap()));
+        assert_eq!(listed_by(&change), alone);
+    }
+
+    /// Since the open somebody has put directories there: nothing is written into them, and none becomes a topic by itself.
+    #[test]
+    fn directories_that_come_while_the_broker_runs_are_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, _) = open(dir.path());
+        let put = |name: &str| {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            std::fs::write(dir.path().join(name).join("00000000000000000000.log"), "mine").unwrap();
+        };
+        put("t-1");
+        broker.create_topic("t", 2, TopicConfig::new()).unwrap_err();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        broker.create_partitions("t", 2).unwrap_err();
+        let error = broker.delete_topic("t").unwrap_err();
+        assert!(error.to_string().contains("not its own: t-1;"), "{error}");
+        assert_eq!(std::fs::read(dir.path().join("t-1/00000000000000000000.log")).unwrap(), b"mine");
+        std::fs::rename(dir.path().join("t-1"), dir.path().join("elsewhere")).unwrap();
+        broker.delete_topic("t").unwrap();
+    }
+
+    #[test]
+    fn who_is_at_work_in_a_deleted_partition_writes_nothing_into_a_new_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, _) = open(dir.path());
+        prepare(&broker);
+        let partition = partition(&broker, 0).unwrap();
+        let log = partition.log().unwrap();
+        broker.delete_topic("t").unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let content = || {
+            let entries = std::fs::read_dir(dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
+            let mut content: Vec<_> = entries.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect();
+            content.sort();
+            content
+        };
+        let before = content();
+        assert!(log.seal_rolled().is_err());
+        assert!(log.delete_records(5, 0).is_err());
+        assert!(log.enforce_retention(0, true).is_err());
+        log.close().unwrap();
+        assert_eq!(content(), before);
+    }
+
+    #[test]
+    fn records_that_were_not_promised_to_be_durable_are_acknowledged_when_they_are() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, _) = open(dir.path());
+        let with = |durability| TopicConfig::new().durability(durability);
+        broker.create_topic("t", 1, with(Durability::Os)).unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+        producer.flush().unwrap();
+        // The settings by themselves, without the background sync that the broker asks for.
+        let partition = partition(&broker, 0).unwrap();
+        partition.log().unwrap().alter(&Arc::new(with(Durability::Fsync)));
+        assert_eq!(partition.high_watermark().unwrap(), 1);
+        assert!(ack.try_wait().is_none(), "nobody has asked for a sync");
+        assert_eq!(ack.wait().unwrap().durability, Durability::Fsync);
+    }
+
+    /// Many groups begin in it in several writes, and another thread may delete the topic in between.
+    #[test]
+    fn no_group_begins_in_a_topic_that_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, _) = open(dir.path());
+        let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        consumer.poll(Duration::ZERO).unwrap();
+        let create = || broker.engine().topics.create("t", 1, TopicConfig::new()).unwrap();
+        let gone = create();
+        broker.delete_topic("t").unwrap();
+        broker.engine().coordinator.begin_with(&gone);
+        let begun = || broker.group("g").unwrap().offsets.iter().filter(|offset| offset.committed.is_some()).count();
+        assert_eq!(begun(), 0);
+        broker.engine().coordinator.begin_with(&create());
+        assert_eq!(begun(), 1);
+    }
+
+    #[test]
+    fn a_consumer_that_waits_hears_of_new_partitions() {
+        let dir = tempfile::tempdir().unwrap();
+        let (broker, _) = open(dir.path());
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let earliest = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
+        let mut consumer = broker.consumer(earliest.enable_auto_commit(false)).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(move || consumer.poll(Duration::from_secs(60)).unwrap().len());
+            while broker.engine().topics.waiters().count() == 0 {
+                assert!(!waiting.is_finished(), "it waits for no change");
+                std::thread::yield_now();
+            }
+            broker.create_partitions("t", 2).unwrap();
+            let producer = broker.producer(ProducerConfig::new()).unwrap();
+            producer.send(ProducerRecord::new("t", "v").partition(1)).unwrap().wait().unwrap();
+            assert_eq!(waiting.join().unwrap(), 1);
+        });
+    }
+}

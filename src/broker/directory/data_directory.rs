@@ -1,0 +1,218 @@
+//! The data directory as a whole: whose it is, and whether it was closed in order.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use super::permissions::{check_writable, not_writable};
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::{DamagedFile, LeftBy};
+use crate::sync::Arc;
+use crate::sys::{Disk, RUNNING, RunningMark, SyncPoint, write_atomically};
+use crate::topic::{
+    CLEAN_SHUTDOWN, DirectoryHold, LOCK, META_PROPERTIES, METRICS, TEMPORARY, id_text, is_meta_properties,
+    marks_data_directory, read_text,
+};
+
+/// Names that a first open can leave when it is cut short, before the directory is marked as a data directory, and one
+/// that file systems make themselves.
+const LEFTOVERS: [&str; 3] = [LOCK, TEMPORARY, "lost+found"];
+
+/// An open data directory. The lock is held until it is dropped.
+#[derive(Debug)]
+pub(in crate::broker) struct DataDirectory {
+    pub(in crate::broker) path: PathBuf,
+    pub(in crate::broker) disk: Arc<dyn Disk>,
+    /// Whether this open created it.
+    pub(in crate::broker) created: bool,
+    /// Whether it was closed in order the last time, or is new.
+    pub(in crate::broker) clean: bool,
+    /// The same, with what is known of a process that did not come to that.
+    pub(in crate::broker) left_by: LeftBy,
+    pub(in crate::broker) hold: DirectoryHold,
+}
+
+impl DataDirectory {
+    /// Takes the directory, creating it if it is missing.
+    ///
+    /// The mark of a close in order is removed before anything is loaded: if this process ends now, the next one has to
+    /// look at everything.
+    pub(in crate::broker) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
+        disk.create_dir(path).map_err(|error| Error::io("create the data directory", path, error))?;
+        let hold = DirectoryHold::open(path, &*disk)?;
+        refuse_foreign(path, &*disk)?; // before the lock file is left in it
+        hold.lock(not_writable)?;
+        let names: Vec<_> = list(path, &*disk)?;
+        check_writable(path, &names, &*disk)?;
+        if names.iter().any(|name| name == METRICS) {
+            let _ = disk.remove_file(&path.join(METRICS)); // numbers of a process that was killed
+        }
+        let created = !names.iter().any(|name| marks_data_directory(name));
+        let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN);
+        let was_running = names.iter().any(|name| name == RUNNING) && RunningMark::take(&*disk, path);
+        let left_by = match (clean, was_running) {
+            (true, _) => LeftBy::Close,
+            (false, true) => LeftBy::Kill,
+            (false, false) => LeftBy::Crash,
+        };
+        let directory = DataDirectory { path: path.to_owned(), disk, created, clean, left_by, hold };
+        if !names.iter().any(|name| name == META_PROPERTIES) {
+            directory.mark_as_ours()?;
+            directory.hold.lock_mark();
+        }
+        if !created {
+            directory.remove_clean_mark()?;
+        }
+        Ok(directory)
+    }
+
+    /// `meta.properties`, if it is damaged.
+    pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
+        let path = self.path.join(META_PROPERTIES);
+        let text = read_text(&*self.disk, &path).ok()?;
+        let what = "there is no known version in it: only a Kafka broker needs one";
+        (!is_meta_properties(&text)).then(|| DamagedFile::new(path, what))
+    }
+
+    /// What tells it from all others, if its `meta.properties` says so.
+    #[cfg(feature = "kafka")]
+    pub(in crate::broker) fn id(&self) -> Option<String> {
+        self.property("directory.id")
+    }
+
+    /// Kafka's `cluster.id` and `node.id`, by which clients know it; made up where `meta.properties` does not say.
+    #[cfg(feature = "server")]
+    pub(in crate::broker) fn identity(&self) -> (String, i32) {
+        let cluster_id = self.property("cluster.id").unwrap_or_else(|| id_text(Uuid::nil()));
+        let node_id = self.property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
+        (cluster_id, node_id.unwrap_or(0))
+    }
+
+    #[cfg(any(feature = "kafka", feature = "server"))]
+    fn property(&self, key: &str) -> Option<String> {
+        let text = read_text(&*self.disk, &self.path.join(META_PROPERTIES)).ok()?;
+        let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?.trim();
+        (!value.is_empty()).then(|| value.to_owned())
+    }
+
+    fn mark_as_ours(&self) -> Result<()> {
+        sync_parents(&*self.disk, &self.path)?;
+        let [cluster, directory] = [Uuid::new_v4(), Uuid::new_v4()].map(id_text);
+        let text = format!("version=1\nnode.id=0\ncluster.id={cluster}\ndirectory.id={directory}\n");
+        let path = self.path.join(META_PROPERTIES);
+        let points = [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName];
+        write_atomically(&*self.disk, &path, text.as_bytes(), points).map_err(|error| Error::io("write", &path, error))
+    }
+
+    /// Removes the mark, and makes that durable also where it is gone: somebody may have removed it and ended before that.
+    fn remove_clean_mark(&self) -> Result<()> {
+        let path = self.path.join(CLEAN_SHUTDOWN);
+        let removed = if self.clean { self.disk.remove_file(&path) } else { Ok(()) };
+        removed
+            .and_then(|()| self.disk.sync_dir(&self.path, SyncPoint::CleanMarkRemoved))
+            .map_err(|error| Error::io("remove", &path, error))
+    }
+
+    /// Notes that everything was closed in order: the last thing that is written.
+    pub(in crate::broker) fn mark_clean(&self) -> Result<()> {
+        self.mark_clean_at(&self.path)
+    }
+
+    /// As [`mark_clean`](DataDirectory::mark_clean), for a copy of the directory.
+    pub(super) fn mark_clean_at(&self, directory: &Path) -> Result<()> {
+        let path = directory.join(CLEAN_SHUTDOWN);
+        let points = [SyncPoint::CleanMark, SyncPoint::CleanMarkName];
+        write_atomically(&*self.disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points)
+            .map_err(|error| Error::io("write", &path, error))
+    }
+}
+
+/// Makes the name of a directory durable, and those of its parents, which may have been made with it, by this call or by
+/// one that was cut short: they must not get lost with what is acknowledged in them. What we may not open we cannot have
+/// made.
+pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
+    for (distance, parent) in path.ancestors().skip(1).enumerate() {
+        match disk.sync_dir(parent, SyncPoint::DataDirectory) {
+            Ok(()) => {}
+            Err(error) if distance == 0 && error.kind() != io::ErrorKind::PermissionDenied => {
+                return Err(Error::io("sync", parent, error));
+            }
+            Err(_) => break,
+        }
+    }
+    Ok(())
+}
+
+fn list(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
+    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    Ok(entries.into_iter().map(|entry| entry.name).collect())
+}
+
+/// Refuses a directory that is not a data directory, also an empty one.
+pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
+    let names = list(path, disk)?;
+    if names.iter().any(|name| marks_data_directory(name)) {
+        return Ok(());
+    }
+    let found = names.into_iter().next().unwrap_or_else(|| "nothing".to_owned());
+    Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }))
+}
+
+/// A directory that holds something must hold a sign that it is a data directory.
+fn refuse_foreign(path: &Path, disk: &dyn Disk) -> Result<()> {
+    let names = list(path, disk)?;
+    if names.iter().any(|name| marks_data_directory(name)) {
+        return Ok(());
+    }
+    match names.into_iter().find(|name| !LEFTOVERS.contains(&name.as_str())) {
+        None => Ok(()),
+        Some(found) => Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found })),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use crate::broker::Broker;
+    use crate::client::ProducerRecord;
+    use crate::config::{ProducerConfig, TopicConfig};
+    use crate::types::Durability;
+
+    fn send(broker: &Broker) -> crate::error::Result<()> {
+        broker.producer(ProducerConfig::new())?.send(ProducerRecord::new("t", "v"))?.wait().map(drop)
+    }
+
+    /// Defends D18: nobody syncs these records.
+    #[test]
+    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "directories are found by their paths")]
+    fn a_look_now_and_then_finds_that_another_directory_is_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, old] = ["data", "old"].map(|name| dir.path().join(name));
+        let broker = Broker::open(&data).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+        fs::rename(&data, &old).unwrap();
+        broker.engine().topics.look_after_directory();
+        send(&broker).unwrap();
+        fs::create_dir(&data).unwrap();
+        broker.engine().topics.look_after_directory();
+        let error = send(&broker).unwrap_err();
+        let cause = std::error::Error::source(&error).map(ToString::to_string);
+        assert!(cause.is_some_and(|cause| cause.contains("its records are in")), "{error:?}");
+        assert!(broker.close().is_err());
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_topic_whose_directory_somebody_removed_can_be_deleted_and_made_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        for _ in 0..2 {
+            broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            send(&broker).unwrap();
+            fs::remove_dir_all(dir.path().join("t-0")).unwrap();
+            broker.delete_topic("t").unwrap();
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! The numbers of a broker under the names that monitoring systems know.
+//!
+//! What Kafka counts as well has the name under which its JMX exporter gives it, and what is known of consumer groups that of
+//! `kafka_exporter`, so that people's dashboards work. Numbers are summed up by topic: a directory can have 100,000 partitions.
+
+use std::fmt::{self, Write};
+
+use crate::broker::engine::{Engine, MirrorCounts};
+use crate::group::SHARE_PROTOCOL_TYPE;
+use crate::log::LogCounts;
+use crate::topic::RecoveryReport;
+
+/// What a number says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::broker) enum Kind {
+    /// How much there is.
+    Gauge,
+    /// How much there has been. Only grows while the broker is open.
+    Counter,
+}
+
+/// A number, or one for each of its labels' values.
+#[derive(Debug)]
+pub(in crate::broker) struct Metric {
+    pub(in crate::broker) name: &'static str,
+    pub(in crate::broker) kind: Kind,
+    pub(in crate::broker) labels: &'static [&'static str],
+    pub(in crate::broker) help: &'static str,
+    /// The labels' values, in their order, and the number.
+    pub(in crate::broker) samples: Vec<(Vec<String>, f64)>,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Kind::Gauge => "gauge",
+            Kind::Counter => "counter",
+        })
+    }
+}
+
+/// The numbers at one moment. Those of different partitions can be of slightly different ones.
+pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
+    let mut found = Found::default();
+    found.add_store(engine);
+    found.add_syncs(engine);
+    found.add_cleaner(engine);
+    found.add_topics(engine);
+    found.add_groups(engine);
+    found.add_queues(engine);
+    found.add_mirrors(engine);
+    let schedule = engine.schedule.stats();
+    found.counter("thalweg_scheduled_sent_total", "Scheduled records that entered their topic", schedule.sent);
+    let lost = schedule.without_topic + schedule.refused;
+    found.counter("thalweg_scheduled_lost_total", "Scheduled records whose topic was gone or refused them", lost);
+    let interval = engine.config.get_metrics_interval().as_secs_f64();
+    found.gauge("thalweg_metrics_interval_seconds", "Time between two publications of these numbers", interval);
+    found.gauge("thalweg_recovery_seconds", "Time that the open took", recovery.elapsed.as_secs_f64());
+    let cut = recovery.cut_bytes() as f64;
+    found.gauge("thalweg_recovery_cut_bytes", "Bytes that the open cut off the ends of logs", cut);
+    found.0
+}
+
+/// The numbers in the text format of Prometheus.
+pub(in crate::broker) fn to_text(metrics: &[Metric]) -> String {
+    let mut text = String::new();
+    for Metric { name, kind, labels, help, samples } in metrics {
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // a String takes everything
+        for (values, number) in samples {
+            text.push_str(name);
+            for (at, (label, value)) in labels.iter().zip(values).enumerate() {
+                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+                let _ = write!(text, "{}{label}=\"{value}\"", if at == 0 { '{' } else { ',' });
+            }
+            let _ = writeln!(text, "{} {number}", if values.is_empty() { "" } else { "}" });
+        }
+    }
+    text
+}
+
+#[derive(Default)]
+struct Found(Vec<Metric>);
+
+type Samples = Vec<(Vec<String>, f64)>;
+
+impl Found {
+    fn gauge(&mut self, name: &'static str, help: &'static str, number: f64) {
+        self.add(name, Kind::Gauge, &[], help, vec![(Vec::new(), number)]);
+    }
+
+    fn counter(&mut self, name: &'static str, help: &'static str, number: u64) {
+        self.add(name, Kind::Counter, &[], help, vec![(Vec::new(), number as f64)]);
+    }
+
+    fn add(
+        &mut self,
+        name: &'static str,
+        kind: Kind,
+        labels: &'static [&'static str],
+        help: &'static str,
+        samples: Samples,
+    ) {
+        self.0.push(Metric { name, kind, labels, help, samples });
+    }
+
+    fn add_store(&mut self, engine: &Engine) {
+        let stats = engine.stats();
+        let (topics, partitions) = (stats.topics as f64, stats.partitions as f64);
+        self.gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics, internal ones included", topics);
+        self.gauge("kafka_server_replicamanager_partitioncount", "Partitions of all topics", partitions);
+        self.gauge(
+            "kafka_server_replicamanager_offlinereplicacount",
+            "Partitions that take no records: they did not open, are damaged, or the disk failed",
+            stats.read_only_partitions as f64,
+        );
+        self.counter(
+            "kafka_server_brokertopicmetrics_bytesin_total",
+            "Bytes of record batches that were appended, internal topics included",
+            stats.appended_bytes,
+        );
+        self.gauge("thalweg_store_bytes", "Bytes of record batches in all logs", stats.bytes as f64);
+        let limit = stats.bytes_max.map(|bytes| (Vec::new(), bytes as f64)).into_iter().collect();
+        self.add("thalweg_store_max_bytes", Kind::Gauge, &[], "`store.max.bytes`, if it is set", limit);
+        let pinned = stats.pinned_bytes as f64;
+        self.gauge("thalweg_store_pinned_bytes", "Bytes that are deleted and that readers still hold", pinned);
+        self.gauge("thalweg_mapped_segments", "Segments that are mapped", stats.mapped_segments as f64);
+        self.gauge("thalweg_open_files", "Files that are open for writing", stats.open_files as f64);
+        self.counter(
+            "thalweg_positions_above_log_end_total",
+            "Positions of consumers above the end of their log, as after a power cut that took records",
+            stats.positions_above_log_end,
+        );
+        self.counter(
+            "thalweg_background_panics_total",
+            "Panics on background threads, each a defect of thalweg",
+            stats.background_panics,
+        );
+    }
+
+    fn add_syncs(&mut self, engine: &Engine) {
+        let syncs = engine.topics.sync_stats();
+        let times = [("0.50", syncs.median), ("0.99", syncs.p99), ("1", syncs.max)];
+        self.add(
+            "kafka_log_logflushstats_logflushrateandtimems",
+            Kind::Gauge,
+            &["quantile"],
+            "Milliseconds that one of the last 256 syncs took",
+            times.map(|(quantile, time)| (vec![quantile.to_owned()], time.as_secs_f64() * 1000.0)).into(),
+        );
+        self.counter("kafka_log_logflushstats_logflushrateandtimems_count", "Syncs", syncs.count);
+        let total = u64::try_from(syncs.total.as_millis()).unwrap_or(u64::MAX);
+        self.counter("thalweg_sync_milliseconds_total", "Time that all syncs took", total);
+    }
+
+    fn add_cleaner(&mut self, engine: &Engine) {
+        let stats = engine.topics.compaction_stats();
+        let (failed, is_running) = (stats.failed.len() as f64, f64::from(u8::from(stats.current.is_some())));
+        let waiting: u64 = stats.failed.iter().map(|failed| failed.uncleanable_bytes).sum();
+        self.gauge(
+            "kafka_log_logcleanermanager_uncleanable_partitions_count",
+            "Partitions that cannot be compacted, and grow",
+            failed,
+        );
+        self.gauge("kafka_log_logcleanermanager_uncleanable_bytes", "Bytes that wait in them", waiting as f64);
+        self.gauge("thalweg_cleaner_running", "1 while a partition is being compacted", is_running);
+        self.counter("thalweg_cleaner_runs_total", "Partitions that were compacted", stats.runs);
+        self.counter("thalweg_cleaner_read_bytes_total", "Bytes that compaction has read", stats.bytes_read);
+        self.counter("thalweg_cleaner_removed_bytes_total", "Bytes that compaction has removed", stats.bytes_removed);
+    }
+
+    fn add_topics(&mut self, engine: &Engine) {
+        let [mut records, mut bytes, mut segments] = [const { Vec::new() }; 3];
+        for topic in engine.topics.all() {
+            let counts: Vec<_> = topic.partitions().iter().filter_map(|partition| partition.counts()).collect();
+            let add = |samples: &mut Samples, count: fn(&LogCounts) -> f64| {
+                samples.push((vec![topic.name().to_string()], counts.iter().map(count).sum()));
+            };
+            add(&mut records, |counts| counts.end as f64);
+            add(&mut bytes, |counts| counts.bytes as f64);
+            add(&mut segments, |counts| counts.segments as f64);
+        }
+        self.add(
+            "kafka_server_brokertopicmetrics_messagesin_total",
+            Kind::Counter,
+            &["topic"],
+            "Records that the topic ever got, by the ends of its partitions",
+            records,
+        );
+        self.add("kafka_log_log_size", Kind::Gauge, &["topic"], "Bytes of record batches in the topic", bytes);
+        self.add("kafka_log_log_numlogsegments", Kind::Gauge, &["topic"], "Segments of the topic", segments);
+    }
+
+    fn add_groups(&mut self, engine: &Engine) {
+        let name = "kafka_coordinator_group_groupmetadatamanager_numgroups";
+        self.gauge(name, "Groups, queues included", engine.coordinator.list().len() as f64);
+        let (mut members, mut lags) = (Vec::new(), Vec::new());
+        for group in engine.coordinator.describe_all() {
+            let name = &group.listing.group;
+            members.push((vec![name.clone()], group.members.len() as f64));
+            for of_topic in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+                let lag: i64 = of_topic.iter().filter_map(|offset| offset.lag()).sum();
+                let topic = of_topic.first().map(|first| first.partition.topic().to_owned());
+                lags.extend(topic.map(|topic| (vec![name.clone(), topic], lag as f64)));
+            }
+        }
+        let of_group = &["consumergroup"];
+        self.add("kafka_consumergroup_members", Kind::Gauge, of_group, "Members of a consumer group", members);
+        self.add(
+            "kafka_consumergroup_lag",
+            Kind::Gauge,
+            &["consumergroup", "topic"],
+            "Records that a consumer group has still to read",
+            lags,
+        );
+    }
+
+    fn add_mirrors(&mut self, engine: &Engine) {
+        let mirrors = engine.mirrors.lock().clone();
+        let of = |number: fn(&MirrorCounts) -> f64| {
+            mirrors.iter().map(|(id, counts)| (vec![id.clone()], number(counts))).collect::<Samples>()
+        };
+        for (name, kind, help, samples) in [
+            (
+                "thalweg_mirror_backlog",
+                Kind::Gauge,
+                "Offsets that a mirror has still to hand over",
+                of(|counts| counts.backlog as f64),
+            ),
+            (
+                "thalweg_mirror_failing",
+                Kind::Gauge,
+                "1 while a mirror cannot hand anything over",
+                of(|counts| f64::from(u8::from(counts.is_failing))),
+            ),
+            (
+                "thalweg_mirror_handed_over_total",
+                Kind::Counter,
+                "Records that a mirror has handed over",
+                of(|counts| counts.handed_over as f64),
+            ),
+            (
+                "thalweg_mirror_lag_seconds",
+                Kind::Gauge,
+                "Age of the oldest record that a mirror has still to hand over",
+                of(|counts| counts.lag.as_secs_f64()),
+            ),
+            (
+                "thalweg_mirror_lost_total",
+                Kind::Counter,
+                "Offsets that were deleted before they were handed over",
+                of(|counts| counts.lost as f64),
+            ),
+        ] {
+            self.add(name, kind, &["mirror"], help, samples);
+        }
+        let errors = mirrors.iter().filter_map(|(id, counts)| {
+            let (error, time) = counts.last_error.as_ref()?;
+            Some((vec![id.clone(), error.to_string()], *time as f64 / 1000.0))
+        });
+        let help = "Unix time at which a mirror last had an error";
+        self.add("thalweg_mirror_last_error_seconds", Kind::Gauge, &["mirror", "error"], help, errors.collect());
+    }
+
+    fn add_queues(&mut self, engine: &Engine) {
+        let now = engine.clock.now();
+        let [mut backlog, mut in_hand, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
+        let groups = engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
+        for group in groups.filter_map(|listing| engine.describe_share_group(&listing.group).ok()) {
+            for of_topic in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+                let Some(first) = of_topic.first() else { continue };
+                let labels = || vec![group.listing.group.clone(), first.partition.topic().to_owned()];
+                let since = of_topic.iter().filter_map(|share| share.oldest).min();
+                let age = since.map_or(0, |since| now.saturating_sub(since).max(0));
+                backlog.push((labels(), of_topic.iter().filter_map(|share| share.backlog).sum::<i64>() as f64));
+                in_hand.push((labels(), of_topic.iter().map(|share| share.in_hand).sum::<i64>() as f64));
+                oldest.push((labels(), age as f64 / 1000.0));
+                accepted.push((labels(), of_topic.iter().map(|share| share.accepted).sum::<u64>() as f64));
+                dead.push((labels(), of_topic.iter().map(|share| share.dead_letters).sum::<u64>() as f64));
+            }
+        }
+        for (name, kind, help, samples) in [
+            ("thalweg_queue_backlog", Kind::Gauge, "Jobs that are not done", backlog),
+            ("thalweg_queue_in_hand", Kind::Gauge, "Jobs that workers have", in_hand),
+            ("thalweg_queue_oldest_seconds", Kind::Gauge, "Age of the oldest job that is not done", oldest),
+            ("thalweg_queue_accepted_total", Kind::Counter, "Jobs that were done", accepted),
+            ("thalweg_queue_dead_letters_total", Kind::Counter, "Jobs that were given up", dead),
+        ] {
+            self.add(name, kind, &["group", "topic"], help, samples);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::path::Path;
+
+    use super::*;
+    use crate::broker::Broker;
+
+    const PAGE: &str = "src/manual/metrics.md";
+    const HEAD: &str = "| name, kind and labels | meaning |\n|---|---|\n";
+
+    #[test]
+    fn the_manual_has_every_metric() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let metrics = collect(broker.engine(), broker.recovery());
+        let names: HashSet<_> = metrics.iter().map(|metric| metric.name).collect();
+        assert_eq!(names.len(), metrics.len());
+        let row = |metric: &Metric| {
+            let labels: String = metric.labels.iter().flat_map(|label| [", `", label, "`"]).collect();
+            format!("| `{}`<br>{}{labels} | {} |\n", metric.name, metric.kind, metric.help)
+        };
+        let table = HEAD.to_owned() + &metrics.iter().map(row).collect::<String>();
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
+        let page = std::fs::read_to_string(&path).unwrap();
+        let (before, rest) = page.split_once(HEAD).unwrap();
+        let after = rest.split_once("\n\n").map_or("", |(_, after)| after);
+        let renewed = format!("{before}{table}\n{after}");
+        if std::env::var_os("THALWEG_RENEW").is_some() {
+            std::fs::write(&path, &renewed).unwrap();
+        } else {
+            assert!(page == renewed, "{PAGE} is not up to date: run this test with THALWEG_RENEW=1, which writes it");
+        }
+    }
+
+    /// The dashboard is in the repository, and not in the package.
+    #[test]
+    fn the_dashboard_asks_for_what_is_there() {
+        let Ok(text) = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("grafana/thalweg.json"))
+        else {
+            return;
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let known: HashSet<_> = collect(broker.engine(), broker.recovery()).iter().map(|metric| metric.name).collect();
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let asked: HashSet<_> =
+            words.filter(|word| word.starts_with("kafka_") || word.starts_with("thalweg_")).collect();
+        assert!(10 < asked.len() && asked.is_subset(&known), "{:?}", asked.difference(&known));
+    }
+
+    #[test]
+    fn labels_are_escaped_as_prometheus_wants_it() {
+        let samples = vec![(vec!["a\"b\\c\nd".to_owned(), "e".to_owned()], 1.5)];
+        let metric = Metric { name: "n", kind: Kind::Gauge, labels: &["x", "y"], help: "h", samples };
+        let text = to_text(&[metric]);
+        assert_eq!(text, "# HELP n h\n# TYPE n gauge\nn{x=\"a\\\"b\\\\c\\nd\",y=\"e\"} 1.5\n");
+    }
+}

@@ -1,0 +1,150 @@
+//! The part of a partition's repair that drops unreadable batches.
+
+use std::fmt::Write;
+use std::io;
+use std::path::PathBuf;
+
+use super::directory::{LostRecords, Repairing};
+use super::log_dir::LogDir;
+use super::lost_markers::restore_markers;
+use super::salvage::Salvage;
+use super::segment::{Hole, SegmentRepair};
+use crate::check::inspect::index_check::offset_entries;
+use crate::check::locked_directory::read_whole;
+use crate::error::{Error, Result};
+use crate::log::{Checkpoint, Judge};
+use crate::segment::{End, SegmentFile, data_end, segment_path};
+use crate::sys::OpenMode;
+use crate::types::{FilePos, Offset, TopicPartition};
+
+/// The damaged segments of one log, and their planned rewrites.
+pub(super) struct BatchRepair<'a> {
+    log: LogDir<'a>,
+    name: &'a TopicPartition,
+    /// Base and length of each segment, by base.
+    segments: &'a [(Offset, u64)],
+    checkpoint: Option<Checkpoint>,
+    planned: Vec<SegmentRepair>,
+}
+
+impl<'a> BatchRepair<'a> {
+    pub(super) fn new(
+        log: LogDir<'a>,
+        name: &'a TopicPartition,
+        segments: &'a [(Offset, u64)],
+        checkpoint: Option<Checkpoint>,
+    ) -> Self {
+        BatchRepair { log, name, segments, checkpoint, planned: Vec::new() }
+    }
+
+    /// Plans the rewrite of segment number `at`, and returns its end. Returns `None` if a rewrite cannot repair it.
+    ///
+    /// Records that are missing, not damaged, are given up only with `accepts_loss`: their file may still be restored.
+    pub(super) fn plan(&mut self, at: usize, accepts_loss: bool) -> io::Result<Option<End>> {
+        let Some((base, len)) = self.segments.get(at).copied() else { return Ok(None) };
+        let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, Judge(self.checkpoint));
+        let file = self.log.disk.open(&self.path(base), OpenMode::Read)?;
+        let data_end = data_end(&*file, 0, len)?;
+        let unchanged = self.checkpoint.filter(|checkpoint| {
+            base < checkpoint.active_base || (base == checkpoint.active_base && data_end <= checkpoint.active_size)
+        });
+        let limit = self.segments.get(at + 1).map(|(next, _)| *next).or(unchanged.map(|checkpoint| checkpoint.log_end));
+        let index =
+            read_whole(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
+        let index = offset_entries(&index, base).filter_map(|(at, offset)| Some((FilePos::try_from(at).ok()?, offset)));
+        let salvage =
+            Salvage { file: &*file, base, len, gaps_below: judge.gaps_below(), limit, index: index.collect() };
+        let planned = SegmentRepair::plan(&salvage, judge)?;
+        let planned = planned.filter(|planned| accepts_loss || planned.holes.iter().all(|hole| !hole.bytes.is_empty()));
+        let end = planned.as_ref().map(|planned| planned.end);
+        self.planned.extend(planned);
+        Ok(end)
+    }
+
+    /// Reports the planned rewrites and, unless this is a dry run, performs them. Returns false if they are not safe.
+    pub(super) fn carry_out(&mut self, repairing: &mut Repairing<'_>) -> Result<bool> {
+        if self.planned.is_empty() {
+            return Ok(true);
+        }
+        let restored = restore_markers(self.log, self.segments, &mut self.planned);
+        let refused = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
+        if let Some(offset) = restored.map_err(|error| refused("read the transactions of", self.log.dir, error))? {
+            let what = format!(
+                "a transaction marker at offset {offset} is lost, and several transactions could own it; restore the segment \
+                 from a backup, or use the option to cut at damage"
+            );
+            repairing.leave(Some(self.name), self.log.dir, what);
+            return Ok(false);
+        }
+        for repair in &self.planned {
+            let (path, mut executes) = (self.path(repair.base), false);
+            for hole in &repair.holes {
+                let lost = self.lost_in(hole);
+                executes = repairing.step(Some(self.name), &path, self.describe(hole, lost.as_ref()))?;
+                repairing.lose(lost);
+            }
+            if !executes {
+                continue;
+            }
+            let end = repair.apply(self.log).map_err(|error| refused("write a repaired copy of", &path, error))?;
+            let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
+            let outdated = self.checkpoint.filter(|old| old.has_places() && old.log_end <= end.offset);
+            if let Some(old) = outdated.filter(|old| old.active_base == repair.base || is_last) {
+                let (recovery_point, log_end) = (end.offset, end.offset);
+                let new =
+                    Checkpoint { recovery_point, log_end, active_base: repair.base, active_size: end.file_pos, ..old };
+                let stored = new.store(self.log.disk, self.log.dir);
+                stored.map_err(|error| refused("write the checkpoint of", self.log.dir, error))?;
+                self.checkpoint = Some(new);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The records in a hole that readers could still ask for.
+    fn lost_in(&self, hole: &Hole) -> Option<LostRecords> {
+        let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
+        let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;
+        let restored =
+            hole.markers.iter().filter(|marker| marker.in_doubt_from.is_none() && offsets.contains(&marker.offset));
+        let count = u64::try_from(offsets.end - offsets.start).ok()?.saturating_sub(restored.count() as u64);
+        (count > 0).then(|| LostRecords { partition: self.name.clone(), offsets, count, is_exact: hole.is_exact })
+    }
+
+    fn describe(&self, hole: &Hole, lost: Option<&LostRecords>) -> String {
+        let mut what = match hole.bytes.len() {
+            0 => format!("batches are missing at byte {}", hole.bytes.start),
+            len => format!("{len} unreadable bytes at byte {} move to a .corrupt file", hole.bytes.start),
+        };
+        // Writing to a String cannot fail.
+        let _ = match lost {
+            Some(lost) => write!(what, ": {lost}; all other records keep their offsets"),
+            None => write!(what, ": no record is lost"),
+        };
+        for marker in &hole.markers {
+            let id = marker.producer.id;
+            let _ = match marker.in_doubt_from {
+                Some(first) => write!(
+                    what,
+                    "; the outcome of the transaction of producer {id} from offset {first} is unknown, so it is aborted, and \
+                     only read_uncommitted shows its records"
+                ),
+                None => {
+                    write!(what, "; the transaction marker of producer {id} at offset {} is restored", marker.offset)
+                }
+            };
+        }
+        if lost.is_some() && self.name.topic() == crate::topic::SCHEDULE_TOPIC {
+            what.push_str(
+                "; these are scheduled records, which will not be delivered, or cancellations, which are undone",
+            );
+        } else if lost.is_some() && self.name.topic().starts_with("__") {
+            what.push_str("; this topic holds the broker's own state, so records and jobs may be delivered again");
+        }
+        what
+    }
+
+    fn path(&self, base: Offset) -> PathBuf {
+        segment_path(self.log.dir, base, SegmentFile::Log)
+    }
+}

@@ -1,0 +1,312 @@
+//! The transaction markers that were lost with unreadable batches.
+//!
+//! Without its marker, a transaction would share the outcome of its producer's next one, or hold back readers for ever. For each
+//! transaction that is open where a hole starts, the first matching row applies:
+//!
+//! | evidence | result |
+//! |---|---|
+//! | the hole is too small for a marker, or is one batch of records | nothing was lost |
+//! | the hole is one marker, and its checksum or its content is intact | that marker is restored |
+//! | a `.txnindex` lists the transaction as aborted | its marker is restored, if it was in the hole |
+//! | the producer's sequence numbers account for all offsets of the hole | nothing was lost |
+//! | the segment has a `.txnindex`, and the producer's next marker is a commit | it is committed either way |
+//! | none of these | it is aborted, and the repair reports that |
+//!
+//! So records become visible at `read_committed` only with evidence for their commit.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::log_dir::LogDir;
+use super::segment::{Hole, SegmentRepair};
+use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
+use crate::check::locked_directory::read_whole;
+use crate::record::{
+    Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN, ProducerEpoch,
+    RecordIter,
+};
+use crate::segment::{ScanOffsets, SegmentFile, scan_whole, segment_path};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, write_atomically};
+use crate::types::{FilePos, Offset, Timestamp};
+
+/// Bytes of a batch with a marker.
+const MARKER_LEN: usize = 78;
+
+/// The position of a batch's checksum, and of the first byte that it covers.
+const CRC: usize = 17;
+const CHECKSUMMED: usize = 21;
+
+/// A marker to write in the place of unreadable bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Marker {
+    pub(super) offset: Offset,
+    pub(super) producer: ProducerEpoch,
+    kind: ControlType,
+    timestamp: Timestamp,
+    /// The first offset of the transaction, if it is aborted because its outcome is unknown.
+    pub(super) in_doubt_from: Option<Offset>,
+}
+
+impl Marker {
+    /// Encodes the marker as a batch with the offset and leader epoch in `fields`.
+    pub(super) fn to_batch(self, fields: BatchFields) -> io::Result<Vec<u8>> {
+        let mut batch = BatchBuilder::new();
+        batch.begin(BatchFields { transactional: true, control: true, ..fields });
+        batch.set_producer(self.producer.id, self.producer.epoch, -1);
+        let value = EndTransaction { coordinator_epoch: 0 }.to_value();
+        batch.push(self.timestamp, Some(&self.kind.to_key()), Some(&value), std::iter::empty());
+        Ok(batch.finish(Compression::None, None).map_err(|why| io::Error::other(why.to_string()))?.to_vec())
+    }
+}
+
+/// The content of a segment's `.txnindex`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AbortedIndex(Vec<AbortedTransaction>);
+
+impl AbortedIndex {
+    /// Reads the index. Returns `None` if it is missing or malformed.
+    fn load(log: LogDir<'_>, base: Offset) -> io::Result<Option<Self>> {
+        match read_whole(log.disk, &log.dir.join(format!("{base:020}.txnindex"))) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => {
+                let (entries, damage) = parse_txn_index(&bytes?, base);
+                Ok((damage.is_none() && !entries.is_empty()).then_some(AbortedIndex(entries)))
+            }
+        }
+    }
+
+    /// Replaces the index. Durable when it returns.
+    pub(super) fn store(&self, log: LogDir<'_>, base: Offset) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        for entry in &self.0 {
+            bytes.extend(entry.version.to_be_bytes());
+            let fields = [entry.producer_id, entry.first_offset, entry.last_offset, entry.last_stable_offset];
+            bytes.extend(fields.map(i64::to_be_bytes).as_flattened());
+        }
+        let path = log.dir.join(format!("{base:020}.txnindex"));
+        write_atomically(log.disk, &path, &bytes, [SyncPoint::Repair, SyncPoint::RepairName])
+    }
+}
+
+/// An intact transactional batch.
+#[derive(Clone, Copy)]
+struct Transactional {
+    producer: ProducerEpoch,
+    offset: Offset,
+    timestamp: Timestamp,
+    first_sequence: i32,
+    last_sequence: i32,
+    is_marker: bool,
+    is_commit: bool,
+}
+
+impl Transactional {
+    fn of(batch: &Batch<'_>) -> Option<Self> {
+        let id = batch.producer_id().filter(|_| batch.is_transactional())?;
+        let is_plain_marker = batch.is_control() && batch.check_records(batch.records_bytes()).is_ok();
+        let record = is_plain_marker.then(|| RecordIter::new(*batch, batch.records_bytes()).next()).flatten();
+        let kind = record.and_then(|record| ControlType::from_key(record.key()?).ok());
+        Some(Transactional {
+            producer: ProducerEpoch { id, epoch: batch.producer_epoch() },
+            offset: batch.base_offset(),
+            timestamp: batch.max_timestamp(),
+            first_sequence: batch.base_sequence(),
+            last_sequence: batch.last_sequence(),
+            is_marker: batch.is_control(),
+            is_commit: kind == Some(ControlType::Commit),
+        })
+    }
+}
+
+/// A transaction that has no marker yet.
+#[derive(Clone, Copy)]
+struct Open {
+    first: Offset,
+    latest: Transactional,
+}
+
+/// The transactions of a log, replayed from hole to hole.
+struct Replay {
+    batches: Vec<Transactional>,
+    /// The number of `batches` that have been replayed.
+    replayed: usize,
+    open: BTreeMap<i64, Open>,
+    /// The well-formed `.txnindex` files, by the base of their segment.
+    indexes: BTreeMap<Offset, AbortedIndex>,
+}
+
+/// Adds the markers that `repairs` have to write. `segments` are the bases and lengths of all segments.
+///
+/// Returns the first offset of a hole that has fewer offsets than transactions in doubt. Such a log cannot be repaired safely.
+pub(super) fn restore_markers(
+    log: LogDir<'_>,
+    segments: &[(Offset, u64)],
+    repairs: &mut [SegmentRepair],
+) -> io::Result<Option<Offset>> {
+    let mut replay = Replay { batches: Vec::new(), replayed: 0, open: BTreeMap::new(), indexes: BTreeMap::new() };
+    for (base, len) in segments {
+        let repair = repairs.iter().find(|repair| repair.base == *base);
+        replay.read(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;
+    }
+    for repair in repairs {
+        let file = log.disk.open(&segment_path(log.dir, repair.base, SegmentFile::Log), OpenMode::Read)?;
+        for hole in &mut repair.holes {
+            replay.advance_to(hole.offsets.start);
+            let Some(markers) = replay.markers_of(&*file, repair.base, hole)? else {
+                return Ok(Some(hole.offsets.start));
+            };
+            let last_stable_offset = replay.open.values().map(|open| open.first).min().unwrap_or(0);
+            for marker in &markers {
+                let ended = replay.open.remove(&marker.producer.id);
+                let Some(open) = ended.filter(|_| marker.kind == ControlType::Abort) else { continue };
+                // Kafka's readers learn of an abort only from the index.
+                let known = || replay.indexes.get(&repair.base).cloned().unwrap_or_default();
+                let AbortedIndex(entries) = repair.aborted.get_or_insert_with(known);
+                if let Err(at) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
+                    let (producer_id, first_offset, last_offset) = (marker.producer.id, open.first, marker.offset);
+                    entries.insert(
+                        at,
+                        AbortedTransaction { version: 0, producer_id, first_offset, last_offset, last_stable_offset },
+                    );
+                }
+            }
+            hole.markers = markers;
+        }
+    }
+    Ok(None)
+}
+
+impl Replay {
+    /// Collects the intact transactional batches of a segment, and its index.
+    fn read(&mut self, log: LogDir<'_>, base: Offset, len: FilePos, repair: Option<&SegmentRepair>) -> io::Result<()> {
+        let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
+        let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
+        let holes = repair.iter().flat_map(|repair| &repair.holes).map(|hole| hole.bytes.clone());
+        let mut from = 0;
+        for skipped in holes.chain(std::iter::once(len..len)) {
+            scan_whole(&*file, (from, skipped.start), offsets, |_, batch| {
+                self.batches.extend(Transactional::of(batch))
+            })?;
+            from = skipped.end;
+        }
+        self.indexes.extend(AbortedIndex::load(log, base)?.map(|index| (base, index)));
+        Ok(())
+    }
+
+    fn advance_to(&mut self, offset: Offset) {
+        while let Some(batch) = self.batches.get(self.replayed).filter(|batch| batch.offset < offset) {
+            if batch.is_marker {
+                self.open.remove(&batch.producer.id);
+            } else {
+                self.open.entry(batch.producer.id).or_insert(Open { first: batch.offset, latest: *batch }).latest =
+                    *batch;
+            }
+            self.replayed += 1;
+        }
+    }
+
+    /// Returns the markers for a hole, by offset, or `None` if they do not fit.
+    fn markers_of(&self, file: &dyn DiskFile, base: Offset, hole: &Hole) -> io::Result<Option<Vec<Marker>>> {
+        let mut bytes = [0; MARKER_LEN];
+        file.read_at(&mut bytes, u64::from(hole.bytes.start))?;
+        let Some(header) = BatchHeader::of_whole(&bytes).filter(|header| may_hold_marker(hole, header)) else {
+            return Ok(Some(Vec::new()));
+        };
+        if hole.bytes.len() == MARKER_LEN
+            && let Some(marker) = self.recover_marker(hole.offsets.start, header, &bytes)?
+        {
+            return Ok(Some(vec![marker]));
+        }
+        // Also for transactions that lie in the hole entirely: Kafka's readers skip a listed producer until its marker.
+        let listed = self.aborted().filter(|entry| hole.offsets.contains(&entry.last_offset));
+        let mut markers: BTreeMap<_, _> =
+            listed.map(|entry| (entry.last_offset, self.abort(entry.producer_id, entry.last_offset))).collect();
+        if hole.offsets.clone().all(|offset| markers.contains_key(&offset)) {
+            return Ok(Some(markers.into_values().collect()));
+        }
+        for open in self.open.values().filter(|open| self.is_in_doubt(open, base, hole)) {
+            let Some(offset) = hole.offsets.clone().find(|offset| !markers.contains_key(offset)) else {
+                return Ok(None);
+            };
+            markers.insert(
+                offset,
+                Marker { in_doubt_from: Some(open.first), ..self.abort(open.latest.producer.id, offset) },
+            );
+        }
+        Ok(Some(markers.into_values().collect()))
+    }
+
+    fn aborted(&self) -> impl Iterator<Item = &AbortedTransaction> {
+        self.indexes.values().flat_map(|index| &index.0)
+    }
+
+    /// Returns an abort marker with the producer's latest epoch and timestamp.
+    fn abort(&self, id: i64, offset: Offset) -> Marker {
+        let latest = self.batches.iter().take(self.replayed).rev().find(|batch| batch.producer.id == id);
+        let producer = latest.map_or(ProducerEpoch { id, epoch: 0 }, |batch| batch.producer);
+        let timestamp = latest.map_or(0, |batch| batch.timestamp);
+        Marker { offset, producer, kind: ControlType::Abort, timestamp, in_doubt_from: None }
+    }
+
+    /// Finds the marker of an open transaction that has the checksum in `bytes`, or the same checksummed bytes.
+    fn recover_marker(
+        &self,
+        offset: Offset,
+        header: &BatchHeader,
+        bytes: &[u8; MARKER_LEN],
+    ) -> io::Result<Option<Marker>> {
+        for ProducerEpoch { id, epoch } in self.open.values().map(|open| open.latest.producer) {
+            for epoch in [header.producer_epoch(), epoch, epoch.saturating_add(1)] {
+                for timestamp in [header.base_timestamp(), header.max_timestamp()] {
+                    for kind in [ControlType::Commit, ControlType::Abort] {
+                        let marker = Marker {
+                            offset,
+                            producer: ProducerEpoch { id, epoch },
+                            kind,
+                            timestamp,
+                            in_doubt_from: None,
+                        };
+                        let candidate = marker.to_batch(BatchFields::default())?;
+                        let parts = [CRC..CHECKSUMMED, CHECKSUMMED..MARKER_LEN];
+                        if parts.into_iter().any(|part| candidate.get(part.clone()) == bytes.get(part)) {
+                            return Ok(Some(marker));
+                        }
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a transaction may have ended in `hole`, with an unknown outcome.
+    fn is_in_doubt(&self, open: &Open, base: Offset, hole: &Hole) -> bool {
+        let producer = open.latest.producer;
+        let is_listed = self.aborted().any(|entry| {
+            entry.producer_id == producer.id && (entry.first_offset..entry.last_offset).contains(&open.first)
+        });
+        let mut later = self.batches.iter().skip(self.replayed).filter(|batch| batch.producer.id == producer.id);
+        let owns_hole = later.clone().next().is_some_and(|next| {
+            let lost = Offset::from(next.first_sequence) - Offset::from(open.latest.last_sequence) - 1;
+            let is_adjacent = next.offset == hole.offsets.end && open.latest.offset < hole.offsets.start;
+            !next.is_marker && next.producer == producer && is_adjacent && lost == hole.offsets.end - hole.offsets.start
+        });
+        let commits =
+            self.indexes.contains_key(&base) && later.find(|batch| batch.is_marker).is_some_and(|next| next.is_commit);
+        !(is_listed || owns_hole || commits)
+    }
+}
+
+/// Whether a hole that starts with the unvalidated `header` can contain a marker.
+fn may_hold_marker(hole: &Hole, header: &BatchHeader) -> bool {
+    let (len, offsets) = (hole.bytes.len(), hole.offsets.end - hole.offsets.start);
+    if offsets == 0 || (1..MARKER_LEN).contains(&len) {
+        return false;
+    }
+    let is_one_batch = offsets == 1 || header.size() == len || Offset::from(header.last_offset_delta()) + 1 == offsets;
+    // A marker differs from a batch of records in two fields, so damage to one of them cannot disguise it.
+    let has_records = !header.is_control()
+        && 0 < header.record_count()
+        && (0 <= header.base_sequence() || header.producer_id().is_none())
+        && header.base_offset() == hole.offsets.start;
+    len < HEADER_LEN || !is_one_batch || (len == MARKER_LEN && !has_records)
+}

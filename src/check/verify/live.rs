@@ -1,0 +1,147 @@
+//! Checking what no longer changes of a data directory that a broker has open.
+
+use std::io;
+use std::path::Path;
+
+use super::report::Verification;
+use crate::check::finding::{Finding, Severity};
+use crate::check::inspect::classify::segments;
+use crate::check::inspect::segment_check::{SegmentWalk, WalkPlace, walk_segment};
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::{Checkpoint, LeaderEpochs};
+use crate::segment::{Damage, SegmentFile, segment_path};
+use crate::sys::{Disk, DiskEntry, OpenMode, RealDisk};
+use crate::topic::{marks_data_directory, parse_partition_dir};
+use crate::types::{FilePos, Offset, TopicPartition};
+
+/// Looks at a segment that has changed while it was read.
+const LOOKS_MAX: usize = 3;
+
+/// Reads the finished segments of a data directory, whoever has it open, and compares every batch with its checksum and its
+/// records. Nothing is changed, and no lock is taken.
+///
+/// The segments that are appended to are left out, and so are indexes and small files, which change: [`verify`](crate::verify())
+/// looks at them once the directory is closed. What is deleted or compacted meanwhile is no finding.
+///
+/// ```
+/// # fn main() -> thalweg::Result<()> {
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let dir = dir.path();
+/// let broker = thalweg::Broker::open(dir)?;
+/// let found = thalweg::admin::verify_live(dir)?;
+/// assert!(found.findings.is_empty(), "{found}");
+/// # broker.close()
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// [`NotADataDirectory`](ErrorKind::NotADataDirectory), and [`Io`](ErrorKind::Io) if the directory itself cannot be listed.
+pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
+    let (path, disk) = (directory.as_ref(), RealDisk::default());
+    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    if !entries.iter().any(|entry| marks_data_directory(&entry.name)) {
+        let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
+        return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
+    }
+    let mut verification = Verification { live: true, ..Verification::default() };
+    let mut last_topic = None;
+    for DiskEntry { name, is_dir, .. } in &entries {
+        let Some((topic, _)) = parse_partition_dir(name).filter(|_| *is_dir) else { continue };
+        verification.topics += usize::from(last_topic.replace(topic) != Some(topic));
+        verification.partitions += 1;
+        verify_partition(&disk, &path.join(name), &mut verification);
+    }
+    verification.sort();
+    Ok(verification)
+}
+
+/// What is gone meanwhile is no finding, and what has changed is looked at once more.
+fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification) {
+    for look in 1..=LOOKS_MAX {
+        let before = match list(disk, dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                return verification.push(Finding::new(Severity::Error, dir, format!("could not list: {error}")));
+            }
+            Ok(segments) => segments,
+        };
+        let mut found = Verification::default();
+        // There may be gaps that compaction has left.
+        let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
+        let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
+        let mut suspects = Vec::new();
+        for pair in before.windows(2) {
+            let [segment, next] = pair else { continue };
+            check(disk, dir, *segment, (next.0, gaps_below), &mut found);
+            suspects.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
+        }
+        // A finished segment loses the room behind its end, and compaction puts others in its place.
+        let now = list(disk, dir).unwrap_or_default();
+        let count = suspects.len();
+        let is_there =
+            |segment: &(Offset, u64), next: Offset| now.windows(2).any(|pair| pair[0] == *segment && pair[1].0 == next);
+        suspects.retain(|(_, segment, next)| is_there(segment, *next));
+        if suspects.len() == count || look == LOOKS_MAX {
+            verification.segments += found.segments;
+            verification.batches += found.batches;
+            verification.records += found.records;
+            verification.bytes += found.bytes;
+            verification.has_unreadable_batches |= found.has_unreadable_batches && !suspects.is_empty();
+            verification.findings.extend(suspects.into_iter().map(|(finding, ..)| finding));
+            return;
+        }
+    }
+}
+
+fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
+    let mut found = segments(&disk.list(dir)?).0;
+    found.dedup_by_key(|(base, _)| *base); // a file that is renamed meanwhile can be listed twice
+    Ok(found)
+}
+
+/// Checks one finished segment, which has to lead to `next`.
+fn check(
+    disk: &dyn Disk,
+    dir: &Path,
+    (base, len): (Offset, u64),
+    (next, gaps_below): (Offset, Offset),
+    found: &mut Verification,
+) {
+    let path = segment_path(dir, base, SegmentFile::Log);
+    (found.segments, found.bytes) = (found.segments + 1, found.bytes + len);
+    let walk = match walk(disk, dir, (base, len)) {
+        Ok(walk) => walk,
+        Err(error) => {
+            let finding = Finding::new(Severity::Error, path, format!("could not read: {error}"));
+            return found.push(in_partition(dir, finding.at(None, Some(base))));
+        }
+    };
+    (found.batches, found.records) = (found.batches + walk.found.batches, found.records + walk.records);
+    walk.batch_findings.into_iter().for_each(|finding| found.push(in_partition(dir, finding)));
+    let end = walk.found.next_offset;
+    let leads_on = end == next || end < next && next <= gaps_below;
+    let what = match walk.found.damage {
+        Some(damage) if damage != Damage::Zeros || !leads_on => {
+            found.has_unreadable_batches = true;
+            format!("{damage}; the rest of the segment was not looked at")
+        }
+        _ if !leads_on => format!("the segment ends at offset {end}, the next one begins at {next}"),
+        _ => return,
+    };
+    let at = (Some(u64::from(walk.found.valid_end)), Some(end));
+    found.push(in_partition(dir, Finding::new(Severity::Error, path, what).at(at.0, at.1)));
+}
+
+fn walk(disk: &dyn Disk, dir: &Path, (base, len): (Offset, u64)) -> io::Result<SegmentWalk> {
+    let len = FilePos::try_from(len).map_err(|_| io::Error::other("a segment has less than 2^31 bytes"))?;
+    let epochs = LeaderEpochs::default();
+    let place = WalkPlace { disk, dir, base, len, gaps_below: Offset::MAX, epochs: &epochs, complete: false };
+    walk_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &place)
+}
+
+fn in_partition(dir: &Path, mut finding: Finding) -> Finding {
+    let name = dir.file_name().and_then(|name| parse_partition_dir(name.to_str()?));
+    finding.partition = name.map(|(topic, number)| TopicPartition::new(topic, number));
+    finding
+}

@@ -1,0 +1,110 @@
+//! The file that remembers what the clocks said, from one process to the next.
+//!
+//! ```text
+//! version=1
+//! boot=0b7f3b0e-5a3c-4ff5-9a53-5d1c0c7a7a11
+//! wall-ms=1766508600000
+//! uptime-ms=16260000
+//! jumped-ms=1766508590000
+//! believed-ms=102650000
+//! jump=1766479790000,1766508590000,102650000,true
+//! forward-ms=1766508590000
+//! crc32=b1e3e9f2
+//! ```
+//!
+//! Each [jump on trial](super::clock_watch) has a `jump` line with the fields of [`Jump`]. `jumped-ms` and `believed-ms` repeat
+//! the latest one for earlier versions, which write only those. Without the file nothing is known, as in a new directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::clock_jump::{Clocks, Jump, Watched};
+use crate::log::DamagedFile;
+use crate::sync::Arc;
+use crate::sys::{Disk, OpenMode, SyncPoint, damage_of};
+use crate::topic::directory::file_names::{CLOCKS, CLOCKS_BESIDE};
+use crate::topic::directory::small_file::read_text;
+
+/// Where a data directory keeps what its clocks said.
+#[derive(Debug)]
+pub(in crate::topic) struct ClockFile {
+    dir: PathBuf,
+    disk: Arc<dyn Disk>,
+    /// What [`uptime`](crate::clock::Clock::uptime) counts from, as the file has it.
+    boot: Option<String>,
+}
+
+impl ClockFile {
+    pub(in crate::topic) fn new(dir: &Path, disk: &Arc<dyn Disk>, boot: Option<String>) -> Self {
+        ClockFile { dir: dir.to_owned(), disk: Arc::clone(disk), boot }
+    }
+
+    /// What the last process knew, at `now`; within that nothing if the file is damaged.
+    pub(in crate::topic) fn load(&self, now: Clocks) -> Option<Result<Watched, DamagedFile>> {
+        let path = self.dir.join(CLOCKS);
+        let text = read_text(&*self.disk, &path).ok()?;
+        let damaged =
+            || DamagedFile::new(path, format!("{}: written anew", damage_of(&*self.disk, &self.dir.join(CLOCKS))));
+        Some(self.understand(&text, now).ok_or_else(damaged))
+    }
+
+    fn understand(&self, text: &str, now: Clocks) -> Option<Watched> {
+        let (body, crc) = text.rsplit_once("crc32=")?;
+        if crc.trim_end() != format!("{:08x}", crc32fast::hash(body.as_bytes())) {
+            return None;
+        }
+        let value = |key: &str| body.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+        let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
+        let last = Clocks { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
+        let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
+        let mut jumps = lines.map(parse_jump).collect::<Option<Vec<_>>>()?;
+        if jumps.is_empty() {
+            let latest = value("jumped-ms").and_then(|at| at.parse().ok()).zip(uptime("believed-ms"));
+            jumps.extend(latest.map(|(at, believed)| Jump { before: 0, at, believed, renews_commits: true }));
+        }
+        let watched = Watched { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
+        let is_same_boot = self.boot.is_some() && value("boot") == self.boot.as_deref();
+        Some(if is_same_boot { watched } else { watched.after_reboot(now) })
+    }
+
+    /// Writes down what is known; with `is_synced` durably. What fails is not remembered.
+    pub(in crate::topic) fn store(&self, Watched { last, jumps, last_forward }: &Watched, is_synced: bool) {
+        let boot = self.boot.as_deref().unwrap_or_default();
+        let mut text =
+            format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
+        if let Some(Jump { at, believed, .. }) = jumps.last() {
+            text += &format!("jumped-ms={at}\nbelieved-ms={}\n", believed.as_millis());
+        }
+        for Jump { before, at, believed, renews_commits } in jumps {
+            text += &format!("jump={before},{at},{},{renews_commits}\n", believed.as_millis());
+        }
+        if let Some(at) = last_forward {
+            text += &format!("forward-ms={at}\n");
+        }
+        text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
+        let store = || -> io::Result<()> {
+            let beside = self.dir.join(CLOCKS_BESIDE);
+            let file = self.disk.open(&beside, OpenMode::Create)?;
+            file.write_at(text.as_bytes(), 0)?;
+            if is_synced {
+                file.sync(SyncPoint::Clocks)?;
+            }
+            self.disk.rename(&beside, &self.dir.join(CLOCKS))?;
+            if is_synced { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
+        };
+        if let Err(error) = store() {
+            tracing::warn!("what the clocks say could not be written down for the next process: {error}");
+        }
+    }
+}
+
+fn parse_jump(line: &str) -> Option<Jump> {
+    let mut fields = line.split(',');
+    Some(Jump {
+        before: fields.next()?.parse().ok()?,
+        at: fields.next()?.parse().ok()?,
+        believed: Duration::from_millis(fields.next()?.parse().ok()?),
+        renews_commits: fields.next()?.parse().ok()?,
+    })
+}

@@ -1,0 +1,399 @@
+//! Detection of wall clock jumps, so that a wrong clock expires nothing early.
+//!
+//! An age is the wall clock minus a timestamp, as in Kafka, so setting that clock forward makes everything old at once. The
+//! broker therefore compares it with the uptime. Each jump is on trial for a day of uptime. Ages are measured at the
+//! [expiry time](ClockState::expiry_time), which stays where the wall clock stood before the jumps that are still on trial. This
+//! covers records, tombstones, committed offsets, idle producers and transactional ids, but not deletion by size or by request.
+//!
+//! A later jump does not prolong the trial of an earlier one. On a virtual machine that is paused every night, the expiry time
+//! therefore follows the wall clock with a bounded lag.
+//!
+//! A [file](super::clock_file) carries the state to the next process, which also detects a jump while no broker was open. After
+//! a reboot, elapsed time and a forward jump look the same, and the clock is trusted.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::clock_file::ClockFile;
+use crate::clock::Clock;
+use crate::log::DamagedFile;
+use crate::sync::{Arc, Mutex};
+use crate::sys::Disk;
+use crate::types::Timestamp;
+
+/// Looks at the wall clock, and at one that nobody sets.
+#[derive(Debug)]
+pub(in crate::topic) struct ClockWatch {
+    watched: Mutex<Watched>,
+    file: ClockFile,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::topic) struct Watched {
+    pub(in crate::topic) last: Clocks,
+    /// The jumps that are on trial, oldest first.
+    pub(in crate::topic) jumps: Vec<Jump>,
+    /// The wall time after the latest forward jump, also once its trial is over.
+    pub(in crate::topic) last_forward: Option<Timestamp>,
+}
+
+/// The result of one comparison of the clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::topic) struct ClockState {
+    /// The time at which ages are measured. It is never later than the wall clock.
+    pub(in crate::topic) expiry_time: Timestamp,
+    /// The wall time of the latest jump on trial that [renews commits](Jump::renews_commits).
+    pub(in crate::topic) renewal: Option<Timestamp>,
+}
+
+/// What both clocks said at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::topic) struct Clocks {
+    pub(in crate::topic) wall: Timestamp,
+    pub(in crate::topic) uptime: Duration,
+}
+
+/// The wall clock was set.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::topic) struct Jump {
+    /// What the wall clock would have shown without the jump.
+    pub(in crate::topic) before: Timestamp,
+    /// The wall time at which the jump was detected.
+    pub(in crate::topic) at: Timestamp,
+    /// The uptime at which the trial ends.
+    pub(in crate::topic) believed: Duration,
+    /// Whether the retention of committed offsets restarts. That holds for forward jumps, except for recurring pauses of the
+    /// machine: offsets would never expire if each of those restarted it.
+    pub(in crate::topic) renews_commits: bool,
+}
+
+impl Clocks {
+    fn of(clock: &dyn Clock) -> Self {
+        Clocks { wall: clock.now(), uptime: clock.uptime() }
+    }
+}
+
+impl Watched {
+    fn new(now: Clocks) -> Self {
+        Watched { last: now, jumps: Vec::new(), last_forward: None }
+    }
+
+    /// Compares the clocks with the previous reading. Returns whether the wall clock has jumped.
+    fn update(&mut self, now: Clocks) -> bool {
+        let last = std::mem::replace(&mut self.last, now);
+        let on_trial = self.jumps.len();
+        self.jumps.retain(|jump| now.uptime < jump.believed);
+        if self.jumps.len() < on_trial {
+            tracing::info!("a day has passed since the wall clock jumped: that jump now counts as elapsed time");
+        }
+        let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
+        let before = last.wall.saturating_add(passed);
+        let distance = now.wall.saturating_sub(before);
+        if distance.unsigned_abs() <= CORRECTION_MAX_MS {
+            return false;
+        }
+        tracing::warn!(seconds = distance / 1000, "the wall clock has jumped: expiry by age is paused for a day");
+        let is_recurring = self.last_forward.is_some_and(|last| before.abs_diff(last) <= RECURRENCE_MS);
+        let renews_commits = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
+        if 0 < distance {
+            self.last_forward = Some(now.wall);
+        }
+        let mut jump = Jump { before, at: now.wall, believed: now.uptime + TRIAL, renews_commits };
+        if JUMPS_MAX <= self.jumps.len()
+            && let Some(merged) = self.jumps.pop()
+        {
+            jump.before = jump.before.min(merged.before);
+            jump.renews_commits |= merged.renews_commits;
+        }
+        self.jumps.push(jump);
+        true
+    }
+
+    fn state(&self) -> ClockState {
+        ClockState {
+            expiry_time: self.jumps.iter().map(|jump| jump.before).fold(self.last.wall, Timestamp::min),
+            renewal: self.jumps.iter().rfind(|jump| jump.renews_commits).map(|jump| jump.at),
+        }
+    }
+
+    /// Converts the trials to an uptime that has restarted. Only the wall clock tells how much of each is left.
+    pub(super) fn after_reboot(self, now: Clocks) -> Self {
+        let remaining = |jump: Jump| {
+            let stood = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
+            let at = jump.at.min(now.wall); // a trial that begins in the future would never end
+            Some(Jump { at, believed: now.uptime + TRIAL.checked_sub(stood)?, ..jump })
+        };
+        Watched { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
+    }
+}
+
+impl ClockWatch {
+    /// Goes on with what the last process knew in the data directory `dir`. Also returns the file that says so, if it is damaged.
+    pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
+        let (now, file) = (Clocks::of(clock), ClockFile::new(dir, disk, clock.boot()));
+        let (mut watched, damaged) = match file.load(now) {
+            Some(Ok(known)) => (known, None),
+            found => (Watched::new(now), found.and_then(Result::err)),
+        };
+        watched.update(now);
+        file.store(&watched, watched.last_forward.is_some() || !watched.jumps.is_empty()); // it takes the place of a file that may know of the jump
+        (ClockWatch { watched: Mutex::new(watched), file }, damaged)
+    }
+
+    /// Compares the clocks. A jump is recorded durably before this returns.
+    pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockState {
+        let mut watched = self.watched.lock();
+        if watched.update(Clocks::of(clock)) {
+            self.file.store(&watched, true); // before anything is decided by the new time, for the next process, too
+        }
+        watched.state()
+    }
+}
+
+/// How long a new time has to stand before it is believed.
+const TRIAL: Duration = Duration::from_secs(24 * 3600);
+
+/// What a time service corrects at once without having been wrong by much. No retention is meant to the minute.
+const CORRECTION_MAX_MS: u64 = 60_000;
+
+/// The longest forward jump that can be a regular pause of the machine: a week.
+const PAUSE_MAX_MS: i64 = 7 * 24 * 3_600_000;
+
+/// Forward jumps recur if they are at most this far apart: 30 days.
+const RECURRENCE_MS: u64 = 30 * 24 * 3_600_000;
+
+/// Most jumps on trial. Further ones are merged into the newest, which delays expiry by at most another day.
+const JUMPS_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::sys::RealDisk;
+
+    /// Both clocks, in milliseconds.
+    #[derive(Debug, Default)]
+    struct Set(Mutex<(Timestamp, u64)>);
+
+    fn watch(dir: &Path, clock: &dyn Clock) -> ClockWatch {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+        ClockWatch::open(dir, &disk, clock).0
+    }
+
+    impl ClockWatch {
+        /// The wall time of the latest jump on trial.
+        fn jumped_at(&self, clock: &dyn Clock) -> Option<Timestamp> {
+            self.check(clock);
+            self.watched.lock().jumps.last().map(|jump| jump.at)
+        }
+    }
+
+    impl Set {
+        fn pass(&self, ms: u64) {
+            let mut clocks = self.0.lock();
+            *clocks = (clocks.0 + ms as i64, clocks.1 + ms);
+        }
+    }
+
+    impl Clock for Set {
+        fn now(&self) -> Timestamp {
+            self.0.lock().0
+        }
+
+        fn uptime(&self) -> Duration {
+            Duration::from_millis(self.0.lock().1)
+        }
+
+        fn instant(&self) -> Instant {
+            unreachable!("nobody waits")
+        }
+
+        fn boot(&self) -> Option<String> {
+            Some("one".to_owned())
+        }
+    }
+
+    const HOUR: u64 = 3_600_000;
+
+    #[test]
+    fn a_new_time_is_believed_after_a_day() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let watch = watch(dir.path(), &clock);
+        clock.pass(100 * 24 * HOUR);
+        assert_eq!(watch.jumped_at(&clock), None, "however long nobody has looked");
+        for by in [1_700_000_000_000, -1_000_000_000] {
+            clock.0.lock().0 += by;
+            let jumped_at = clock.now();
+            assert_eq!(watch.jumped_at(&clock), Some(jumped_at));
+            clock.pass(23 * HOUR);
+            assert_eq!(watch.jumped_at(&clock), Some(jumped_at));
+            clock.pass(HOUR);
+            assert_eq!(watch.jumped_at(&clock), None);
+        }
+    }
+
+    #[test]
+    fn another_jump_begins_the_day_anew_and_a_correction_does_not() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        let watch = watch(dir.path(), &clock);
+        clock.0.lock().0 += 60_000;
+        assert_eq!(watch.jumped_at(&clock), None);
+        for _ in 0..3 {
+            clock.0.lock().0 += 60_001;
+            clock.pass(23 * HOUR);
+            assert_eq!(watch.jumped_at(&clock), Some(clock.now()));
+        }
+    }
+
+    #[test]
+    fn expiry_time_lags_recurring_jumps_by_one_to_two_days() {
+        for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
+            let mut now = Clocks { wall: 0, uptime: Duration::ZERO };
+            let (mut watched, mut history) = (Watched::new(now), vec![now]);
+            for _ in 0..300 {
+                now = Clocks { wall: now.wall + awake as i64, uptime: now.uptime + Duration::from_millis(awake) };
+                history.push(now);
+                now.wall += asleep as i64;
+                assert!(watched.update(now));
+                let ClockState { expiry_time, renewal } = watched.state();
+                let first_on_trial = history.iter().skip(1).find(|then| now.uptime < then.uptime + TRIAL).unwrap();
+                let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * TRIAL <= now.uptime);
+                assert!(two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_on_trial.wall);
+                assert_eq!(renewal.is_some(), now.uptime < history[1].uptime + TRIAL, "only the first jump renews");
+                assert!(watched.jumps.len() <= JUMPS_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn jump_recorded_without_its_origin_holds_back_everything() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        clock.0.lock().0 = 5000;
+        let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
+        let text = format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
+        std::fs::write(dir.path().join("wall-clock"), text).unwrap();
+        for _ in 0..2 {
+            assert_eq!(watch(dir.path(), &clock).check(&clock), ClockState { expiry_time: 0, renewal: Some(5000) });
+        }
+    }
+
+    /// The same clocks after the machine was started anew.
+    #[derive(Debug)]
+    struct Rebooted<'a>(&'a Set, &'static str, Duration);
+
+    impl Clock for Rebooted<'_> {
+        fn now(&self) -> Timestamp {
+            self.0.now()
+        }
+
+        fn uptime(&self) -> Duration {
+            self.0.uptime() - self.2
+        }
+
+        fn instant(&self) -> Instant {
+            unreachable!("nobody waits")
+        }
+
+        fn boot(&self) -> Option<String> {
+            Some(self.1.to_owned()).filter(|boot| !boot.is_empty())
+        }
+    }
+
+    #[test]
+    fn the_next_process_knows_what_this_one_knew() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
+        clock.pass(30 * 24 * HOUR);
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a process that did not run for a month");
+        clock.0.lock().0 += 1_700_000_000_000; // while nobody looks
+        let jumped_at = clock.now();
+        for passed in [0, 12, 11] {
+            clock.pass(passed * HOUR);
+            assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), Some(jumped_at), "{passed}");
+        }
+        clock.pass(HOUR);
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
+        std::fs::write(dir.path().join("wall-clock"), "version=1\nwall-ms=7\nuptime-ms=1\ncrc32=00000000\n").unwrap();
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a damaged file says nothing");
+    }
+
+    #[test]
+    fn a_day_goes_on_when_the_machine_is_started_anew_and_none_begins() {
+        for boot in ["two", ""] {
+            let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+            watch(dir.path(), &clock);
+            clock.0.lock().0 += 1_700_000_000_000;
+            let jumped_at = clock.now();
+            watch(dir.path(), &clock);
+            let rebooted = Rebooted(&clock, boot, clock.uptime());
+            for _ in 0..23 {
+                clock.pass(HOUR);
+                assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), Some(jumped_at));
+            }
+            clock.pass(HOUR);
+            assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), None);
+        }
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        watch(dir.path(), &clock);
+        clock.0.lock().0 += 1_700_000_000_000;
+        let rebooted = Rebooted(&clock, "two", clock.uptime());
+        assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), None, "that time may have passed");
+    }
+
+    #[test]
+    fn a_day_ends_on_a_machine_that_is_off_at_night_though_the_clock_was_years_ahead() {
+        let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
+        clock.pass(1000 * 24 * HOUR);
+        let ahead = 900 * 24 * HOUR as i64;
+        watch(dir.path(), &clock);
+        clock.0.lock().0 += ahead;
+        watch(dir.path(), &clock).jumped_at(&clock).unwrap();
+        clock.0.lock().0 -= ahead; // while it is off
+        let is_believed = ["two", "three", "four"].map(|boot| {
+            let rebooted = Rebooted(&clock, boot, clock.uptime());
+            let watch = watch(dir.path(), &rebooted);
+            clock.pass(16 * HOUR);
+            let is_believed = watch.jumped_at(&rebooted).is_none();
+            clock.pass(8 * HOUR);
+            is_believed
+        });
+        assert_eq!(is_believed, [false, true, true]);
+    }
+
+    /// Whether what finds a directory after a power cut still knows of a jump that was noticed before it, with one sync left out.
+    #[cfg(feature = "simulation")]
+    fn survives_a_cut(off: Option<crate::sys::SyncPoint>, is_reopened: bool) -> bool {
+        use crate::simulation::{Cut, SimulatedDisk, Survival};
+
+        let (clock, dir, after) = (Set::default(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = dir.path().join("data");
+        std::fs::create_dir(&data).unwrap();
+        let disk = SimulatedDisk::new();
+        off.into_iter().for_each(|point| disk.switch_off(point));
+        let seam: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (watch, _) = ClockWatch::open(&data, &seam, &clock);
+        clock.0.lock().0 += 1_700_000_000_000;
+        watch.jumped_at(&clock).unwrap();
+        if is_reopened {
+            ClockWatch::open(&data, &seam, &clock);
+        }
+        let rebooted = Rebooted(&clock, "two", clock.uptime());
+        [Survival::Nothing, Survival::Entries].into_iter().all(|survival| {
+            let _ = std::fs::remove_dir_all(after.path());
+            std::fs::create_dir(after.path()).unwrap();
+            disk.cut(&Cut { at: disk.operations(), survival, seed: 0 }).write(&data, after.path()).unwrap();
+            self::watch(after.path(), &rebooted).jumped_at(&rebooted).is_some()
+        })
+    }
+
+    #[test]
+    #[cfg(feature = "simulation")]
+    fn a_jump_is_known_after_a_power_cut() {
+        use crate::sys::SyncPoint;
+
+        assert!(survives_a_cut(None, false) && survives_a_cut(None, true));
+        assert!(!survives_a_cut(Some(SyncPoint::Clocks), false), "nobody misses the sync of the content");
+        assert!(!survives_a_cut(Some(SyncPoint::ClocksName), false), "nobody misses the sync of the name");
+    }
+}

@@ -1,0 +1,97 @@
+//! Topics without a file: logs that somebody put into the data directory, as Kafka's are.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
+use super::layout::TopicPlace;
+use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
+use super::topic_file_copy::count_partitions;
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::CHECKPOINT_FILE;
+use crate::segment::SegmentFile;
+use crate::sys::{DiskEntry, SyncPoint};
+use crate::topic::topic_name::{
+    OFFSETS_TOPIC, SCHEDULE_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, is_kafkas_own_topic,
+    parse_partition_dir, settings_of_unknown,
+};
+use crate::topic::topics::MAX_PARTITIONS;
+use crate::types::TopicPartition;
+
+impl TopicPlace {
+    /// What the file of a topic would say that has none. `there` are the numbers of its directories; `None` if none of them is
+    /// a log, or a Kafka broker keeps them for itself.
+    pub(super) fn file_of_logs(&self, name: &str, there: &[i32]) -> Result<Option<TopicFile>> {
+        let mut is_log = false;
+        let is_ours = |number: &i32| {
+            self.disk.entry(&self.partition_dir(&TopicPartition::new(name, *number)).join(CHECKPOINT_FILE)).is_ok()
+        };
+        let candidates = if is_kafkas_own_topic(name) && !there.iter().any(is_ours) { &[] } else { there };
+        for number in candidates {
+            let partition = TopicPartition::new(name, *number);
+            let dir = self.partition_dir(&partition);
+            let content = self.disk.list(&dir);
+            let content = content.map_err(|error| Error::io("list", &dir, error).in_partition(&partition))?;
+            is_log |= content.iter().any(|entry| !entry.is_dir && SegmentFile::Log.base_of(&entry.name).is_some());
+        }
+        if !is_log {
+            return Ok(None);
+        }
+        let (count, made) = count_partitions(&*self.disk, &self.dir, name, there);
+        if count > MAX_PARTITIONS {
+            return Err(Error::new(ErrorKind::InvalidPartitions { requested: count }));
+        }
+        let id_of = |number: &i32| {
+            let dir = self.partition_dir(&TopicPartition::new(name, *number));
+            id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+        };
+        let id = there.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
+        let config = settings_of_unknown(name); // Kafka keeps them elsewhere
+        Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, made, config }))
+    }
+
+    /// Frees the name of a topic that a Kafka broker has kept for itself. Its directories stay, under the names that Kafka gives to
+    /// those that it has no use for.
+    pub(in crate::topic) fn set_kafkas_aside(&self, name: &str) -> Result<()> {
+        let refused = |error| Error::io("set Kafka's own logs aside in", &self.dir, error);
+        let entries = self.disk.list(&self.dir).map_err(refused)?;
+        let Some(there) = partition_directories(&entries).remove(name) else { return Ok(()) };
+        for partition in there.into_iter().map(|number| TopicPartition::new(name, number)) {
+            let aside = self.dir.join(format!("{partition}.{}-stray", Uuid::new_v4().simple()));
+            self.disk.rename(&self.partition_dir(&partition), &aside).map_err(refused)?;
+        }
+        self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(refused)
+    }
+
+    /// Returns whether the directories `there` of a topic without a file are the empty remains of an interrupted
+    /// [on-demand](super::on_demand) creation.
+    pub(super) fn is_unfinished_creation(&self, name: &str, there: &[i32]) -> bool {
+        let dirs = || there.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
+        let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
+        let matches_creation = if is_created_before_its_file(name) {
+            // Earlier attempts that failed at the topic file have left complete directories. Kafka's have no checkpoint.
+            lacking(CHECKPOINT_FILE) <= 1
+        } else {
+            // Earlier releases also created dead-letter topics in this order. A finished topic has a copy of its file.
+            name.starts_with("dlq.") && there == [0] && lacking(TOPIC_COPY) == 1
+        };
+        matches_creation && dirs().all(|dir| self.is_leftover(&dir, None).unwrap_or(false))
+    }
+}
+
+/// Returns whether the first partition of this topic is created before the topic's file.
+pub(in crate::topic) fn is_created_before_its_file(name: &str) -> bool {
+    [OFFSETS_TOPIC, SHARE_STATE_TOPIC, SCHEDULE_TOPIC, TRANSACTION_STATE_TOPIC].contains(&name)
+}
+
+/// Partition numbers that have a directory, by topic.
+pub(in crate::topic) fn partition_directories(entries: &[DiskEntry]) -> BTreeMap<&str, Vec<i32>> {
+    let mut directories: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for (topic, number) in
+        entries.iter().filter(|entry| entry.is_dir).filter_map(|entry| parse_partition_dir(&entry.name))
+    {
+        directories.entry(topic).or_default().push(number);
+    }
+    directories
+}

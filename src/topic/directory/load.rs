@@ -1,0 +1,354 @@
+//! Opening a data directory: what is found in it becomes topics, and what was cut short is finished or taken back.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::Path;
+
+use uuid::Uuid;
+
+use super::file_names::{PARTITION_METADATA, topic_of_file};
+use super::import::partition_directories;
+use super::kafka_checkpoints::KafkaCheckpoints;
+use super::layout::TopicPlace;
+use super::report::RecoveryReport;
+use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, id_text, partition_metadata};
+use crate::config::TopicConfig;
+use crate::error::{Error, Result};
+use crate::log::{Checkpoint, DamagedFile, LeftBy, Log};
+use crate::segment::{SegmentFile, segment_path};
+use crate::sync::Arc;
+use crate::sys::{DiskEntry, write_copy};
+use crate::topic::topic::Topic;
+use crate::topic::topic_map::TopicMap;
+use crate::topic::topic_name::{deleted_partition, is_deleted_dir, is_kafkas_own_dir};
+use crate::topic::topics::Deletion;
+use crate::types::TopicPartition;
+
+/// An open that is under way, and what it found.
+pub(in crate::topic) struct Opening<'a> {
+    place: &'a TopicPlace,
+    left_by: LeftBy,
+    pub(in crate::topic) topics: TopicMap,
+    pub(in crate::topic) unreadable: HashMap<String, Error>,
+    pub(in crate::topic) deletions: HashMap<String, Deletion>,
+    /// See [`Changing`](super::topics::Changing).
+    pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
+    pub(in crate::topic) report: RecoveryReport,
+    /// What Kafka knew of its logs, once there is one without a checkpoint of ours.
+    kafkas: Option<KafkaCheckpoints>,
+}
+
+/// Where a topic comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// We made it: each of its partitions has had a segment from the beginning.
+    Ours,
+    /// Somebody put its directories here, some of which may be empty.
+    Elsewhere,
+}
+
+impl<'a> Opening<'a> {
+    /// Opens everything in `place`.
+    pub(in crate::topic) fn run(place: &'a TopicPlace, left_by: LeftBy) -> Result<Self> {
+        let mut opening = Opening {
+            place,
+            left_by,
+            topics: TopicMap::default(),
+            unreadable: HashMap::new(),
+            deletions: HashMap::new(),
+            strays: HashMap::new(),
+            report: RecoveryReport::default(),
+            kafkas: None,
+        };
+        let entries = place.disk.list(&place.dir).map_err(|error| Error::io("list", &place.dir, error))?;
+        opening.set_aside(&entries);
+        let mut directories = partition_directories(&entries);
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            let Some(name) = topic_of_file(&entry.name) else { continue };
+            let there = directories.remove(name).unwrap_or_default();
+            let opened = opening.read_file(name).and_then(|file| opening.open_with_file(name, file, &there));
+            opening.note(name, opened);
+        }
+        for (name, there) in directories {
+            let opened = opening.open_without_file(name, &there);
+            opening.note(name, opened);
+        }
+        Ok(opening)
+    }
+
+    fn note(&mut self, name: &str, opened: Result<Option<Topic>>) {
+        match opened {
+            Ok(Some(topic)) => {
+                self.topics.insert(Arc::new(topic));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                self.report.failed.push(error.clone());
+                self.unreadable.insert(name.to_owned(), error);
+            }
+        }
+    }
+
+    /// Directories that are not partitions any more: what is left of deleted topics goes, what only a Kafka broker knows
+    /// the meaning of stays.
+    fn set_aside(&mut self, entries: &[DiskEntry]) {
+        for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
+            if self.is_only_copy(name, entries) {
+                let what = "it is marked as deleted, but its topic still exists and has no other copy of the partition: \
+                            kept; rename it to the partition's directory to restore the records";
+                self.report.damaged_files.push(DamagedFile::new(self.place.dir.join(name), what));
+                self.report.ignored.push(name.clone());
+            } else if is_deleted_dir(name) && self.place.disk.remove_dir(&self.place.dir.join(name)).is_ok() {
+                self.report.removed.push(name.clone());
+            } else if is_deleted_dir(name) || is_kafkas_own_dir(name) {
+                self.report.ignored.push(name.clone());
+            }
+        }
+    }
+
+    /// Returns whether a directory with the name of a deleted partition holds the only copy of a live partition.
+    fn is_only_copy(&self, name: &str, entries: &[DiskEntry]) -> bool {
+        let Some((prefix, number)) = deleted_partition(name) else { return false };
+        let dir = self.place.dir.join(name);
+        if self.place.is_leftover(&dir, None).unwrap_or(false) {
+            return false;
+        }
+        let id = self.topic_id_in(&dir);
+        // A long topic name is truncated in the name of the directory.
+        let topics = entries.iter().filter_map(|entry| topic_of_file(&entry.name));
+        topics.filter(|topic| topic.starts_with(prefix)).any(|topic| {
+            let is_live = match self.place.read_topic_file(topic) {
+                Ok((file, _)) => file.state == TopicState::Live && id.map_or(topic == prefix, |id| id == file.id),
+                Err(_) => topic == prefix,
+            };
+            is_live && !self.has_segment(&TopicPartition::new(topic, number)).unwrap_or(false)
+        })
+    }
+
+    /// Reads the topic id from the `partition.metadata` in `dir`.
+    fn topic_id_in(&self, dir: &Path) -> Option<Uuid> {
+        id_in_partition_metadata(&self.place.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+    }
+
+    /// Fails if finishing the deletion that `file` announces would remove the records of a different topic with the same name.
+    fn check_deletion(&self, name: &str, file: &TopicFile, there: &[i32]) -> Result<()> {
+        for number in there.iter().filter(|number| **number < file.partitions) {
+            let dir = self.place.partition_dir(&TopicPartition::new(name, *number));
+            let is_foreign = self.topic_id_in(&dir).is_some_and(|id| id != file.id);
+            if is_foreign && !self.place.is_leftover(&dir, None).unwrap_or(false) {
+                let reason = format!(
+                    "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
+                     to keep that log, or remove the directory to finish the deletion",
+                    dir.display()
+                );
+                return Err(Error::storage(reason).at_file(&self.place.topic_file_path(name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the file of a topic, and mends it, or its second copy, which a power cut may have taken, and which versions that do
+    /// not know it leave as it was.
+    fn read_file(&mut self, name: &str) -> Result<TopicFile> {
+        let (mut file, mut damaged) = self.place.read_topic_file(name)?;
+        if damaged.is_none()
+            && let Some(own) = self.place.contradicting_copy(name, &file)
+        {
+            let what = "it is another topic's: its second copy took its place";
+            damaged = Some(DamagedFile::new(self.place.topic_file_path(name), what));
+            file = own;
+        }
+        if let Some(damaged) = damaged {
+            self.report.damaged_files.push(damaged);
+            let _ = self.place.write_topic_file(name, &file); // or the next open does it
+        } else {
+            let damaged_copy = self.place.renew_topic_copy(name, &file);
+            self.report.damaged_files.extend(damaged_copy.filter(|_| self.left_by == LeftBy::Close));
+        }
+        Ok(file)
+    }
+
+    fn open_with_file(&mut self, name: &str, file: TopicFile, there: &[i32]) -> Result<Option<Topic>> {
+        if file.state != TopicState::Live {
+            self.strays.insert(name.to_owned(), there.iter().copied().collect());
+        }
+        match file.state {
+            TopicState::Live => {
+                let topic = self.open_topic(name, &file, there, Origin::Ours);
+                let found = topic.file();
+                if found.made != file.made {
+                    self.place.write_topic_file(name, &found)?; // before anything is appended to what was not known
+                }
+                return Ok(Some(topic));
+            }
+            TopicState::Deleting => {
+                self.check_deletion(name, &file, there)?;
+                self.deletions.insert(name.to_owned(), Deletion { file, error: None });
+            }
+            TopicState::Creating => {
+                let numbers = there.iter().filter(|number| **number < file.partitions);
+                let names = numbers.map(|number| TopicPartition::new(name, *number).to_string());
+                // What cannot be taken back does not keep another attempt from beginning with it.
+                match self.place.take_back_creation(name, &file) {
+                    Ok(()) => self.report.removed.extend(names),
+                    Err(error) => self.report.failed.push(error),
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn open_topic(&mut self, name: &str, file: &TopicFile, there: &[i32], origin: Origin) -> Topic {
+        let name: Arc<str> = name.into();
+        let partitions = (0..file.partitions)
+            .map(|number| {
+                let partition = TopicPartition::new(Arc::clone(&name), number);
+                let is_there = there.contains(&number);
+                let counts = file.is_made(number) || is_there && self.was_put_there(&partition);
+                if !counts {
+                    return self.place.partition_not_made(&partition, file);
+                }
+                let log = self.open_log(&partition, &file.config, is_there, origin);
+                if origin == Origin::Ours && log.is_ok() {
+                    self.see_to_metadata(&partition, file.id);
+                }
+                self.place.partition(&partition, file.id, log)
+            })
+            .collect();
+        for number in there.iter().filter(|number| file.partitions <= **number) {
+            self.see_to_stray(&TopicPartition::new(Arc::clone(&name), *number), file.id);
+        }
+        Topic::new(name, file.id, file.config.clone(), partitions)
+    }
+
+    /// Whether somebody has put a log where a partition has not been made: then it counts. What an attempt to make it left
+    /// goes; anything else stays, and keeps it from being made.
+    fn was_put_there(&mut self, partition: &TopicPartition) -> bool {
+        let dir = self.place.partition_dir(partition);
+        if self.place.is_leftover(&dir, None).unwrap_or(false) {
+            if self.place.disk.remove_dir(&dir).is_ok() {
+                self.report.removed.push(partition.to_string());
+            }
+            return false;
+        }
+        let is_log = self.has_segment(partition).unwrap_or(true); // opening tells why it cannot be looked at
+        if !is_log {
+            self.report.ignored.push(partition.to_string());
+        }
+        is_log
+    }
+
+    /// Kafka's file with the topic id, which only Kafka needs. A log that somebody put here may come without.
+    fn see_to_metadata(&mut self, partition: &TopicPartition, id: Uuid) {
+        let path = self.place.partition_dir(partition).join(PARTITION_METADATA);
+        let Ok(text) = self.place.read_text(&path) else { return };
+        if id_in_partition_metadata(&text) != Some(id) {
+            // The checkpoint first: once the old id is gone, a checkpoint that carries it counts as another partition's.
+            let (disk, dir) = (&*self.place.disk, self.place.partition_dir(partition));
+            if Checkpoint::reassign(disk, &dir, &id_text(id)).is_ok() {
+                let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // or the next open does it
+            }
+            self.report.damaged_files.push(DamagedFile::new(path, "it does not have the topic's id: written anew"));
+        }
+    }
+
+    /// A directory of a partition that the topic does not have: an attempt to add partitions that was cut short, or
+    /// something that somebody put there.
+    fn see_to_stray(&mut self, partition: &TopicPartition, id: Uuid) {
+        let dir = self.place.partition_dir(partition);
+        let is_leftover = self.place.is_leftover(&dir, Some(id)).unwrap_or(false);
+        if is_leftover && self.place.disk.remove_dir(&dir).is_ok() {
+            self.report.removed.push(partition.to_string());
+        } else {
+            self.report.ignored.push(partition.to_string());
+            self.strays.entry(partition.topic().to_owned()).or_default().insert(partition.partition());
+        }
+    }
+
+    fn open_log(
+        &mut self,
+        partition: &TopicPartition,
+        config: &TopicConfig,
+        is_there: bool,
+        origin: Origin,
+    ) -> Result<Log> {
+        let place = self.place.log_place(partition, config);
+        let missing = |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&place.dir).in_partition(partition));
+        let opened = if !is_there {
+            missing("the directory of the partition is missing: restore it, or its records are lost")
+        } else if origin == Origin::Ours && self.is_emptied(partition) {
+            missing("all segments of the partition are missing: restore them, or their records are lost")
+        } else {
+            let Opening { place: TopicPlace { disk, dir, .. }, kafkas, report, .. } = self;
+            let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
+            Log::open_known(place, self.left_by, || kafkas.get_or_insert_with(load).of(partition))
+        };
+        match opened {
+            Ok((log, recovery)) => {
+                self.report.partitions.push(recovery);
+                Ok(log)
+            }
+            Err(error) => {
+                self.report.failed.push(error.clone());
+                Err(error)
+            }
+        }
+    }
+
+    /// Whether a log has lost its segments, and the checkpoint from which opening would see it. What cannot be looked at
+    /// opening tells.
+    fn is_emptied(&self, partition: &TopicPartition) -> bool {
+        let has_checkpoint = || {
+            let loaded = Checkpoint::load(&*self.place.disk, &self.place.partition_dir(partition));
+            !matches!(loaded, Ok((None, _)))
+        };
+        !self.has_segment(partition).unwrap_or(true) && !has_checkpoint()
+    }
+
+    /// Whether there is a segment in the directory of a partition, or what will be one. In most logs it is the first one.
+    fn has_segment(&self, partition: &TopicPartition) -> Result<bool> {
+        let (dir, disk) = (self.place.partition_dir(partition), &*self.place.disk);
+        if disk.entry(&segment_path(&dir, 0, SegmentFile::Log)).is_ok() {
+            return Ok(true);
+        }
+        let names = disk.names(&dir).map_err(|error| Error::io("list", &dir, error).in_partition(partition))?;
+        let is_segment = |name: &String| {
+            let name = name.strip_suffix(".swap").unwrap_or(name);
+            SegmentFile::Log.base_of(name).is_some()
+        };
+        Ok(names.iter().any(is_segment))
+    }
+
+    /// Directories without a topic file: logs that somebody put here, with or without records, or something else. Ours are
+    /// never without, from before the first is made until after the last is gone.
+    fn open_without_file(&mut self, name: &str, there: &[i32]) -> Result<Option<Topic>> {
+        if self.place.is_unfinished_creation(name, there) {
+            for partition in there.iter().map(|number| TopicPartition::new(name, *number)) {
+                // A directory that cannot be removed is not adopted either: the next creation replaces it.
+                let is_gone = self.place.disk.remove_dir(&self.place.partition_dir(&partition)).is_ok();
+                let names = if is_gone { &mut self.report.removed } else { &mut self.report.ignored };
+                names.push(partition.to_string());
+            }
+            return Ok(None);
+        }
+        if let Some(file) = self.place.file_of_logs(name, there)? {
+            return self.adopt(name, &file, there).map(Some);
+        }
+        let ignored = there.iter().map(|number| TopicPartition::new(name, *number).to_string());
+        self.report.ignored.extend(ignored);
+        Ok(None)
+    }
+
+    fn adopt(&mut self, name: &str, file: &TopicFile, there: &[i32]) -> Result<Topic> {
+        let topic = self.open_topic(name, file, there, Origin::Elsewhere);
+        for number in there {
+            // With the file, it would be taken for one that lost its segments.
+            let partition = TopicPartition::new(name, *number);
+            if !self.has_segment(&partition)? {
+                topic.partition(*number)?.log()?;
+            }
+        }
+        self.place.write_topic_file(name, file)?;
+        self.report.adopted.push(name.to_owned());
+        Ok(topic)
+    }
+}

@@ -1,0 +1,66 @@
+//! The second copy of a topic's file, in the directory of the first of its partitions that has been made.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
+use super::layout::is_leftover;
+use super::small_file::read_text;
+use super::topic_file::{TopicFile, id_in_partition_metadata};
+use crate::sys::Disk;
+use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal, parse_partition_dir};
+use crate::topic::topics::MAX_PARTITIONS;
+use crate::types::TopicPartition;
+
+/// Where the copy of `file` belongs in a data directory; `None` while the topic has no partition.
+pub(crate) fn topic_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
+    let first = (0..file.partitions).find(|number| file.is_made(*number))?;
+    Some(path(directory, topic, first))
+}
+
+/// What the copy says, for whoever cannot read the file itself. Versions that do not know it may have added partitions since:
+/// those with records count.
+pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
+    let names = disk.names(directory).ok()?;
+    let found = names.iter().filter_map(|name| parse_partition_dir(name));
+    let numbers: BTreeSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
+    let read = |number: &i32| TopicFile::from_text(&read_text(disk, &path(directory, topic, *number)).ok()?).ok();
+    let mut file = numbers.iter().find_map(read)?;
+    for number in numbers {
+        let dir = directory.join(TopicPartition::new(topic, number).to_string());
+        let id = read_text(disk, &dir.join(PARTITION_METADATA)).ok().and_then(|text| id_in_partition_metadata(&text));
+        if !file.is_made(number) && id == Some(file.id) && is_leftover(disk, &dir, None).is_ok_and(|is_one| !is_one) {
+            file.partitions = file.partitions.max(number.saturating_add(1).min(MAX_PARTITIONS));
+            file = file.with_made(number);
+        }
+    }
+    Some(file)
+}
+
+/// How many partitions a topic has whose file is gone, by those that are `there`, and which of them have been made. The offsets
+/// topic has its groups placed by their number, and mostly few of them.
+pub(crate) fn count_partitions(
+    disk: &dyn Disk,
+    directory: &Path,
+    topic: &str,
+    there: &[i32],
+) -> (i32, Option<BTreeSet<i32>>) {
+    let count = there.iter().max().map_or(0, |highest| highest.saturating_add(1));
+    if !is_internal(topic) || there.is_empty() {
+        return (count, None);
+    }
+    let known = match read_topic_copy(disk, directory, topic) {
+        Some(copy) => copy.partitions,
+        _ if topic == SCHEDULE_TOPIC => SCHEDULE_PARTITIONS,
+        None if there.len() < usize::try_from(count).unwrap_or(0) => OFFSETS_PARTITIONS,
+        None => 0,
+    };
+    (count.max(known), Some(there.iter().copied().collect()))
+}
+
+/// Kafka's number, and ours unless a setting says otherwise.
+const OFFSETS_PARTITIONS: i32 = 50;
+
+fn path(directory: &Path, topic: &str, partition: i32) -> PathBuf {
+    directory.join(TopicPartition::new(topic, partition).to_string()).join(TOPIC_COPY)
+}

@@ -1,0 +1,154 @@
+//! Appending batches that somebody else has finished.
+
+use super::Partition;
+use crate::config::Acks;
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::{Appended, Inflating, Log};
+use crate::record::{Rejection, Rules, validate};
+use crate::sync::Arc;
+use crate::topic::topic_name::is_internal;
+use crate::types::{Durability, Offset, Timestamp};
+
+/// The offsets of a batch that was appended as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppendedBatch {
+    /// Offset of its first record.
+    pub base_offset: Offset,
+    /// Offset of its last record.
+    pub last_offset: Offset,
+    /// The timestamp of all its records, if the topic uses `LogAppendTime`.
+    pub log_append_time: Option<Timestamp>,
+    /// Whether the same idempotent producer had already appended this batch. The offsets are then those of the original.
+    pub is_duplicate: bool,
+}
+
+impl Partition {
+    /// Appends one encoded batch, such as a batch that a mirror has read or a server has received.
+    ///
+    /// The batch must be in Kafka's format version 2 with base offset 0, as producers send it. Either all its records are
+    /// appended, or none.
+    ///
+    /// The call always validates every record, and assigns the offsets. The batch is stored as it is if its codec matches the
+    /// topic's `compression.type`. Otherwise it is recompressed.
+    ///
+    /// With [`Acks::All`], the call returns when the records are as durable as the topic's [`Durability`] requires, and consumers
+    /// can see them. Concurrent calls share one sync. With other values, it returns when the batch is in the log. The
+    /// [high watermark](Partition::high_watermark) then shows when the batch is visible.
+    ///
+    /// ```
+    /// use thalweg::{Acks, Broker, TopicConfig, TopicPartition};
+    ///
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// let broker = Broker::open(dir.path())?;
+    /// broker.create_topic("orders", 1, TopicConfig::new())?;
+    /// let partition = broker.partition(&TopicPartition::new("orders", 0))?;
+    /// // One record, key "k1", value "v1", as a Kafka client sends it.
+    /// let batch = b"\0\0\0\0\0\0\0\0\0\0\0\x3c\xff\xff\xff\xff\x02\x6b\xa4\x8e\x85\0\0\0\0\0\0\
+    ///     \0\0\x01\x8b\xcf\xe5\x68\0\0\0\x01\x8b\xcf\xe5\x68\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\
+    ///     \0\0\0\x01\x14\0\0\0\x04k1\x04v1\0";
+    /// let appended = partition.append_batch(batch, Acks::All)?;
+    /// assert_eq!((appended.base_offset, appended.last_offset), (0, 0));
+    /// assert_eq!(partition.high_watermark()?, 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The batch is not in the log after these errors:
+    ///
+    /// - [`CorruptMessage`](ErrorKind::CorruptMessage) if it was corrupted in transit.
+    /// - [`InvalidRecord`](ErrorKind::InvalidRecord) or [`InvalidTimestamp`](ErrorKind::InvalidTimestamp) if it violates the
+    ///   format or the topic's rules. The error lists [the rejected records](Error::record_errors).
+    /// - [`RecordTooLarge`](ErrorKind::RecordTooLarge) or [`UnsupportedCompression`](ErrorKind::UnsupportedCompression).
+    /// - [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a transactional batch, or a batch in an older format.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for an internal topic.
+    /// - [`StoreFull`](ErrorKind::StoreFull), regardless of `store.full.policy`.
+    /// - [`StorageFull`](ErrorKind::StorageFull) or [`Closed`](ErrorKind::Closed).
+    /// - [`IllegalState`](ErrorKind::IllegalState) if the directory was opened read-only.
+    ///
+    /// The batch may be in the log after [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io).
+    pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
+        let waits = acks == Acks::All;
+        let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
+        self.log_for_batch(batch.len())?; // before it is copied
+        let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
+        let appended = self.take_batch(&mut batch.to_vec(), false, usize::MAX, append)?;
+        let end = appended.last_offset + 1;
+        if waits && !self.keeps_promise(end, Durability::Os)? {
+            self.sync_to(end)?;
+        }
+        Ok(appended)
+    }
+
+    /// As [`append_batch`](Partition::append_batch), without the wait and without a copy: the header is changed in its place.
+    /// `append` appends what was checked; with `takes_transactional` it sees to it that the batch's transaction is open. The records
+    /// may take `inflated_max` bytes, if the topic allows as many.
+    pub(crate) fn take_batch(
+        &self,
+        batch: &mut [u8],
+        takes_transactional: bool,
+        inflated_max: usize,
+        append: impl FnOnce(&mut [u8]) -> Result<Appended>,
+    ) -> Result<AppendedBatch> {
+        let log = self.log_for_batch(batch.len())?;
+        let rules = Rules::of(&log.config(), self.clock().now());
+        let rules = Rules { takes_transactional, inflated_max: rules.inflated_max.min(inflated_max), ..rules };
+        let rebuilt = validate(batch, &rules, &mut Inflating::begin());
+        let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
+        let checked = rebuilt.as_deref_mut().unwrap_or(batch);
+        if !log.usage().has_room(checked.len() as u64) {
+            return Err(log.usage().full().in_partition(self.name()));
+        }
+        let appended = append(checked);
+        self.wake_waiters();
+        let appended = appended?;
+        Ok(AppendedBatch {
+            base_offset: appended.base_offset,
+            last_offset: appended.end - 1,
+            log_append_time: appended.log_append_time,
+            is_duplicate: appended.is_duplicate,
+        })
+    }
+
+    /// The log, if it takes somebody else's batch of `size` bytes.
+    fn log_for_batch(&self, size: usize) -> Result<&Log> {
+        if is_internal(self.name().topic()) {
+            let (topic, reason) = (self.name().topic().to_owned(), "only the engine writes to it");
+            return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
+        }
+        let log = self.log()?;
+        self.check_goes_on()?;
+        log.check_failure()?;
+        let limit = log.config().get_max_message_bytes();
+        if size <= limit { Ok(log) } else { Err(self.rejected(Rejection::TooLarge { size, limit })) }
+    }
+
+    #[cold]
+    fn rejected(&self, rejection: Rejection) -> Error {
+        let error = match rejection {
+            Rejection::Corrupt(malformed) => Error::new(ErrorKind::CorruptMessage { reason: malformed.to_string() }),
+            Rejection::Malformed(malformed) => {
+                let reason = "it is not a batch that the format allows";
+                Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed)
+            }
+            Rejection::Refused(reason) => Error::new(ErrorKind::InvalidRecord { reason }),
+            Rejection::Unsupported(feature) => Error::new(ErrorKind::UnsupportedVersion { feature }),
+            Rejection::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec }),
+            Rejection::TooLarge { size, limit } => Error::new(ErrorKind::RecordTooLarge { size, limit }),
+            Rejection::Records(bad) => {
+                let by_time = bad.iter().find(|record| record.fault.is_about_the_timestamp());
+                let kind = match by_time {
+                    Some(record) => {
+                        ErrorKind::InvalidTimestamp { timestamp: record.timestamp, reason: record.fault.reason() }
+                    }
+                    None => ErrorKind::InvalidRecord { reason: "not every record is one that it takes" },
+                };
+                Error::new(kind).of_records(bad.iter().map(|record| (record.index, record.fault.reason())))
+            }
+        };
+        error.in_partition(self.name())
+    }
+}
