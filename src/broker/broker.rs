@@ -1,4 +1,4 @@
-//! The broker: what an application opens.
+//! The [`Broker`] type, with its startup and shutdown sequences.
 
 use std::path::Path;
 
@@ -47,11 +47,11 @@ use crate::wait::{Deadlines, Timer};
 pub struct Broker {
     engine: Arc<Engine>,
     recovery: RecoveryReport,
-    /// `None` once closed. Whoever needs the directory keeps this locked for reading; the close waits for that.
+    /// `None` after shutdown. Calls that use the directory hold the read lock, so shutdown waits for them.
     open: RwLock<Option<Open>>,
 }
 
-/// What ends with the broker. Fields are dropped in this order: the lock goes last.
+/// The resources that shutdown releases. Fields are dropped in declaration order, so the directory is unlocked last.
 #[derive(Debug)]
 struct Open {
     threads: Threads,
@@ -99,8 +99,9 @@ impl Broker {
         if path.as_os_str().is_empty() {
             return Err(Error::illegal_argument("the path of the data directory is empty"));
         }
-        // A process may change its working directory while the broker makes new files.
-        let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
+        // Make the path absolute, because the process may change its working directory while the broker is open.
+        let path = std::path::absolute(path)
+            .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
         Broker::open_configured(
             &path,
             Arc::new(RealDisk::reading(config.get_read_mode()).with_barrier(config.get_sync_barrier())),
@@ -156,30 +157,31 @@ impl Broker {
         };
         let (topics, mut recovery) = Topics::open(place, Compaction::new(&config), directory.left_by)?;
         let topics = Arc::new(topics);
-        // A cut can come after a close in order, too: the device may have lost what was durable.
+        // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
         let is_cut = |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
         let may_have_lost = |partition: &_| !directory.clean || is_cut(partition);
-        // Before the groups are read: which of their offsets count depends on it.
+        // Load transactions before groups, because their outcomes decide which committed offsets are valid.
         let is_backup = has_backup_mark(&directory)?;
         let transactions = TransactionCoordinator::open(&topics, &clock, &lingering, &config, is_backup)?;
         if is_backup && !transactions.has_unrecorded_abort() {
             remove_backup_mark(&directory)?;
         }
         let resumed = transactions.resumed_producers();
-        // By the timer whose work may take as long as the disk likes: groups are recorded.
+        // The coordinator writes group metadata from timer tasks, so it uses the timer whose tasks may block on disk
+        // I/O.
         let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, &resumed, may_have_lost)?;
         transactions.begin(&coordinator);
         let known = (&topics, &coordinator);
         let (shares, clamped_shares) = ShareGroups::open(known, &clock, &lingering, &config, may_have_lost)?;
         for (name, error) in shares.damage() {
-            // Damage that the log's own recovery has found is in the report already.
+            // Corruption that the log's own recovery found is already in the report.
             let is_reported = topics.partition(&name).is_ok_and(|found| found.check_goes_on().is_err());
             if !is_reported {
                 recovery.failed.push(error);
             }
         }
         topics.shrink_workspace();
-        shares.prune(); // who is never open for long would not get to it
+        shares.prune(); // a short-lived process would never reach the periodic pruning
         let looked_after = (Arc::clone(&topics), Arc::clone(&coordinator), Arc::clone(&shares));
         threads
             .clean(looked_after, Arc::clone(&clock), Schedule::new(&config, began))
@@ -187,9 +189,9 @@ impl Broker {
         crate::share::upgrade_dead_letter_topics(&topics);
         let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &lingering, &config);
         let forget = |topic: &str| schedule.forget_topic(topic).and_then(|()| coordinator.forget_topic(topic));
-        topics.finish_deletions(forget, &mut recovery); // shares of a topic that is gone went above
+        topics.finish_deletions(forget, &mut recovery); // the share state of deleted topics was dropped above
         if recovery.is_whole() {
-            // Otherwise something is left as it is that nobody has looked through.
+            // The marker lets the next open skip full recovery, so write it only if no partition was left unrecovered.
             open_files.running.leave(&directory.disk, path);
         }
         threads.settle(&topics).map_err(|error| Error::io("start the background threads of", path, error))?;
@@ -283,8 +285,9 @@ impl Broker {
     ///
     /// Calls that create, alter or delete a topic, or commit a transaction, wait until the copy is complete.
     ///
-    /// Finished segments are hard-linked if `target` is on the same file system. They take no extra space until the broker
-    /// deletes the originals. The broker never changes these files, but a failing device that corrupts one corrupts both copies.
+    /// Sealed segments are hard-linked if `target` is on the same file system. They take no extra space until the
+    /// broker deletes the originals. The broker never changes these files, but a failing device that corrupts one
+    /// corrupts both copies.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -313,13 +316,13 @@ impl Broker {
         copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 
-    /// What tells the data directory from all others; `None` after the close, or if `meta.properties` does not say.
+    /// Returns the unique `directory.id`, or `None` after shutdown or if `meta.properties` has none.
     #[cfg(feature = "kafka")]
     pub(crate) fn directory_id(&self) -> Option<String> {
         self.open.read().as_ref()?.directory.id()
     }
 
-    /// By what Kafka's clients know the directory: its cluster, and itself as a node of it.
+    /// Returns the cluster id and node id that Kafka clients see for this directory.
     #[cfg(feature = "server")]
     pub(crate) fn identity(&self) -> Result<(String, i32)> {
         let open = self.open.read();
@@ -380,30 +383,31 @@ impl Broker {
     ///
     /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
-        self.engine.check_process()?; // first: in a process that was forked off the lock may be held for ever
+        self.engine.check_process()?; // before locking: in a forked child, the lock may be held forever
         let Some(Open { threads, reserve, directory }) = self.open.write().take() else { return Ok(()) };
         self.engine.closed.store(true, Ordering::Release);
         let consumers = Arc::strong_count(&self.engine.committers) - 1;
         if consumers > 0 {
-            // Their threads alone know what is processed.
+            // The broker cannot commit for them, because only the application knows which records it has processed.
             tracing::warn!(
-                "the broker is closed before {consumers} of its consumers: what they have read since their last automatic \
-                 commit comes again; close consumers first"
+                "the broker is closing with {consumers} auto-commit consumers still open: records they read \
+                 since their last commit will be delivered again; close consumers before the broker"
             );
         }
-        self.engine.topics.usage().wake_all(); // those who wait for room
-        self.engine.schedule.close(); // while it can still be noted how far it has come
+        self.engine.topics.usage().wake_all(); // wakes writers that wait for free space
+        self.engine.schedule.close(); // while its progress can still be written
         self.engine.coordinator.note_deletions();
         self.engine.shares.close();
         self.engine.coordinator.close();
-        self.engine.lingering.run_now(&*self.engine.clock); // producers hand over what they hold
-        self.engine.transactions.close(); // and what they leave open is aborted
+        self.engine.lingering.run_now(&*self.engine.clock); // producers write their open batches
+        self.engine.transactions.close(); // aborts the transactions that are still open
         let closed = self.engine.topics.close();
         self.engine.topics.close_files();
         self.engine.producer_ids.close();
         drop(threads);
         closed?;
-        // With a partition that did not open, or is damaged, the next open has to look at everything again.
+        // If a partition failed to open or is corrupt, omit the clean-shutdown marker, so that the next open runs
+        // recovery again.
         if !self.recovery.is_whole() {
             return Ok(());
         }
@@ -418,10 +422,10 @@ impl Drop for Broker {
         if self.engine.check_process().is_err() {
             if let Some(open) = self.open.get_mut().take() {
                 open.directory.hold.release();
-                std::mem::forget(open); // the threads to wait for are its parent's
+                std::mem::forget(open); // the threads exist only in the parent, so they cannot be joined
             }
         } else if let Err(error) = self.shutdown() {
-            tracing::error!("the broker was dropped and could not be closed in order: {error}");
+            tracing::error!("could not close the broker cleanly on drop: {error}");
         }
     }
 }
@@ -450,8 +454,11 @@ mod tests {
 
     /// Defends D7.
     #[test]
-    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "the log itself needs room there")]
-    fn an_offset_that_cannot_be_set_back_keeps_the_broker_from_opening() {
+    #[cfg_attr(
+        any(not(target_os = "linux"), thalweg_portable),
+        ignore = "on these platforms, opening the log itself needs free space"
+    )]
+    fn open_fails_if_a_committed_offset_cannot_be_clamped() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -460,7 +467,7 @@ mod tests {
         send(&broker, 10);
         consumer(&broker).commit_sync_offsets(&[(TopicPartition::new("t", 0), 10.into())]).unwrap();
         broker.close().unwrap();
-        // A power cut that took the last records.
+        // Simulate a power cut that lost the last records.
         std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
         std::fs::write(checkpoint, first_checkpoint).unwrap();
         let log = dir.path().join("t-0/00000000000000000000.log");
@@ -477,11 +484,11 @@ mod tests {
         let mut consumer = consumer(&broker);
         consumer.subscribe(&["t"]).unwrap();
         let records = consumer.poll(std::time::Duration::from_secs(10)).unwrap();
-        assert_eq!(records.iter().next().unwrap().offset(), 6, "nothing is passed over");
+        assert_eq!(records.iter().next().unwrap().offset(), 6, "records were skipped");
     }
 
     #[test]
-    fn a_broker_that_is_closed_before_its_consumers_says_of_how_many() {
+    fn close_warns_about_open_auto_commit_consumers() {
         let closed = |order: fn(Broker, Vec<Consumer>)| {
             let lines = logged(|| {
                 let dir = tempfile::tempdir().unwrap();
@@ -496,21 +503,21 @@ mod tests {
         };
         let lines = closed(|broker, consumers| drop((broker, consumers)));
         assert!(
-            lines.len() == 1 && lines[0].starts_with("WARN the broker is closed before 2 of its consumers"),
+            lines.len() == 1 && lines[0].starts_with("WARN the broker is closing with 2 auto-commit consumers"),
             "{lines:?}"
         );
         assert_eq!(closed(|broker, consumers| drop((consumers, broker))), [""; 0]);
     }
 
     #[test]
-    fn a_checkpoint_without_links_is_copied_and_one_that_fails_leaves_nothing() {
+    fn checkpoint_copies_without_hard_links_and_cleans_up_after_failure() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = FaultyDisk::default(); // which cannot link
+        let disk = FaultyDisk::default(); // does not support hard links
         let faults = disk.faults();
         let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(500)).unwrap();
         send(&broker, 30);
-        broker.checkpoint(dir.path().join("first")).unwrap(); // nothing is left to do for the background
+        broker.checkpoint(dir.path().join("first")).unwrap(); // completes pending background work, which could hit the faults
         let target = dir.path().join("backup");
         for fault in [&faults.next_write, &faults.next_sync, &faults.next_create, &faults.next_rename] {
             *fault.lock() = Some(std::io::ErrorKind::StorageFull);
@@ -524,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_all_directories_that_a_checkpoint_makes_are_durable() {
+    fn checkpoint_syncs_every_parent_directory_it_creates() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();

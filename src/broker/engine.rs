@@ -1,4 +1,4 @@
-//! What the clients of a broker share.
+//! The state that a broker shares with its producers and consumers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,63 +17,64 @@ use crate::topic::Topics;
 use crate::transaction::TransactionCoordinator;
 use crate::wait::{Deadlines, Timer};
 
-/// What producers and consumers use of their broker. They keep it alive; the broker's close ends their work.
+/// The broker state that producers and consumers use. They keep it alive after the broker is closed, but their calls
+/// then fail.
 pub(crate) struct Engine {
     pub(crate) topics: Arc<Topics>,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) shares: Arc<ShareGroups>,
     pub(crate) transactions: Arc<TransactionCoordinator>,
-    /// Records for later.
+    /// Records that are scheduled for later delivery.
     pub(crate) schedule: Arc<Schedule>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// For what is quickly done.
+    /// The timer for short tasks that never block on disk I/O.
     pub(crate) timer: Arc<Timer>,
-    /// For batches that linger: writing them may take as long as the disk likes.
+    /// The timer for tasks that may block on disk I/O, such as writing batches whose linger time has passed.
     pub(crate) lingering: Arc<Timer>,
-    /// Ends the waits of tasks, by the first of the two.
+    /// The deadlines of async waits, driven by `timer`.
     pub(crate) deadlines: Arc<Deadlines>,
     pub(crate) config: BrokerConfig,
     pub(crate) producer_ids: ProducerIds,
     pub(super) schemas: Mutex<KnownSchemas>,
-    /// Number of consumers that were made, for their names.
+    /// Number of consumers created so far, used to generate their client ids.
     pub(crate) consumers: AtomicU64,
-    /// What mirrors to a cluster have done and have to do, by their ids.
+    /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
     pub(crate) mirrors: Mutex<BTreeMap<String, MirrorCounts>>,
-    /// Held by every consumer that commits by itself.
+    /// Every consumer with automatic commits holds a clone, so the reference count gives their number at shutdown.
     pub(crate) committers: Arc<()>,
-    /// Set once, by the broker's close, before anything is closed.
+    /// Set once at the start of shutdown, before any component is closed.
     pub(super) closed: AtomicBool,
-    /// The one that has the broker's threads.
+    /// The process that opened the broker and runs its threads, for detecting use after a fork.
     pub(super) process: Process,
 }
 
-/// A mirror in numbers.
+/// The statistics of one mirror, for metrics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MirrorCounts {
     pub(crate) handed_over: u64,
     pub(crate) backlog: u64,
     pub(crate) lag: std::time::Duration,
     pub(crate) lost: u64,
-    /// Whether nothing can be handed over at the moment.
+    /// Whether the mirror currently cannot replicate any records.
     pub(crate) is_failing: bool,
-    /// With the last time at which it held.
+    /// The most recent error, and the last time it occurred.
     pub(crate) last_error: Option<(Error, crate::types::Timestamp)>,
 }
 
 impl fmt::Debug for Engine {
-    /// Without topics and groups, which are megabytes: everybody who uses the engine shows it.
+    /// Omits topics and groups. Their output can be megabytes, and every client's `Debug` output includes the engine.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Engine").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
 impl Engine {
-    /// Refuses work in a process that was forked off the broker's: see [`Process`].
+    /// Fails in a child process that was forked from the broker's process. See [`Process`].
     pub(crate) fn check_process(&self) -> Result<()> {
         self.process.check().map_err(Error::illegal_state)
     }
 
-    /// Refuses work once the broker is being closed, and in a process that was forked off.
+    /// Fails once shutdown has started, and in a forked child process.
     pub(crate) fn check_open(&self) -> Result<()> {
         self.check_process()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }

@@ -1,18 +1,18 @@
-//! The broker: owner of the data directory, the topics, the groups and the background threads.
+//! The broker, which owns the data directory, the topics, the groups and the background threads.
 //!
-//! # In the data directory
+//! # Files in the data directory
 //!
 //! | name | content |
 //! |---|---|
-//! | `.lock` | locked while a broker has the directory open; holds its process id |
-//! | `meta.properties` | Kafka's file that marks a data directory and names it |
-//! | `.kafka_cleanshutdown` | there between a close in order and the next open |
-//! | `thalweg.running` | there while a broker writes, see [`RunningMark`](crate::sys::RunningMark) |
-//! | `thalweg.reserve`, `thalweg.reserve.0` and so on | space and inodes for making room on a full disk |
+//! | `.lock` | locked while a broker has the directory open; contains its process id |
+//! | `meta.properties` | Kafka's file that identifies a data directory |
+//! | `.kafka_cleanshutdown` | the clean-shutdown marker; exists from a clean close until the next open |
+//! | `thalweg.running` | exists while a broker is running, see [`RunningMark`](crate::sys::RunningMark) |
+//! | `thalweg.reserve`, `thalweg.reserve.0` and so on | reserved space and inodes, so that deletions work on a full disk |
 //! | topics and partitions | see [`crate::topic`] |
 
-// First, because rustdoc shows methods in the order of these lines.
-#[expect(clippy::module_inception, reason = "a file is named after its main type")]
+// Declared first, because rustdoc lists methods in the order of these declarations.
+#[expect(clippy::module_inception, reason = "the file is named after its main type")]
 mod broker;
 
 mod admin;

@@ -77,7 +77,8 @@ impl ReadOnlyBroker {
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let path = directory.as_ref();
-        let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
+        let path = std::path::absolute(path)
+            .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
         let (disk, clock): (Arc<dyn Disk>, Arc<dyn Clock>) =
             (Arc::new(RealDisk::reading(config.get_read_mode())), Arc::new(SystemClock));
         check_is_data_directory(&path, &*disk)?;

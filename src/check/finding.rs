@@ -1,36 +1,36 @@
-//! Something that a check found.
+//! A single result of a verification, and its severity.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use crate::types::{Offset, TopicPartition};
 
-/// How bad a [`Finding`] is. Ordered: a larger value is worse.
+/// The severity of a [`Finding`]. A larger value is more severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Severity {
-    /// Worth knowing, and nothing to do about.
+    /// Informational. No action is needed.
     Note,
-    /// The next open cuts, rebuilds or ignores it; or another tool would object to it.
+    /// The next open truncates, rebuilds or ignores the affected data, or another tool would reject it.
     Warning,
-    /// Records are lost or cannot be read, or an answer may be wrong; opening does not heal it.
+    /// Records are lost or unreadable, or a read may return a wrong result. Opening the directory does not fix it.
     Error,
 }
 
-/// Something that [`verify`](crate::verify) found.
+/// A problem or observation reported by [`verify`](crate::verify).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity of the finding.
     pub severity: Severity,
-    /// The partition it concerns, if it concerns one.
+    /// The affected partition, if any.
     pub partition: Option<TopicPartition>,
-    /// The file or directory it concerns.
+    /// The affected file or directory.
     pub file: PathBuf,
-    /// Bytes before the place in the file, if it has one.
+    /// The byte position in the file, if the finding has one.
     pub file_pos: Option<u64>,
-    /// The first offset concerned, if it is known.
+    /// The first affected offset, if known.
     pub offset: Option<Offset>,
-    /// What was found, with the numbers: one phrase.
+    /// A one-line description for the user.
     pub what: String,
 }
 

@@ -1,4 +1,4 @@
-//! A data directory that nobody has open, for as long as a tool works on it.
+//! Exclusive access to a closed data directory for an offline tool.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,22 +8,22 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, OpenMode};
 use crate::topic::{CLEAN_SHUTDOWN, DirectoryHold, marks_data_directory};
 
-/// A data directory with its lock.
+/// A data directory that is locked for the lifetime of this value, so that no broker can open it.
 #[derive(Debug)]
 pub(super) struct ClosedDirectory {
     pub(super) path: PathBuf,
     pub(super) disk: Arc<dyn Disk>,
-    /// What is in it, by name.
+    /// The directory's entries, sorted by name.
     pub(super) entries: Vec<DiskEntry>,
     _hold: DirectoryHold,
 }
 
 impl ClosedDirectory {
-    /// Takes the lock, which leaves the lock file behind in a directory that has none, and changes nothing else.
+    /// Locks the directory. This creates the lock file if it is missing, and changes nothing else.
     ///
     /// # Errors
     ///
-    /// `DirectoryLocked`, `NotADataDirectory`, and what the system refuses.
+    /// `DirectoryLocked`, `NotADataDirectory`, or an I/O error.
     pub(super) fn lock(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
         if path.as_os_str().is_empty() {
             return Err(Error::illegal_argument("the path of the data directory is empty"));
@@ -40,7 +40,7 @@ impl ClosedDirectory {
         Ok(ClosedDirectory { path: path.to_owned(), disk, entries, _hold: hold })
     }
 
-    /// Whether it was closed in order.
+    /// Returns whether the directory has the clean-shutdown marker.
     pub(super) fn is_clean(&self) -> bool {
         self.has(CLEAN_SHUTDOWN)
     }
@@ -50,7 +50,7 @@ impl ClosedDirectory {
     }
 }
 
-/// The content of a file of up to 2 GiB.
+/// Reads a file into memory, up to a limit of 2 GiB.
 pub(super) fn read_whole(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = usize::try_from(file.len()?.min(i32::MAX as u64)).unwrap_or(usize::MAX);

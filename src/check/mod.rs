@@ -1,26 +1,26 @@
-//! Tools for data directories that, but for one, nobody has open: looking for damage, showing what is there, repairing.
+//! Tools that verify, dump and repair a data directory without opening a broker.
 //!
-//! - [`verify()`] reads everything, compares what can be compared, and changes nothing.
-//! - [`verify_live`] does that for what no longer changes of a directory that somebody has open.
-//! - [`dump()`] prints files so that a person can read them. It takes no lock.
-//! - [`repair()`] makes a directory openable again, with what may be lost chosen by its caller.
+//! - [`verify()`] reads all files, checks them against each other, and changes nothing.
+//! - [`verify_live`] checks the sealed segments of a directory that a broker has open.
+//! - [`dump()`] prints files as text. It takes no lock.
+//! - [`repair()`] makes a directory usable again. Its caller chooses which data may be lost.
 //!
-//! Everything is read through files and not through maps, so that a failing device is an error value and not a signal.
-//! [`verify()`] and [`repair()`] take the lock of the directory: [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) says
-//! that a broker has it.
+//! All data is read with system calls instead of memory maps, so that a failing device causes an error and not a
+//! signal. [`verify()`] and [`repair()`] lock the directory, and fail with
+//! [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if a broker has it open.
 //!
-//! # How bad a finding is
+//! # Severity of findings
 //!
 //! | severity | meaning |
 //! |---|---|
-//! | error | records are lost or cannot be read, or an answer may be wrong; opening does not heal it |
-//! | warning | the next open cuts, rebuilds or ignores it; or another tool would object |
-//! | note | worth knowing |
+//! | error | records are lost or unreadable, or a read may return a wrong result; opening does not fix it |
+//! | warning | the next open truncates, rebuilds or ignores the data, or another tool would reject it |
+//! | note | informational |
 //!
-//! # What this layer does not do
+//! # Limits
 //!
-//! It does not look into the records of the engine's own topics, and runs no recovery: what the next open will do to a torn
-//! end is said but not done.
+//! These tools do not interpret the records of internal topics, and they run no recovery. They report what the next
+//! open will do with a torn write, but leave it in place.
 
 mod dump;
 mod finding;

@@ -1,4 +1,4 @@
-//! Compaction by call.
+//! Compaction on demand.
 
 use crate::broker::Broker;
 use crate::error::Result;

@@ -1,4 +1,4 @@
-//! Looking after groups.
+//! Administration of consumer groups and their committed offsets.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub enum OffsetReset {
 }
 
 impl OffsetReset {
-    /// The offset, within what there is. `present` is where the group would go on otherwise.
+    /// Returns the target offset, clamped between the log start and the high watermark. `current` is the group's
+    /// current offset, which a shift requires.
     pub(in crate::broker) fn resolve(
         self,
         partition: &Partition,
@@ -48,7 +49,9 @@ impl OffsetReset {
             OffsetReset::ShiftBy(by) => {
                 let present = present.ok_or_else(|| {
                     let name = partition.name();
-                    Error::illegal_argument(format!("nothing is committed for {name} that could be shifted"))
+                    Error::illegal_argument(format!(
+                        "cannot shift the offset of {name}: the group has no committed offset there"
+                    ))
                 })?;
                 present.saturating_add(by)
             }
@@ -65,7 +68,7 @@ impl OffsetReset {
 impl Broker {
     /// Lists all groups, sorted by id. These are the groups with members or committed offsets, and the share groups.
     pub fn groups(&self) -> Vec<GroupListing> {
-        // A process that was forked off may find locked for ever what this asks.
+        // In a forked child process, the locks that this takes may be held forever.
         if self.engine().check_process().is_err() {
             return Vec::new();
         }
@@ -217,7 +220,7 @@ impl Broker {
 }
 
 impl Engine {
-    /// As [`Broker::groups`].
+    /// Implements [`Broker::groups`].
     pub(crate) fn groups(&self) -> Vec<GroupListing> {
         let mut groups = self.coordinator.list();
         for group in groups.iter_mut().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
@@ -226,7 +229,7 @@ impl Engine {
         groups
     }
 
-    /// As [`Broker::delete_group`].
+    /// Implements [`Broker::delete_group`].
     pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
         self.check_open()?;
         if self.coordinator.is_share_group(group) { self.shares.delete(group) } else { self.coordinator.delete(group) }

@@ -1,4 +1,4 @@
-//! What the broker does about records that are scheduled.
+//! Cancellation of scheduled records.
 
 use crate::broker::Broker;
 use crate::error::Result;

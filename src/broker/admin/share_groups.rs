@@ -1,4 +1,4 @@
-//! Looking after share groups.
+//! Administration of share groups.
 
 use std::collections::HashMap;
 
@@ -12,9 +12,10 @@ use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Offset, TopicPartition};
 
 impl Engine {
-    /// As [`Broker::share_group`].
+    /// Implements [`Broker::share_group`].
     pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        // The schedule is asked before the topics, so that a record that moves in between is not missed.
+        // Count overdue scheduled records before describing the topics, so that a record that enters its topic in
+        // between is not missed.
         let mut overdue = HashMap::new();
         let first = self.shares.describe(group)?;
         if self.topics.get(SCHEDULE_TOPIC).is_err() {

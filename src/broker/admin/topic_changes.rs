@@ -1,4 +1,5 @@
-//! What follows from a change of topics: groups begin in new ones, and forget those that are gone.
+//! Topic changes and their effects on groups, which get initial offsets for new partitions and lose their state for
+//! deleted topics.
 
 use crate::broker::Engine;
 use crate::config::TopicConfig;
@@ -7,7 +8,7 @@ use crate::sync::Arc;
 use crate::topic::{Topic, is_internal};
 
 impl Engine {
-    /// As [`Broker::create_topic`](crate::Broker::create_topic).
+    /// Implements [`Broker::create_topic`](crate::Broker::create_topic).
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         self.create_topic_after(name, partitions, config, self.shares.was_queue(name))
     }
@@ -29,13 +30,13 @@ impl Engine {
         Ok(topic)
     }
 
-    /// As [`Broker::alter_topic`](crate::Broker::alter_topic).
+    /// Implements [`Broker::alter_topic`](crate::Broker::alter_topic).
     pub(crate) fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
         self.check_change(name)?;
         self.topics.alter(name, config)
     }
 
-    /// As [`Broker::create_partitions`](crate::Broker::create_partitions).
+    /// Implements [`Broker::create_partitions`](crate::Broker::create_partitions).
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
         self.check_change(name)?;
         let topic = self.topics.create_partitions(name, count)?;
@@ -43,12 +44,12 @@ impl Engine {
         Ok(topic)
     }
 
-    /// As [`Broker::delete_topic`](crate::Broker::delete_topic).
+    /// Implements [`Broker::delete_topic`](crate::Broker::delete_topic).
     pub(crate) fn delete_topic(&self, name: &str) -> Result<()> {
         self.delete_topic_with_id(name, None)
     }
 
-    /// With an `id`, another topic that has got the name meanwhile stays.
+    /// Deletes a topic. If `id` is given, a recreated topic with the same name and a different id is not deleted.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_change(name)?;
         let forget = |topic: &str| {
@@ -57,15 +58,15 @@ impl Engine {
             self.coordinator.forget_topic(topic)
         };
         let outcome = self.topics.delete(name, id, forget);
-        self.lingering.run_now(&*self.clock); // producers let go of it
+        self.lingering.run_now(&*self.clock); // makes producers drop their references to the topic
         outcome
     }
 
-    /// Refuses changes of topics after the close, and of those that belong to the engine.
+    /// Fails if the broker is closed or if `name` is an internal topic.
     pub(crate) fn check_change(&self, name: &str) -> Result<()> {
         self.check_open()?;
         if is_internal(name) {
-            let reason = "the engine alone creates, changes and uses it";
+            let reason = "it is an internal topic, which only the broker can create, change or write to";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
         Ok(())

@@ -113,19 +113,19 @@ mod tests {
     use crate::sys::{Faults, FaultyDisk};
     use crate::types::{Durability, Offset, TopicPartition};
 
-    /// How a disk fails, and what is done about it.
+    /// How the injected disk fault behaves, and how the test reacts to it.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Failing {
-        /// Once.
+        /// One operation fails.
         Once,
-        /// Once, and the change is tried again.
+        /// One operation fails, and the change is retried.
         Retried,
-        /// From then on, as if the process had ended.
+        /// All operations fail from that point on, as if the process had crashed.
         ForEver,
     }
 
-    /// Fails the n-th operation of `change`, for every n. `check` gets what opens the directory afterwards, whether the
-    /// change succeeded in the end, and whether nothing but the one operation failed.
+    /// Runs `change` once for every n, with its n-th disk operation failing. `check` receives the reopened broker,
+    /// whether the change finally succeeded, and whether the failure was a single one without a retry.
     fn fail_everywhere(
         prepare: impl Fn(&Broker),
         change: impl Fn(&Broker) -> Result<()>,
@@ -134,7 +134,7 @@ mod tests {
         fail_everywhere_on(|_| {}, prepare, change, check);
     }
 
-    /// As [`fail_everywhere`], on a disk with further peculiarities.
+    /// Like [`fail_everywhere`], but `set_up` configures further faults of the disk.
     fn fail_everywhere_on(
         set_up: impl Fn(&Faults),
         prepare: impl Fn(&Broker),
@@ -184,7 +184,7 @@ mod tests {
         (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
-    /// Nothing is left of what was cut short.
+    /// Asserts that the interrupted change left no files or intermediate topic states.
     fn assert_tidy(dir: &Path) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
@@ -201,7 +201,7 @@ mod tests {
         broker.partition(&TopicPartition::new("t", number))
     }
 
-    /// Topic `t` with two partitions and ten records, of which group `g` has read seven.
+    /// Creates topic `t` with two partitions and ten records, and commits offset 7 for group `g`.
     fn prepare(broker: &Broker) {
         broker.create_topic("t", 2, TopicConfig::new()).unwrap();
         broker.create_topic("other", 1, TopicConfig::new()).unwrap();
@@ -221,7 +221,7 @@ mod tests {
         committed[0].1.as_ref().map(OffsetAndMetadata::offset)
     }
 
-    /// Topic `t` is as [`prepare`] made it, as far as its records go.
+    /// Asserts that topic `t` still has the records and the committed offset from [`prepare`].
     fn assert_prepared(broker: &Broker) {
         let ends = [0, 1].map(|number| partition(broker, number).unwrap().high_watermark().unwrap());
         assert_eq!(ends, [10, 0]);
@@ -232,7 +232,7 @@ mod tests {
 
     /// Defends D8.
     #[test]
-    fn a_creation_that_fails_anywhere_is_whole_or_never_was() {
+    fn topic_creation_is_atomic_under_disk_failures() {
         let create = |broker: &Broker| broker.create_topic("t", 2, TopicConfig::new()).map(drop);
         fail_everywhere(
             |_| {},
@@ -252,7 +252,7 @@ mod tests {
 
     /// Defends D8.
     #[test]
-    fn settings_whose_change_fails_anywhere_are_the_old_or_the_new_ones() {
+    fn config_change_is_atomic_under_disk_failures() {
         let new = || TopicConfig::new().max_message_bytes(54_321).retention_bytes(Some(1 << 30));
         fail_everywhere(
             prepare,
@@ -270,7 +270,7 @@ mod tests {
 
     /// Defends D8.
     #[test]
-    fn partitions_whose_creation_fails_anywhere_are_all_there_or_none() {
+    fn partition_creation_is_atomic_under_disk_failures() {
         fail_everywhere(
             prepare,
             |broker| broker.create_partitions("t", 4).map(drop),
@@ -289,13 +289,13 @@ mod tests {
 
     /// Defends D8.
     #[test]
-    fn a_topic_whose_deletion_fails_anywhere_is_there_or_gone() {
+    fn topic_deletion_is_atomic_under_disk_failures() {
         check_deletion(|_| {});
     }
 
     /// Defends D8.
     #[test]
-    fn a_topic_whose_directories_cannot_be_moved_can_be_deleted() {
+    fn topic_deletion_works_when_directories_cannot_be_renamed() {
         check_deletion(|faults| faults.moves_no_dirs.store(true, Ordering::SeqCst));
     }
 
@@ -321,7 +321,7 @@ mod tests {
 
     /// Defends D14.
     #[test]
-    fn a_first_commit_that_fails_anywhere_is_made_by_the_next_attempt() {
+    fn first_offset_commit_succeeds_on_retry_after_any_disk_failure() {
         let commit = |broker: &Broker| {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
             consumer.commit_sync_offsets(&[(TopicPartition::new("t", 0), OffsetAndMetadata::new(0))])
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_looks_at_no_other_topic() {
+    fn topic_change_cost_does_not_depend_on_other_topics() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let listed_by = |change: &dyn Fn()| {
@@ -357,9 +357,9 @@ mod tests {
         assert_eq!(listed_by(&change), alone);
     }
 
-    /// Since the open somebody has put directories there: nothing is written into them, and none becomes a topic by itself.
+    /// A partition directory that appears after the open is neither written to, nor imported, nor deleted.
     #[test]
-    fn directories_that_come_while_the_broker_runs_are_left_alone() {
+    fn directories_added_while_broker_runs_are_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let put = |name: &str| {
@@ -371,14 +371,14 @@ mod tests {
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         broker.create_partitions("t", 2).unwrap_err();
         let error = broker.delete_topic("t").unwrap_err();
-        assert!(error.to_string().contains("not its own: t-1;"), "{error}");
+        assert!(error.to_string().contains("that are not its partitions: t-1;"), "{error}");
         assert_eq!(std::fs::read(dir.path().join("t-1/00000000000000000000.log")).unwrap(), b"mine");
         std::fs::rename(dir.path().join("t-1"), dir.path().join("elsewhere")).unwrap();
         broker.delete_topic("t").unwrap();
     }
 
     #[test]
-    fn who_is_at_work_in_a_deleted_partition_writes_nothing_into_a_new_one() {
+    fn stale_handle_of_deleted_partition_cannot_write_to_recreated_topic() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         prepare(&broker);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_were_not_promised_to_be_durable_are_acknowledged_when_they_are() {
+    fn pending_ack_waits_for_sync_after_durability_is_raised() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let with = |durability| TopicConfig::new().durability(durability);
@@ -409,17 +409,18 @@ mod tests {
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
         producer.flush().unwrap();
-        // The settings by themselves, without the background sync that the broker asks for.
+        // Change only the log's settings, without the background sync that `alter_topic` would request.
         let partition = partition(&broker, 0).unwrap();
         partition.log().unwrap().alter(&Arc::new(with(Durability::Fsync)));
         assert_eq!(partition.high_watermark().unwrap(), 1);
-        assert!(ack.try_wait().is_none(), "nobody has asked for a sync");
+        assert!(ack.try_wait().is_none(), "no sync has been requested yet");
         assert_eq!(ack.wait().unwrap().durability, Durability::Fsync);
     }
 
-    /// Many groups begin in it in several writes, and another thread may delete the topic in between.
+    /// Initializing the offsets of many groups takes several writes, and another thread may delete the topic in
+    /// between.
     #[test]
-    fn no_group_begins_in_a_topic_that_is_gone() {
+    fn group_offsets_are_not_initialized_for_a_deleted_topic() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
@@ -436,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_that_waits_hears_of_new_partitions() {
+    fn blocked_poll_is_woken_by_new_partitions() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -446,7 +447,7 @@ mod tests {
         std::thread::scope(|scope| {
             let waiting = scope.spawn(move || consumer.poll(Duration::from_secs(60)).unwrap().len());
             while broker.engine().topics.waiters().count() == 0 {
-                assert!(!waiting.is_finished(), "it waits for no change");
+                assert!(!waiting.is_finished(), "the poll returned without waiting for a topic change");
                 std::thread::yield_now();
             }
             broker.create_partitions("t", 2).unwrap();

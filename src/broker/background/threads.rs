@@ -1,18 +1,17 @@
-//! The background threads, and nowhere else.
+//! The broker's background threads.
 //!
-//! - `thalweg-flush` makes appends durable that nobody waits for, and seals segments that were rolled over.
-//! - `thalweg-commit` syncs for those who wait, while they are so many that sync follows sync.
-//! - `thalweg-timer` ends fetches that have waited long enough, and gives up batches that a disk keeps waiting.
-//! - `thalweg-linger` writes batches that have lingered long enough.
-//! - `thalweg-settle` has the device get what a killed process had left in the system's cache, and ends.
-//! - `thalweg-unmap` takes down large maps that nobody uses any more.
-//! - `thalweg-metrics` publishes numbers, where somebody wants them.
-//! - `thalweg-clean` looks whether the data directory is still in its place, removes what the topics' settings let go,
-//!   compacts, keeps checkpoints from getting old, and has partitions forget producers that are idle, and groups what they have
-//!   committed long ago.
+//! - `thalweg-flush` syncs appends that no caller waits for, and seals rolled segments.
+//! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
+//! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
+//! - `thalweg-linger` writes batches whose linger time has passed.
+//! - `thalweg-settle` syncs the data that a killed process left in the page cache, and then exits.
+//! - `thalweg-unmap` unmaps large memory maps that are no longer used.
+//! - `thalweg-metrics` publishes metrics, if they are enabled.
+//! - `thalweg-clean` runs the periodic tasks: it checks that the data directory has not been replaced, enforces
+//!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
-//! A panic on one of them harms what it was working on and not the thread: a partition takes no more appends, a batch
-//! that lingers stays open until the next look or until somebody waits for it.
+//! A panic fails the task that a thread was running, but not the thread. An affected partition rejects further appends.
+//! A lingering batch stays open until the timer next fires for it, or until a caller waits for it.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -32,24 +31,24 @@ use crate::topic::{Alarm, Flusher, Pause, Topics};
 use crate::types::Timestamp;
 use crate::wait::{Panics, Timer};
 
-/// Who does the work of the background.
+/// How the broker's background work is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Background {
-    /// Threads, as it becomes due.
+    /// Background threads run the work when it is due.
     Threads,
-    /// Nobody but a caller, at moments of its choice: see [`manual`](super::manual).
+    /// No thread is started, and the caller runs the work explicitly. See [`manual`](super::manual).
     #[cfg(feature = "simulation")]
     ByHand,
 }
 
-/// The running threads, if there are any.
+/// The handles of the background threads. Dropping this stops and joins them.
 #[derive(Debug)]
 pub(in crate::broker) struct Threads {
     background: Background,
     flusher: Arc<Flusher>,
     timers: [Arc<Timer>; 2],
     open_files: Arc<OpenFiles>,
-    /// Wakes the thread that publishes for its end.
+    /// Wakes the metrics thread at shutdown.
     publishing: Arc<Alarm>,
     handles: Vec<JoinHandle<()>>,
 }
@@ -85,7 +84,7 @@ impl Threads {
         Ok(threads)
     }
 
-    /// Starts the thread that removes what may go from topics and groups.
+    /// Starts `thalweg-clean`, which runs the periodic tasks for topics and groups.
     pub(in crate::broker) fn clean(
         &mut self,
         (topics, coordinator, shares): (Arc<Topics>, Arc<Coordinator>, Arc<ShareGroups>),
@@ -97,7 +96,7 @@ impl Threads {
         self.spawn("thalweg-clean", move || looks.run())
     }
 
-    /// Starts the thread that sees to what a killed process had written, if there is any of it.
+    /// Starts `thalweg-settle` if any partition has data that a killed process left unsynced.
     pub(in crate::broker) fn settle(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
         let partitions = topics.with_inherited();
         if partitions.is_empty() {
@@ -107,14 +106,14 @@ impl Threads {
         self.spawn("thalweg-settle", move || partitions.iter().for_each(|partition| topics.settle_inherited(partition)))
     }
 
-    /// Starts the thread that publishes the broker's numbers.
+    /// Starts `thalweg-metrics`, which publishes the metrics every `interval`.
     pub(in crate::broker) fn publish(&mut self, publisher: Publisher, interval: Duration) -> io::Result<()> {
         let alarm = Arc::clone(&self.publishing);
         self.spawn("thalweg-metrics", move || {
             let engine = &publisher.engine;
             let panics = &engine.topics.flusher().committer.panics;
             loop {
-                panics.catch("the publishing of metrics", || publisher.publish());
+                panics.catch("metrics publishing", || publisher.publish());
                 if !alarm.sleep_until(engine.clock.instant().checked_add(interval)) {
                     break;
                 }
@@ -132,7 +131,7 @@ impl Threads {
 }
 
 impl Drop for Threads {
-    /// Stops the threads and waits for what they are doing.
+    /// Stops the threads and waits for their current tasks to finish.
     fn drop(&mut self) {
         self.flusher.stop();
         self.timers.iter().for_each(|timer| timer.stop());
@@ -140,9 +139,10 @@ impl Drop for Threads {
         self.publishing.stop();
         self.open_files.garbage.stop();
         for handle in self.handles.drain(..) {
-            // One of them may be running this: a waker of the application can hold the last handle of the broker.
+            // A thread must not join itself. This can run on a background thread if an application's waker holds the
+            // last reference to the broker.
             if handle.thread().id() != thread::current().id() {
-                let _ = handle.join(); // their loops catch panics
+                let _ = handle.join(); // the loops catch panics, so the result is always `Ok`
             }
         }
     }
@@ -154,14 +154,14 @@ fn flush(flusher: &Flusher, clock: &dyn Clock) {
     }
 }
 
-/// The looks that are taken at topics and groups every now and then.
+/// The periodic maintenance tasks of `thalweg-clean`.
 struct Looks {
     topics: Arc<Topics>,
     coordinator: Arc<Coordinator>,
     shares: Arc<ShareGroups>,
     clock: Arc<dyn Clock>,
     schedule: RefCell<Schedule>,
-    /// As it was at the last look.
+    /// The time of the latest wall-clock jump, as of the previous check.
     clock_jumped_at: Cell<Option<Timestamp>>,
 }
 
@@ -173,12 +173,13 @@ impl Looks {
             let due = self.schedule.borrow_mut().take_due(self.clock.instant(), has_sealed);
             self.take(due);
             if due.compaction {
-                self.panics().catch("the look at what is to be compacted", || self.compact());
+                self.panics().catch("log compaction", || self.compact());
             }
         }
     }
 
-    /// Compacts as long as a log needs it. That can take hours, which the other looks do not wait.
+    /// Compacts logs until none needs it. That can take hours, so the other periodic tasks run in between whenever they
+    /// are due.
     fn compact(&self) {
         let throttle = self.schedule.borrow().throttle();
         let goes_on = |bytes| {
@@ -201,23 +202,24 @@ impl Looks {
         while goes_on(0) && self.topics.compact_next(&goes_on) {}
     }
 
-    /// Takes the looks that are due, but for that at what is to be compacted. An error or a panic leaves everything as it is;
-    /// the next look tries again.
+    /// Runs the due tasks, except compaction. A task that fails or panics is retried at its next interval.
     fn take(&self, due: Due) {
         if due.directory {
             self.topics.look_after_directory();
-            // Busy queues write many times as much as counts, all of which the next open would read.
-            self.panics().catch("the look at the state of share groups", || self.shares.prune());
-            // For writers that retry without reclaiming: batches in a producer, the server and the schedule.
+            // Busy queues write far more state records than stay live, and the next open would have to replay all of
+            // them.
+            self.panics().catch("share state pruning", || self.shares.prune());
+            // Reclaim space for writers that retry without reclaiming it themselves: producer batches, the server and
+            // the record scheduler.
             if self.topics.usage().take_rejected() || self.topics.reserve().is_disk_full() {
-                self.panics().catch("the reclaiming of space", || _ = self.shares.free_finished(Urgency::Full));
+                self.panics().catch("space reclamation", || _ = self.shares.free_finished(Urgency::Full));
             }
         }
         if due.checkpoint {
-            self.panics().catch("the look at checkpoints", || self.topics.tick());
+            self.panics().catch("log checkpointing", || self.topics.tick());
         }
         if due.retention {
-            self.panics().catch("the look at what may go", || {
+            self.panics().catch("retention enforcement", || {
                 let _ = self.shares.free_finished(Urgency::Routine);
                 let _ = self.topics.enforce_retention();
                 self.coordinator.note_deletions();
@@ -225,16 +227,17 @@ impl Looks {
         }
         if due.expiry {
             let idle_max = self.schedule.borrow().idle_max;
-            self.panics().catch("the look at idle producers", || self.topics.expire_producers(idle_max));
+            self.panics().catch("producer expiration", || self.topics.expire_producers(idle_max));
         }
-        // At once after a jump of the clock: what was committed before it has to be known as such if the process ends.
+        // Also run immediately after a clock jump, so that the commits made before the jump are recorded as such even
+        // if the process then exits.
         if due.offsets || (due.directory && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
-            self.panics().catch("the look at committed offsets", || self.coordinator.expire(retention));
+            self.panics().catch("offset expiration", || self.coordinator.expire(retention));
         }
     }
 
-    /// Whether the wall clock was set since the last look at it.
+    /// Returns whether the wall clock has jumped since the previous call.
     fn has_clock_jumped(&self) -> bool {
         let jumped_at = self.topics.clock_jumped_at();
         self.clock_jumped_at.replace(jumped_at) != jumped_at && jumped_at.is_some()
@@ -245,15 +248,14 @@ impl Looks {
     }
 }
 
-/// Time between two looks at idle producers, as in Kafka.
+/// Interval between checks for idle producers, as in Kafka.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Time between two looks at whether the data directory is still in its place: how long another one can have that place before
-/// appends that nobody syncs are refused.
+/// Interval between checks that the data directory has not been replaced. It bounds how long unsynced appends are still
+/// accepted after a replacement.
 const DIRECTORY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When the next looks are due: at how much a crash would leave to be read, at what may go, at producers that are idle, and
-/// at what groups have committed. Each has its own interval.
+/// The due times and settings of the periodic tasks. Each task has its own interval.
 #[derive(Debug)]
 pub(in crate::broker) struct Schedule {
     directory: Every,
@@ -262,17 +264,17 @@ pub(in crate::broker) struct Schedule {
     expiry: Every,
     offsets: Every,
     compaction: Every,
-    /// Whether it is due as well as soon as there is more to compact.
+    /// Whether compaction also becomes due whenever a segment is sealed.
     compacts_by_itself: bool,
-    /// Bytes a second that it may read and write.
+    /// The limit for compaction I/O, counting both reads and writes.
     bytes_per_second: Option<u64>,
-    /// How long an idle producer is remembered.
+    /// How long the state of an idle producer is kept.
     idle_max: Duration,
-    /// How long committed offsets are kept that nobody uses.
+    /// How long unused committed offsets are kept.
     offsets_retention: Duration,
 }
 
-/// Which looks are due.
+/// The set of periodic tasks that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Due {
     directory: bool,
@@ -283,16 +285,16 @@ struct Due {
     compaction: bool,
 }
 
-/// Something that is done every now and then.
+/// The interval and the next due time of one periodic task.
 #[derive(Debug)]
 struct Every {
     interval: Duration,
-    /// `None`: after the end of time.
+    /// `None` if the due time overflows `Instant`, so that the task never runs.
     next: Option<Instant>,
 }
 
 impl Schedule {
-    /// The first looks are due one interval after `now`.
+    /// Creates a schedule in which each task is first due one interval after `now`.
     pub(in crate::broker) fn new(config: &BrokerConfig, now: Instant) -> Self {
         let every = |interval| Every { interval, next: now.checked_add(interval) };
         Schedule {
@@ -309,8 +311,8 @@ impl Schedule {
         }
     }
 
-    /// Which of them are due at `now`. One is due again one interval after that, however late it was. Compaction also is when
-    /// a log `has_sealed` a segment, unless it is switched off.
+    /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`, however late it is.
+    /// Compaction is also due if a log `has_sealed` a segment, unless background compaction is disabled.
     fn take_due(&mut self, now: Instant, has_sealed: bool) -> Due {
         Due {
             directory: self.directory.take_due(now),
@@ -322,12 +324,12 @@ impl Schedule {
         }
     }
 
-    /// What keeps compaction within its limit.
+    /// Creates the rate limiter for compaction I/O.
     fn throttle(&self) -> Throttle {
         Throttle::new(self.bytes_per_second)
     }
 
-    /// When something is due next.
+    /// Returns the earliest due time of any task.
     fn next(&self) -> Option<Instant> {
         let all = [&self.directory, &self.checkpoint, &self.retention, &self.expiry, &self.offsets, &self.compaction];
         all.into_iter().filter_map(|every| every.next).min()
@@ -349,8 +351,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_look_has_its_own_interval() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn each_periodic_task_has_its_own_interval() {
+        #[expect(clippy::disallowed_methods, reason = "the test only needs an arbitrary instant")]
         let start = Instant::now();
         let second = Duration::from_secs(1);
         let config = BrokerConfig::new()
@@ -371,15 +373,15 @@ mod tests {
         let late = schedule.take_due(start + 1000 * second, false);
         let all =
             Due { directory: true, checkpoint: true, retention: true, expiry: true, offsets: true, compaction: true };
-        assert_eq!(late, all, "once, however late");
+        assert_eq!(late, all, "overdue tasks should be due exactly once");
         assert_eq!(schedule.take_due(start + 1000 * second, false), Due::default());
         let sealed = schedule.take_due(start + 1000 * second, true);
         assert_eq!(sealed, Due { compaction: true, ..Due::default() });
     }
 
     #[test]
-    fn what_is_due_after_the_end_of_time_never_is() {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn task_with_maximum_interval_is_never_due() {
+        #[expect(clippy::disallowed_methods, reason = "the test only needs an arbitrary instant")]
         let start = Instant::now();
         let config = BrokerConfig::new()
             .log_flush_offset_checkpoint_interval(Duration::MAX)
@@ -392,7 +394,7 @@ mod tests {
         assert_eq!(
             schedule.take_due(start + Duration::from_secs(24 * 3600), true),
             Due::default(),
-            "compaction is switched off"
+            "background compaction is disabled"
         );
     }
 }

@@ -1,20 +1,20 @@
-//! How fast compaction may read and write.
+//! The rate limiter for compaction I/O.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// Keeps a stream of bytes within a rate, on average over a second.
+/// Limits a stream of bytes to a rate, averaged over one second.
 ///
-/// Rule: Kafka's `Throttler`.
+/// It follows the same rule as Kafka's `Throttler`.
 #[derive(Debug)]
 pub(in crate::broker) struct Throttle {
-    /// Bytes a second, if there is a limit.
+    /// The limit in bytes per second, or `None` for no limit.
     limit: Option<u64>,
-    /// When the present second began, and the bytes since then.
+    /// The start of the current measurement window, and the bytes counted in it.
     since: Cell<Option<(Instant, u64)>>,
 }
 
-/// A pause that is shorter is not worth it.
+/// The shortest pause that is worth sleeping for.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 impl Throttle {
@@ -22,7 +22,7 @@ impl Throttle {
         Throttle { limit, since: Cell::new(None) }
     }
 
-    /// How long to pause after `bytes` more.
+    /// Counts `bytes` of I/O, and returns how long the caller must pause to stay within the limit.
     pub(super) fn pause_after(&self, bytes: usize, now: Instant) -> Duration {
         let Some(limit) = self.limit else { return Duration::ZERO };
         let (began, before) = self.since.get().unwrap_or((now, 0));
@@ -39,9 +39,9 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// Seconds that a thousand pieces take, each of which is read in `each`.
+    /// Returns the simulated seconds for reading 1000 chunks of `chunk_len` bytes, if each read takes `read_time`.
     fn seconds(limit: Option<u64>, piece: usize, each: Duration) -> f64 {
-        #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+        #[expect(clippy::disallowed_methods, reason = "the test only needs an arbitrary instant")]
         let start = Instant::now();
         let (throttle, mut now) = (Throttle::new(limit), start);
         for _ in 0..1000 {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_kept_whatever_the_pieces() {
+    fn rate_limit_holds_for_any_chunk_size() {
         let ms = Duration::from_millis(1);
         assert!((seconds(None, 1 << 20, ms) - 1.0).abs() < 1e-6);
         for piece in [100, 10_000, 1 << 20] {
@@ -60,6 +60,6 @@ mod tests {
             let took = seconds(Some(1_000_000), piece, Duration::ZERO);
             assert!((took - wanted).abs() <= 0.03 + wanted / 100.0, "{piece}: {took} s instead of {wanted}");
         }
-        assert!(seconds(Some(u64::MAX), 1 << 20, ms) < 1.01, "slower than the limit");
+        assert!(seconds(Some(u64::MAX), 1 << 20, ms) < 1.01, "I/O below the limit must not be throttled");
     }
 }

@@ -1,4 +1,4 @@
-//! A copy of a data directory that is in use.
+//! Online backup of a data directory, for `Broker::checkpoint`.
 
 use std::ffi::OsString;
 use std::io;
@@ -15,10 +15,10 @@ use crate::topic::{
 };
 use crate::types::TopicPartition;
 
-/// Copies what readers of `topics` see into `target`, which is a data directory then that was closed in order. It is built
-/// beside and renamed at the end, so that a crash leaves no copy that only looks whole.
+/// Copies the records that are visible in `topics` to `target`, which becomes a cleanly closed data directory. The copy
+/// is built in a staging directory and renamed at the end, so a crash never leaves an incomplete copy at `target`.
 ///
-/// `hold` is dropped once the files are copied, because verifying them reads all data.
+/// `guard` is dropped as soon as the files are copied, because the verification that follows reads all data.
 pub(in crate::broker) fn copy_directory(
     directory: &DataDirectory,
     topics: &Topics,
@@ -26,7 +26,7 @@ pub(in crate::broker) fn copy_directory(
     hold: impl Sized,
 ) -> Result<CheckpointReport> {
     if target.as_os_str().is_empty() {
-        return Err(Error::illegal_argument("the path of the checkpoint is empty"));
+        return Err(Error::illegal_argument("the target path of the checkpoint is empty"));
     }
     let target = std::path::absolute(target).map_err(|error| Error::io("find", target, error))?;
     let disk = &*directory.disk;
@@ -41,29 +41,29 @@ pub(in crate::broker) fn copy_directory(
         Ok(report)
     });
     if copied.is_err() {
-        let _ = disk.remove_dir(&beside); // a leftover that nobody takes for a checkpoint
+        let _ = disk.remove_dir(&beside); // best effort: a leftover `.tmp` directory is not mistaken for a backup
     }
     copied
 }
 
-/// Whether the directory is a backup whose open transactions have yet to be aborted.
+/// Returns whether the directory is a backup whose open transactions have yet to be aborted.
 pub(in crate::broker) fn has_backup_mark(directory: &DataDirectory) -> Result<bool> {
     let mark = directory.path.join(BACKUP_MARK);
     match directory.disk.entry(&mark) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::io("look for", &mark, error)),
+        Err(error) => Err(Error::io("check for", &mark, error)),
     }
 }
 
-/// Lets later transactions survive restarts. Durable when it returns.
+/// Durably removes the backup marker, so that later opens do not abort open transactions.
 pub(in crate::broker) fn remove_backup_mark(directory: &DataDirectory) -> Result<()> {
     let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARK));
     let removed = disk.remove_file(&mark).and_then(|()| disk.sync_dir(&directory.path, SyncPoint::CleanMarkRemoved));
     removed.map_err(|error| Error::io("remove", &mark, error))
 }
 
-/// The target must be missing or empty, and not a part of what is copied.
+/// Checks that `target` is missing or empty, and is not inside the data directory.
 fn check_free(directory: &DataDirectory, target: &Path) -> Result<()> {
     check_outside(directory, target)?;
     match directory.disk.list(target) {
@@ -74,8 +74,8 @@ fn check_free(directory: &DataDirectory, target: &Path) -> Result<()> {
     }
 }
 
-/// Puts an empty directory in the place of the one that is there, if there is one: where that cannot be done the copy could
-/// not get its name either, and the caller learns it before anything is copied.
+/// Checks that an existing `target` can be replaced by a rename, by replacing it with an empty directory. This reports
+/// the problem before any data is copied.
 fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()> {
     if disk.entry(target).is_err() {
         return Ok(());
@@ -85,7 +85,7 @@ fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()
         let _ = disk.remove_dir(beside);
         match error.kind() {
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => {
-                let reason = "the checkpoint cannot take the place of a mount point: name a directory in it";
+                let reason = "the target of a checkpoint cannot be a mount point: use a subdirectory of it";
                 Error::illegal_argument(reason).at_file(target).caused_by(error)
             }
             _ => Error::io("write the checkpoint", target, error),
@@ -93,7 +93,8 @@ fn check_replaceable(disk: &dyn Disk, beside: &Path, target: &Path) -> Result<()
     })
 }
 
-/// Renames a directory. Windows refuses that while a virus scanner reads a new file in it, and each try waits 85 ms there.
+/// Renames a directory, with retries. On Windows the rename fails while a virus scanner reads a new file in the
+/// directory, and each attempt waits 85 ms.
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     const TRIES: usize = 120;
     for _ in 1..TRIES {
@@ -105,15 +106,18 @@ fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.rename(from, to).map_err(|error| error.downcast::<io::Error>().unwrap_or_else(|error| error))
 }
 
-/// What lies in the data directory, by whatever path, would be a part of what is copied.
+/// Checks that `path` is outside the data directory, even through symbolic links. Otherwise the backup would be part of
+/// its own source.
 fn check_outside(directory: &DataDirectory, path: &Path) -> Result<()> {
     if real(path).starts_with(real(&directory.path)) {
-        return Err(Error::illegal_argument("the checkpoint cannot lie in the data directory").at_file(path));
+        return Err(
+            Error::illegal_argument("the target of a checkpoint must be outside the data directory").at_file(path)
+        );
     }
     Ok(())
 }
 
-/// The path without links, as far as it is there.
+/// Resolves symbolic links in the longest prefix of `path` that exists.
 fn real(path: &Path) -> PathBuf {
     let resolved = path.ancestors().find_map(|there| {
         let rest = path.strip_prefix(there).ok()?;
@@ -122,7 +126,7 @@ fn real(path: &Path) -> PathBuf {
     resolved.unwrap_or_else(|| path.to_owned())
 }
 
-/// A name beside `target` that nobody else has: two calls at the same time do not get in each other's way.
+/// Returns a unique path next to `target` for the staging directory, so that concurrent backups do not collide.
 fn beside(target: &Path) -> PathBuf {
     let mut name = OsString::from(target);
     name.push(format!(".{}.tmp", Uuid::new_v4().simple()));
@@ -132,13 +136,13 @@ fn beside(target: &Path) -> PathBuf {
 fn build(directory: &DataDirectory, topics: &Topics, beside: &Path) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
     disk.create_dir(beside).map_err(|error| Error::io("create the directory", beside, error))?;
-    check_outside(directory, beside)?; // with its parents made, ".." may lead elsewhere
+    check_outside(directory, beside)?; // check again: now that the parents exist, ".." may resolve differently
     let report = topics.copy_to(beside)?;
     let meta = beside.join(META_PROPERTIES);
     copy_file(disk, &directory.path.join(META_PROPERTIES), &meta)
         .and_then(|_| sync(disk, &meta))
         .map_err(|error| Error::io("copy", &meta, error))?;
-    // A wall clock that is not believed here is not believed there either. Where there is no such file, nothing is known.
+    // Copy the clock file, if there is one, so that the backup also distrusts a wall clock that has jumped.
     let clocks = beside.join(CLOCKS);
     copy_file(disk, &directory.path.join(CLOCKS), &clocks)
         .and_then(|is_there| if is_there { sync(disk, &clocks) } else { Ok(()) })
@@ -149,11 +153,12 @@ fn build(directory: &DataDirectory, topics: &Topics, beside: &Path) -> Result<Ch
             .and_then(|file| file.sync(SyncPoint::Backup))
             .map_err(|error| Error::io("create", &mark, error))?;
     }
-    directory.mark_clean_at(beside)?; // syncs the directory
+    directory.mark_clean_at(beside)?; // also syncs the directory
     Ok(report)
 }
 
-/// Verifies the checksums of all copied logs. Neither opening nor copying a log reads its finished segments.
+/// Verifies the checksums of all copied logs. This is needed because neither opening nor copying a log reads its sealed
+/// segments.
 fn verify_logs(directory: &DataDirectory, copy: &Path) -> Result<()> {
     let disk = &*directory.disk;
     for name in disk.names(copy).map_err(|error| Error::io("list", copy, error))? {
@@ -195,7 +200,8 @@ mod tests {
         committed[0].1.as_ref().map(OffsetAndMetadata::offset)
     }
 
-    /// Topic `t`, and a place for what groups commit: what fails is not the making of it.
+    /// Creates topic `t` and returns a consumer. Also creates the offsets topic, so that injected faults do not hit its
+    /// creation.
     fn prepare(broker: &Broker) -> crate::Consumer {
         broker.engine().topics.create(OFFSETS_TOPIC, 1, TopicConfig::new()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -207,14 +213,15 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_failed_after_it_was_written_does_not_come_back_for_a_new_topic() {
+    fn failed_commit_does_not_reappear_for_a_recreated_topic() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let mut consumer = prepare(&broker);
         *faults.next_sync.lock() = Some(io::ErrorKind::Other);
         consumer.commit_sync_offsets(&seven()).unwrap_err();
         assert_eq!(committed(&broker), None);
-        // After a failed sync nothing can be written that forgets it, so the name is not free until that is read again.
+        // After the failed sync, no tombstone can be written for the commit, so the topic name stays reserved until the
+        // next open.
         broker.delete_topic("t").unwrap_err();
         assert!(broker.topic("t").is_err());
         broker.create_topic("t", 1, TopicConfig::new()).unwrap_err();
@@ -237,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_point_is_refused_before_anything_is_copied() {
+    fn mount_point_target_is_rejected_before_copying() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(&dir.path().join("data"));
         let target = dir.path().join("copy");
@@ -247,12 +254,12 @@ mod tests {
         let error = broker.checkpoint(&target).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
         assert_eq!(faults.writes.load(Ordering::SeqCst), written);
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left beside");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "a staging directory was left");
         broker.checkpoint(&target).unwrap();
     }
 
     #[test]
-    fn a_directory_that_is_in_use_for_a_moment_gets_its_name() {
+    fn rename_retries_while_directory_is_busy() {
         let dir = tempfile::tempdir().unwrap();
         let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
         std::fs::create_dir(&from).unwrap();
@@ -263,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_deleted_topic_keeps_a_copy_from_being_made() {
+    fn incomplete_topic_deletion_blocks_backup() {
         let mut refused = 0;
         for changes in 0..20 {
             let dir = tempfile::tempdir().unwrap();
@@ -283,7 +290,7 @@ mod tests {
             let broker = if finished {
                 broker
             } else {
-                drop(broker); // after a failed sync of what forgets the commits only that helps
+                drop(broker); // only a reopen recovers from a failed sync of the offset tombstones
                 open(&dir.path().join("data")).0
             };
             broker.checkpoint(&copy).unwrap();

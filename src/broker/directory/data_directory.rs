@@ -1,4 +1,4 @@
-//! The data directory as a whole: whose it is, and whether it was closed in order.
+//! Locking and initialization of the data directory, and its clean-shutdown marker.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,7 @@ use crate::topic::{
     marks_data_directory, read_text,
 };
 
-/// Names that a first open can leave when it is cut short, before the directory is marked as a data directory, and one
-/// that file systems make themselves.
+/// Entries that an uninitialized data directory may contain: files from an interrupted first open, and `lost+found`.
 const LEFTOVERS: [&str; 3] = [LOCK, TEMPORARY, "lost+found"];
 
 /// An open data directory. The lock is held until it is dropped.
@@ -24,29 +23,29 @@ const LEFTOVERS: [&str; 3] = [LOCK, TEMPORARY, "lost+found"];
 pub(in crate::broker) struct DataDirectory {
     pub(in crate::broker) path: PathBuf,
     pub(in crate::broker) disk: Arc<dyn Disk>,
-    /// Whether this open created it.
+    /// Whether this open initialized the directory.
     pub(in crate::broker) created: bool,
-    /// Whether it was closed in order the last time, or is new.
+    /// Whether the directory is new or was last closed cleanly.
     pub(in crate::broker) clean: bool,
-    /// The same, with what is known of a process that did not come to that.
+    /// How the previous process ended. Unlike `clean`, this distinguishes a process kill from a system crash.
     pub(in crate::broker) left_by: LeftBy,
     pub(in crate::broker) hold: DirectoryHold,
 }
 
 impl DataDirectory {
-    /// Takes the directory, creating it if it is missing.
+    /// Locks the directory, and creates it if it is missing.
     ///
-    /// The mark of a close in order is removed before anything is loaded: if this process ends now, the next one has to
-    /// look at everything.
+    /// The clean-shutdown marker is removed before any log is loaded, so a crash from here on makes the next open run
+    /// recovery.
     pub(in crate::broker) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
         disk.create_dir(path).map_err(|error| Error::io("create the data directory", path, error))?;
         let hold = DirectoryHold::open(path, &*disk)?;
-        refuse_foreign(path, &*disk)?; // before the lock file is left in it
+        refuse_foreign(path, &*disk)?; // before locking, which would create a lock file in it
         hold.lock(not_writable)?;
         let names: Vec<_> = list(path, &*disk)?;
         check_writable(path, &names, &*disk)?;
         if names.iter().any(|name| name == METRICS) {
-            let _ = disk.remove_file(&path.join(METRICS)); // numbers of a process that was killed
+            let _ = disk.remove_file(&path.join(METRICS)); // stale metrics of a killed process
         }
         let created = !names.iter().any(|name| marks_data_directory(name));
         let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN);
@@ -67,21 +66,21 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// `meta.properties`, if it is damaged.
+    /// Returns a report for `meta.properties` if that file is corrupt.
     pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
         let path = self.path.join(META_PROPERTIES);
         let text = read_text(&*self.disk, &path).ok()?;
-        let what = "there is no known version in it: only a Kafka broker needs one";
+        let what = "the file has no supported version; only a Kafka broker needs one";
         (!is_meta_properties(&text)).then(|| DamagedFile::new(path, what))
     }
 
-    /// What tells it from all others, if its `meta.properties` says so.
+    /// Returns the unique `directory.id` from `meta.properties`, if it has one.
     #[cfg(feature = "kafka")]
     pub(in crate::broker) fn id(&self) -> Option<String> {
         self.property("directory.id")
     }
 
-    /// Kafka's `cluster.id` and `node.id`, by which clients know it; made up where `meta.properties` does not say.
+    /// Returns Kafka's `cluster.id` and `node.id` from `meta.properties`. The defaults are the nil UUID and 0.
     #[cfg(feature = "server")]
     pub(in crate::broker) fn identity(&self) -> (String, i32) {
         let cluster_id = self.property("cluster.id").unwrap_or_else(|| id_text(Uuid::nil()));
@@ -105,7 +104,8 @@ impl DataDirectory {
         write_atomically(&*self.disk, &path, text.as_bytes(), points).map_err(|error| Error::io("write", &path, error))
     }
 
-    /// Removes the mark, and makes that durable also where it is gone: somebody may have removed it and ended before that.
+    /// Removes the clean-shutdown marker. Syncs the directory even if the marker is missing, because an earlier process
+    /// may have removed it and crashed before its own sync.
     fn remove_clean_mark(&self) -> Result<()> {
         let path = self.path.join(CLEAN_SHUTDOWN);
         let removed = if self.clean { self.disk.remove_file(&path) } else { Ok(()) };
@@ -114,12 +114,12 @@ impl DataDirectory {
             .map_err(|error| Error::io("remove", &path, error))
     }
 
-    /// Notes that everything was closed in order: the last thing that is written.
+    /// Durably writes the clean-shutdown marker. This must be the last write to the directory.
     pub(in crate::broker) fn mark_clean(&self) -> Result<()> {
         self.mark_clean_at(&self.path)
     }
 
-    /// As [`mark_clean`](DataDirectory::mark_clean), for a copy of the directory.
+    /// Like [`mark_clean`](DataDirectory::mark_clean), but writes the marker into `directory`, such as a backup.
     pub(super) fn mark_clean_at(&self, directory: &Path) -> Result<()> {
         let path = directory.join(CLEAN_SHUTDOWN);
         let points = [SyncPoint::CleanMark, SyncPoint::CleanMarkName];
@@ -128,9 +128,9 @@ impl DataDirectory {
     }
 }
 
-/// Makes the name of a directory durable, and those of its parents, which may have been made with it, by this call or by
-/// one that was cut short: they must not get lost with what is acknowledged in them. What we may not open we cannot have
-/// made.
+/// Syncs all ancestors of `path`, so that a crash cannot lose the directory along with acknowledged records. This open
+/// or an interrupted earlier one may have created any of them. Stops at an ancestor that cannot be opened, which this
+/// process cannot have created.
 pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
     for (distance, parent) in path.ancestors().skip(1).enumerate() {
         match disk.sync_dir(parent, SyncPoint::DataDirectory) {
@@ -149,7 +149,7 @@ fn list(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
     Ok(entries.into_iter().map(|entry| entry.name).collect())
 }
 
-/// Refuses a directory that is not a data directory, also an empty one.
+/// Fails unless `path` is an initialized data directory. An empty directory also fails.
 pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
     let names = list(path, disk)?;
     if names.iter().any(|name| marks_data_directory(name)) {
@@ -159,7 +159,7 @@ pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -
     Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }))
 }
 
-/// A directory that holds something must hold a sign that it is a data directory.
+/// Fails if the directory has unrelated content and no file that identifies it as a data directory.
 fn refuse_foreign(path: &Path, disk: &dyn Disk) -> Result<()> {
     let names = list(path, disk)?;
     if names.iter().any(|name| marks_data_directory(name)) {
@@ -184,10 +184,10 @@ mod tests {
         broker.producer(ProducerConfig::new())?.send(ProducerRecord::new("t", "v"))?.wait().map(drop)
     }
 
-    /// Defends D18: nobody syncs these records.
+    /// Defends D18 for records that are never synced, so that only the periodic check can detect the replacement.
     #[test]
-    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "directories are found by their paths")]
-    fn a_look_now_and_then_finds_that_another_directory_is_there() {
+    #[cfg_attr(any(not(unix), thalweg_portable), ignore = "these platforms address directories by path")]
+    fn periodic_check_detects_a_replaced_data_directory() {
         let dir = tempfile::tempdir().unwrap();
         let [data, old] = ["data", "old"].map(|name| dir.path().join(name));
         let broker = Broker::open(&data).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_whose_directory_somebody_removed_can_be_deleted_and_made_again() {
+    fn topic_with_removed_directory_can_be_deleted_and_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         for _ in 0..2 {

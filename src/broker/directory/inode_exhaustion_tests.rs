@@ -1,4 +1,4 @@
-//! Making room on a file system that can hold no more files.
+//! Tests that space can be reclaimed on a file system that has run out of inodes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,13 +19,13 @@ const RECORDS: i64 = 40;
 fn open(dir: &Path) -> (Broker, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
-    // Compaction makes room as well, at moments of its own.
+    // Disable background compaction, which would free inodes at unpredictable times.
     let config = BrokerConfig::new().log_cleaner_backoff(Duration::MAX);
     let clock = Arc::new(SystemClock);
     (Broker::open_configured(dir, Arc::new(disk), clock, config, Background::Threads).unwrap(), faults)
 }
 
-/// Topics `deleted` and `compacted`, each with some segments, and offsets that are committed for them.
+/// Creates the topics `deleted` and `compacted`, each with several segments and a committed offset.
 fn prepare(broker: &Broker) {
     let config = TopicConfig::new().internal_segment_bytes(1000);
     broker.engine().topics.create(OFFSETS_TOPIC, 1, config.clone()).unwrap();
@@ -43,7 +43,7 @@ fn prepare(broker: &Broker) {
     }
 }
 
-/// Makes room on a full disk, and looks whether there is some.
+/// Exhausts the inodes, runs `free`, and asserts that a topic can be created afterwards.
 fn make_room(free: impl Fn(&Broker)) {
     let dir = tempfile::tempdir().unwrap();
     let (broker, faults) = open(dir.path());
@@ -51,7 +51,11 @@ fn make_room(free: impl Fn(&Broker)) {
     *faults.inodes_left.lock() = Some(0);
     let create = || broker.create_topic("new", 1, TopicConfig::new());
     for _ in 0..20 {
-        assert_eq!(create().unwrap_err().kind(), &ErrorKind::StorageFull, "what is kept back is for others");
+        assert_eq!(
+            create().unwrap_err().kind(),
+            &ErrorKind::StorageFull,
+            "topic creation must not use the reserved inodes"
+        );
     }
     free(&broker);
     create().unwrap();
@@ -62,12 +66,12 @@ fn make_room(free: impl Fn(&Broker)) {
 }
 
 #[test]
-fn a_topic_can_be_deleted_without_inodes() {
+fn topic_deletion_works_without_free_inodes() {
     make_room(|broker| broker.delete_topic("deleted").unwrap());
 }
 
 #[test]
-fn records_can_be_deleted_without_inodes() {
+fn record_deletion_works_without_free_inodes() {
     make_room(|broker| {
         let partition = broker.partition(&TopicPartition::new("deleted", 0)).unwrap();
         assert_eq!(partition.delete_records(RECORDS).unwrap(), RECORDS);
@@ -76,9 +80,9 @@ fn records_can_be_deleted_without_inodes() {
 }
 
 #[test]
-fn retention_works_without_inodes() {
+fn retention_works_without_free_inodes() {
     make_room(|broker| {
-        // The settings are a file as well.
+        // Changing the settings also creates a file.
         let config = TopicConfig::new().internal_segment_bytes(1000).retention_bytes(Some(0));
         broker.alter_topic("deleted", config).unwrap();
         assert!(broker.enforce_retention().unwrap() > 100 * RECORDS as u64);
@@ -86,6 +90,6 @@ fn retention_works_without_inodes() {
 }
 
 #[test]
-fn compaction_works_without_inodes() {
+fn compaction_works_without_free_inodes() {
     make_room(|broker| assert!(broker.compact_now().unwrap().records_removed > 0));
 }

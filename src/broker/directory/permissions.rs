@@ -1,7 +1,7 @@
-//! Whether this user may write what a broker writes.
+//! The check, at open, that this user can write the files that the broker needs.
 //!
-//! A directory that another user had open once, root most of all, may hold files that only that user may write. Opening it
-//! needs none of them, and the first record would fail.
+//! If another user, typically root, once had the directory open, it may contain files that only that user can write.
+//! Without this check, the open would succeed and the first append would fail.
 
 use std::io;
 use std::path::Path;
@@ -11,9 +11,9 @@ use crate::segment::SegmentFile;
 use crate::sys::{Disk, Owner, TEMPORARY, access, owner};
 use crate::topic::{METRICS_BESIDE, PRODUCER_IDS_BESIDE, parse_partition_dir, topic_of_file};
 
-/// Refuses a data directory with `names` in it if this user may not write to it, to the directory of a partition, or to the
-/// segment that is appended to. The other files are replaced, which is up to their directory; but for what an earlier
-/// user left of that.
+/// Fails unless this user can write to the data directory, each partition directory, each active segment, and any
+/// leftover temporary files. `names` lists the data directory. Other files are replaced by rename, which needs only the
+/// permission of their directory.
 pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> Result<()> {
     check(path, true)?;
     for name in names {
@@ -23,7 +23,7 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
             let found = disk.names(&path);
             let has_log = |names: &Vec<String>| names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
             if !is_ours && !found.as_ref().is_ok_and(has_log) {
-                continue; // somebody else's, which only looks like one
+                continue; // an unrelated directory whose name resembles a partition
             }
             check(&path, true)?;
             let names = found.map_err(|error| Error::io("list", &path, error))?;
@@ -37,7 +37,7 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
     Ok(())
 }
 
-/// What cannot be asked, or is refused for another reason, is left to whoever writes there.
+/// Fails if write access to `path` is denied. Other errors are ignored here, and reported by the later write.
 fn check(path: &Path, is_dir: bool) -> Result<()> {
     match access(path, is_dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(not_writable("write to it", path, error)),
@@ -45,16 +45,16 @@ fn check(path: &Path, is_dir: bool) -> Result<()> {
     }
 }
 
-/// The error of an operation that the system refused on `path`; where that was for want of a permission, with the owner and
-/// what to do.
+/// Converts an I/O error on `path` into an [`Error`]. For a permission error, the message includes the file's owner or
+/// mode, and advice.
 pub(super) fn not_writable(operation: &'static str, path: &Path, error: io::Error) -> Error {
     let found = if error.kind() == io::ErrorKind::PermissionDenied { owner(path) } else { None };
     let reason = match found {
         None => return Error::io(operation, path, error),
-        Some(Owner::Ours { mode }) => format!("{error}; its mode, {mode:o}, does not let its owner write to it"),
+        Some(Owner::Ours { mode }) => format!("{error}; its mode {mode:o} does not allow its owner to write to it"),
         Some(Owner::Other { owner, user }) => format!(
-            "{error}; it belongs to user {owner}, and this process runs as user {user}: open the data directory as {owner}, or \
-             have everything in it given to {user} (chown -R); for reading alone there is ReadOnlyBroker"
+            "{error}; it belongs to user {owner}, but this process runs as user {user}: open the data directory \
+             as {owner}, change its owner to {user} (chown -R), or use ReadOnlyBroker if you only need to read"
         ),
     };
     Error::io(operation, path, io::Error::new(error.kind(), reason))

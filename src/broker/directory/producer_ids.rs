@@ -1,8 +1,8 @@
-//! The ids of idempotent producers.
+//! Allocation of ids for idempotent producers.
 //!
-//! A partition tells the batches of two producers apart by their ids, so no id is ever given twice in a data directory,
-//! whatever happens to the process. They are given from blocks of 1000, and the file `producer-ids` says where the next
-//! block begins before the first of a block is given. In the manner of the checkpoints it is
+//! A partition distinguishes producers by their ids, so an id must never be allocated twice in a data directory, even
+//! across crashes. Ids are allocated in blocks of 1000. Before the first id of a block is used, the start of the next
+//! block is written durably to the file `producer-ids`. Its format resembles a checkpoint file:
 //!
 //! ```text
 //! 0
@@ -11,12 +11,12 @@
 //! crc32 1c291ca3
 //! ```
 //!
-//! Where the file is missing or damaged, nothing says which ids were given: by this directory, by the Kafka broker that it
-//! comes from, or by the directory that it is a copy of. Then the first block begins at a random number below 2^62. A
-//! million ids in each of a thousand such directories have two of the same with a probability of less than one in a
-//! thousand million. So backups have no such file, and logs of two of them can even be put together.
+//! If the file is missing or corrupt, it is unknown which ids were used by this directory, or by the Kafka broker or
+//! directory that it was copied from. The first block then starts at a random number below 2^62. With a thousand such
+//! directories of a million ids each, the probability of a collision is below one in a billion. Backups therefore omit
+//! the file, and logs from two backups can even be combined.
 //!
-//! Opening a directory does not write it: the first producer does.
+//! The file is written when the first id is allocated, not when the directory is opened.
 
 use std::io;
 use std::ops::Range;
@@ -30,43 +30,43 @@ use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, Reserve, SyncPoint, write_by_way_of};
 use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_BESIDE, read_text};
 
-/// Ids of a block, as in Kafka: one write for so many producers, and as many that are lost with a crash.
+/// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
 const BLOCK: i64 = 1000;
 
-/// Random beginnings lie below. As many numbers are left above it.
+/// The exclusive upper bound for a random first id. It leaves the same number of ids above it.
 const RANDOM_END: u128 = 1 << 62;
 
-/// Gives every producer an id that none had before it, in this data directory.
+/// Allocates producer ids that are unique within the data directory.
 #[derive(Debug)]
 pub(crate) struct ProducerIds {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Records have to be deleted on a full disk, and what says which may be a record.
+    /// Lets the file be written on a full disk, because freeing space may itself require a producer to write a record.
     reserve: Arc<Reserve>,
     given: Mutex<Given>,
 }
 
 #[derive(Debug, Default)]
 struct Given {
-    /// What is left of the block that the file counts as given.
+    /// The unused ids of the block that the file has reserved.
     block: Range<i64>,
-    /// Where the next block begins, once that is known.
+    /// The start of the next block, or `None` until the file has been read.
     next: Option<i64>,
-    /// Whether the directory may be somebody else's.
+    /// Set at shutdown, after which another broker may own the directory.
     closed: bool,
 }
 
 impl ProducerIds {
-    /// The ids of the data directory `dir`.
+    /// Creates the allocator for the data directory `dir`, without any I/O.
     pub(in crate::broker) fn new(disk: Arc<dyn Disk>, dir: &Path, reserve: Arc<Reserve>) -> Self {
         ProducerIds { disk, path: dir.join(PRODUCER_IDS), reserve, given: Mutex::default() }
     }
 
-    /// An id that was never given before, and never will be again.
+    /// Allocates an id that has never been used and will not be allocated again.
     ///
     /// # Errors
     ///
-    /// What the disk answers when the next block has to be written down; the next call tries again. `Closed`.
+    /// A disk error if the next block cannot be reserved, in which case the next call retries. `Closed` after shutdown.
     pub(crate) fn next(&self) -> Result<i64> {
         let mut given = self.given.lock();
         if given.closed {
@@ -80,27 +80,31 @@ impl ProducerIds {
             None => self.load()?.unwrap_or_else(random_begin),
         };
         let end = begin + BLOCK;
-        given.next = Some(begin); // an attempt that fails gives none, so the next one may begin there
+        given.next = Some(begin); // a failed write allocates no id, so the retry can start here too
         self.store(end)?;
         given.next = Some(end);
         given.block = begin + 1..end;
         Ok(begin)
     }
 
-    /// The file, if it is damaged.
+    /// Returns a report for the `producer-ids` file if it is corrupt.
     pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
         let text = read_text(&*self.disk, &self.path).ok()?;
         let is_damaged = from_text(&text).is_none();
-        is_damaged
-            .then(|| DamagedFile::new(self.path.clone(), "damaged: ids go on at a random number, so none comes twice"))
+        is_damaged.then(|| {
+            DamagedFile::new(
+                self.path.clone(),
+                "the file is corrupt: producer ids continue at a random number to avoid reuse",
+            )
+        })
     }
 
-    /// Gives none from now on.
+    /// Makes all further allocations fail.
     pub(in crate::broker) fn close(&self) {
         self.given.lock().closed = true;
     }
 
-    /// Where the next block begins, if the file is there and holds.
+    /// Reads the start of the next block. Returns `None` if the file is missing or corrupt.
     fn load(&self) -> Result<Option<i64>> {
         match read_text(&*self.disk, &self.path) {
             Ok(text) => Ok(from_text(&text)),
@@ -120,7 +124,7 @@ fn random_begin() -> i64 {
     i64::try_from(Uuid::new_v4().as_u128() % RANDOM_END).unwrap_or(0) / BLOCK * BLOCK
 }
 
-/// Whether a block can begin there.
+/// Returns whether a whole block of non-negative ids can start at `next`.
 fn is_possible(next: i64) -> bool {
     (0..=i64::MAX - BLOCK).contains(&next)
 }
@@ -150,34 +154,38 @@ mod tests {
     fn take(ids: &ProducerIds, count: usize, seen: &mut HashSet<i64>) {
         for _ in 0..count {
             let id = ids.next().unwrap();
-            assert!(0 <= id && seen.insert(id), "{id} was given before");
+            assert!(0 <= id && seen.insert(id), "id {id} was allocated twice");
         }
     }
 
     #[test]
-    fn no_id_comes_twice_over_blocks_and_ends_of_the_process() {
+    fn ids_are_unique_across_blocks_and_restarts() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         for count in [1, 2500, 3, 999, 1000, 1001] {
-            take(&ids(dir.path()), count, &mut seen); // never closed, as where the process is killed
+            take(&ids(dir.path()), count, &mut seen); // not closed, as if the process were killed
         }
         let (lowest, highest) = (seen.iter().min().unwrap(), seen.iter().max().unwrap());
-        assert!(highest - lowest < 12_000, "blocks follow each other");
+        assert!(highest - lowest < 12_000, "blocks should be consecutive");
     }
 
     #[test]
-    fn nothing_is_written_before_the_first() {
+    fn file_is_written_lazily_and_once_per_block() {
         let dir = tempfile::tempdir().unwrap();
         let ids = ids(dir.path());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         ids.next().unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "and nothing is left beside");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary file was left");
         let text = std::fs::read_to_string(dir.path().join(PRODUCER_IDS)).unwrap();
         ids.next().unwrap();
-        assert_eq!(std::fs::read_to_string(dir.path().join(PRODUCER_IDS)).unwrap(), text, "one write a block");
+        assert_eq!(
+            std::fs::read_to_string(dir.path().join(PRODUCER_IDS)).unwrap(),
+            text,
+            "the file was rewritten within a block"
+        );
     }
 
     #[test]
-    fn a_file_that_is_missing_or_damaged_leads_to_no_id_again() {
+    fn ids_stay_unique_when_the_file_is_missing_or_corrupt() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         let path = dir.path().join(PRODUCER_IDS);
         let spoil: [fn(&Path); 5] = [
@@ -195,19 +203,19 @@ mod tests {
     }
 
     #[test]
-    fn no_damage_goes_unnoticed() {
+    fn bit_flips_and_truncations_of_the_file_are_detected() {
         let text = to_text(4_711_000);
         assert_eq!(from_text(&text), Some(4_711_000));
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] ^= 1;
             assert_eq!(from_text(&String::from_utf8(bytes).unwrap()), None, "byte {at}");
-            assert_eq!(from_text(&text[..at]), None, "cut to {at}");
+            assert_eq!(from_text(&text[..at]), None, "truncated to {at} bytes");
         }
     }
 
     #[test]
-    fn a_write_that_fails_gives_no_id_and_the_next_call_tries_again() {
+    fn failed_write_allocates_no_id_and_is_retried() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         let disk = FaultyDisk::default();
         let faults = disk.faults();
@@ -215,14 +223,15 @@ mod tests {
         for fault in [&faults.next_create, &faults.next_write, &faults.next_sync, &faults.next_rename] {
             *fault.lock() = Some(io::ErrorKind::Other);
             ids.next().unwrap_err();
-            take(&ids, 1000, &mut seen); // to the end of a block
+            take(&ids, 1000, &mut seen); // uses up one block
         }
         *faults.next_rename.lock() = Some(io::ErrorKind::Other);
         ids.next().unwrap_err();
         take(&self::ids(dir.path()), 1001, &mut seen);
     }
 
-    /// Ids that are given again by who finds what a power cut leaves, with one sync left out.
+    /// Returns how many ids are allocated a second time after simulated power cuts, with the sync `skipped_sync`
+    /// disabled.
     #[cfg(feature = "simulation")]
     fn given_again(off: Option<SyncPoint>) -> usize {
         use crate::simulation::{Cut, SimulatedDisk, Survival};
@@ -234,7 +243,7 @@ mod tests {
         if let Some(point) = off {
             disk.switch_off(point);
         }
-        let mut given = Vec::new(); // with the number of operations by then
+        let mut given = Vec::new(); // each id with the number of disk operations at its allocation
         for count in [1, 1500, 1001] {
             let ids = ProducerIds::new(Arc::new(disk.clone()), &data, Arc::default());
             for _ in 0..count {
@@ -258,15 +267,18 @@ mod tests {
 
     #[test]
     #[cfg(feature = "simulation")]
-    fn a_power_cut_leads_to_no_id_again() {
+    fn ids_stay_unique_after_a_power_cut() {
         assert_eq!(given_again(None), 0);
-        assert!(given_again(Some(SyncPoint::ProducerIdsName)) > 0, "nobody misses the sync of the name");
-        // Without its content the file is damaged, and that is noticed.
+        assert!(
+            given_again(Some(SyncPoint::ProducerIdsName)) > 0,
+            "omitting the directory sync should cause duplicate ids"
+        );
+        // Without the sync of its content, the file is corrupt. That is detected, so no id is reused.
         assert_eq!(given_again(Some(SyncPoint::ProducerIds)), 0);
     }
 
     #[test]
-    fn none_is_given_after_the_close() {
+    fn allocation_fails_after_close() {
         let dir = tempfile::tempdir().unwrap();
         let ids = ids(dir.path());
         ids.next().unwrap();

@@ -1,7 +1,8 @@
-//! The numbers of a broker under the names that monitoring systems know.
+//! The broker's metrics, and their encoding in the Prometheus text format.
 //!
-//! What Kafka counts as well has the name under which its JMX exporter gives it, and what is known of consumer groups that of
-//! `kafka_exporter`, so that people's dashboards work. Numbers are summed up by topic: a directory can have 100,000 partitions.
+//! Metrics that Kafka also has use the names of its JMX exporter, and consumer group metrics use those of
+//! `kafka_exporter`, so that existing dashboards work. Values are summed per topic, because a directory can have
+//! 100,000 partitions.
 
 use std::fmt::{self, Write};
 
@@ -10,23 +11,23 @@ use crate::group::SHARE_PROTOCOL_TYPE;
 use crate::log::LogCounts;
 use crate::topic::RecoveryReport;
 
-/// What a number says.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::broker) enum Kind {
-    /// How much there is.
+    /// A current value, which can rise and fall.
     Gauge,
-    /// How much there has been. Only grows while the broker is open.
+    /// A running total, which only grows while the broker is open.
     Counter,
 }
 
-/// A number, or one for each of its labels' values.
+/// A metric, with one sample for each combination of label values.
 #[derive(Debug)]
 pub(in crate::broker) struct Metric {
     pub(in crate::broker) name: &'static str,
     pub(in crate::broker) kind: Kind,
     pub(in crate::broker) labels: &'static [&'static str],
     pub(in crate::broker) help: &'static str,
-    /// The labels' values, in their order, and the number.
+    /// For each sample, the label values in the order of `labels`, and the measured value.
     pub(in crate::broker) samples: Vec<(Vec<String>, f64)>,
 }
 
@@ -39,7 +40,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The numbers at one moment. Those of different partitions can be of slightly different ones.
+/// Collects all metrics. The values of different partitions can be from slightly different moments.
 pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
     let mut found = Found::default();
     found.add_store(engine);
@@ -50,22 +51,26 @@ pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> 
     found.add_queues(engine);
     found.add_mirrors(engine);
     let schedule = engine.schedule.stats();
-    found.counter("thalweg_scheduled_sent_total", "Scheduled records that entered their topic", schedule.sent);
+    found.counter("thalweg_scheduled_sent_total", "Scheduled records that were appended to their topic", schedule.sent);
     let lost = schedule.without_topic + schedule.refused;
-    found.counter("thalweg_scheduled_lost_total", "Scheduled records whose topic was gone or refused them", lost);
+    found.counter("thalweg_scheduled_lost_total", "Scheduled records whose topic was deleted or rejected them", lost);
     let interval = engine.config.get_metrics_interval().as_secs_f64();
-    found.gauge("thalweg_metrics_interval_seconds", "Time between two publications of these numbers", interval);
-    found.gauge("thalweg_recovery_seconds", "Time that the open took", recovery.elapsed.as_secs_f64());
+    found.gauge("thalweg_metrics_interval_seconds", "Time between two updates of these metrics", interval);
+    found.gauge(
+        "thalweg_recovery_seconds",
+        "Time taken to open and recover the data directory",
+        recovery.elapsed.as_secs_f64(),
+    );
     let cut = recovery.cut_bytes() as f64;
-    found.gauge("thalweg_recovery_cut_bytes", "Bytes that the open cut off the ends of logs", cut);
+    found.gauge("thalweg_recovery_cut_bytes", "Bytes that recovery truncated from logs at startup", cut);
     found.0
 }
 
-/// The numbers in the text format of Prometheus.
+/// Encodes the metrics in the Prometheus text format.
 pub(in crate::broker) fn to_text(metrics: &[Metric]) -> String {
     let mut text = String::new();
     for Metric { name, kind, labels, help, samples } in metrics {
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // a String takes everything
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // writing to a String cannot fail
         for (values, number) in samples {
             text.push_str(name);
             for (at, (label, value)) in labels.iter().zip(values).enumerate() {
@@ -106,33 +111,37 @@ impl Found {
     fn add_store(&mut self, engine: &Engine) {
         let stats = engine.stats();
         let (topics, partitions) = (stats.topics as f64, stats.partitions as f64);
-        self.gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics, internal ones included", topics);
-        self.gauge("kafka_server_replicamanager_partitioncount", "Partitions of all topics", partitions);
+        self.gauge(
+            "kafka_controller_kafkacontroller_globaltopiccount",
+            "Number of topics, including internal ones",
+            topics,
+        );
+        self.gauge("kafka_server_replicamanager_partitioncount", "Number of partitions in all topics", partitions);
         self.gauge(
             "kafka_server_replicamanager_offlinereplicacount",
-            "Partitions that take no records: they did not open, are damaged, or the disk failed",
+            "Partitions that reject appends because they failed to open, are corrupt, or had a disk failure",
             stats.read_only_partitions as f64,
         );
         self.counter(
             "kafka_server_brokertopicmetrics_bytesin_total",
-            "Bytes of record batches that were appended, internal topics included",
+            "Bytes of record batches appended, including internal topics",
             stats.appended_bytes,
         );
         self.gauge("thalweg_store_bytes", "Bytes of record batches in all logs", stats.bytes as f64);
         let limit = stats.bytes_max.map(|bytes| (Vec::new(), bytes as f64)).into_iter().collect();
         self.add("thalweg_store_max_bytes", Kind::Gauge, &[], "`store.max.bytes`, if it is set", limit);
         let pinned = stats.pinned_bytes as f64;
-        self.gauge("thalweg_store_pinned_bytes", "Bytes that are deleted and that readers still hold", pinned);
-        self.gauge("thalweg_mapped_segments", "Segments that are mapped", stats.mapped_segments as f64);
-        self.gauge("thalweg_open_files", "Files that are open for writing", stats.open_files as f64);
+        self.gauge("thalweg_store_pinned_bytes", "Bytes of deleted segments that readers still reference", pinned);
+        self.gauge("thalweg_mapped_segments", "Number of memory-mapped segments", stats.mapped_segments as f64);
+        self.gauge("thalweg_open_files", "Number of files open for writing", stats.open_files as f64);
         self.counter(
             "thalweg_positions_above_log_end_total",
-            "Positions of consumers above the end of their log, as after a power cut that took records",
+            "Consumer positions found past the end of their log, for example after a power cut lost records",
             stats.positions_above_log_end,
         );
         self.counter(
             "thalweg_background_panics_total",
-            "Panics on background threads, each a defect of thalweg",
+            "Panics on background threads, each of which is a bug in thalweg",
             stats.background_panics,
         );
     }
@@ -144,12 +153,12 @@ impl Found {
             "kafka_log_logflushstats_logflushrateandtimems",
             Kind::Gauge,
             &["quantile"],
-            "Milliseconds that one of the last 256 syncs took",
+            "Sync duration in milliseconds, over the last 256 syncs",
             times.map(|(quantile, time)| (vec![quantile.to_owned()], time.as_secs_f64() * 1000.0)).into(),
         );
         self.counter("kafka_log_logflushstats_logflushrateandtimems_count", "Syncs", syncs.count);
         let total = u64::try_from(syncs.total.as_millis()).unwrap_or(u64::MAX);
-        self.counter("thalweg_sync_milliseconds_total", "Time that all syncs took", total);
+        self.counter("thalweg_sync_milliseconds_total", "Total time spent in syncs", total);
     }
 
     fn add_cleaner(&mut self, engine: &Engine) {
@@ -158,14 +167,18 @@ impl Found {
         let waiting: u64 = stats.failed.iter().map(|failed| failed.uncleanable_bytes).sum();
         self.gauge(
             "kafka_log_logcleanermanager_uncleanable_partitions_count",
-            "Partitions that cannot be compacted, and grow",
+            "Partitions whose compaction fails, so that they keep growing",
             failed,
         );
-        self.gauge("kafka_log_logcleanermanager_uncleanable_bytes", "Bytes that wait in them", waiting as f64);
+        self.gauge(
+            "kafka_log_logcleanermanager_uncleanable_bytes",
+            "Uncompacted bytes in partitions whose compaction fails",
+            waiting as f64,
+        );
         self.gauge("thalweg_cleaner_running", "1 while a partition is being compacted", is_running);
-        self.counter("thalweg_cleaner_runs_total", "Partitions that were compacted", stats.runs);
-        self.counter("thalweg_cleaner_read_bytes_total", "Bytes that compaction has read", stats.bytes_read);
-        self.counter("thalweg_cleaner_removed_bytes_total", "Bytes that compaction has removed", stats.bytes_removed);
+        self.counter("thalweg_cleaner_runs_total", "Number of partition compactions", stats.runs);
+        self.counter("thalweg_cleaner_read_bytes_total", "Bytes read by compaction", stats.bytes_read);
+        self.counter("thalweg_cleaner_removed_bytes_total", "Bytes removed by compaction", stats.bytes_removed);
     }
 
     fn add_topics(&mut self, engine: &Engine) {
@@ -183,16 +196,16 @@ impl Found {
             "kafka_server_brokertopicmetrics_messagesin_total",
             Kind::Counter,
             &["topic"],
-            "Records that the topic ever got, by the ends of its partitions",
+            "Records ever appended to the topic, as the sum of its log end offsets",
             records,
         );
         self.add("kafka_log_log_size", Kind::Gauge, &["topic"], "Bytes of record batches in the topic", bytes);
-        self.add("kafka_log_log_numlogsegments", Kind::Gauge, &["topic"], "Segments of the topic", segments);
+        self.add("kafka_log_log_numlogsegments", Kind::Gauge, &["topic"], "Number of segments in the topic", segments);
     }
 
     fn add_groups(&mut self, engine: &Engine) {
         let name = "kafka_coordinator_group_groupmetadatamanager_numgroups";
-        self.gauge(name, "Groups, queues included", engine.coordinator.list().len() as f64);
+        self.gauge(name, "Number of groups, including queues", engine.coordinator.list().len() as f64);
         let (mut members, mut lags) = (Vec::new(), Vec::new());
         for group in engine.coordinator.describe_all() {
             let name = &group.listing.group;
@@ -204,12 +217,18 @@ impl Found {
             }
         }
         let of_group = &["consumergroup"];
-        self.add("kafka_consumergroup_members", Kind::Gauge, of_group, "Members of a consumer group", members);
+        self.add(
+            "kafka_consumergroup_members",
+            Kind::Gauge,
+            of_group,
+            "Number of members in a consumer group",
+            members,
+        );
         self.add(
             "kafka_consumergroup_lag",
             Kind::Gauge,
             &["consumergroup", "topic"],
-            "Records that a consumer group has still to read",
+            "Records that a consumer group has not yet read",
             lags,
         );
     }
@@ -223,31 +242,31 @@ impl Found {
             (
                 "thalweg_mirror_backlog",
                 Kind::Gauge,
-                "Offsets that a mirror has still to hand over",
+                "Offsets that a mirror has not yet replicated",
                 of(|counts| counts.backlog as f64),
             ),
             (
                 "thalweg_mirror_failing",
                 Kind::Gauge,
-                "1 while a mirror cannot hand anything over",
+                "1 while a mirror cannot replicate any records",
                 of(|counts| f64::from(u8::from(counts.is_failing))),
             ),
             (
                 "thalweg_mirror_handed_over_total",
                 Kind::Counter,
-                "Records that a mirror has handed over",
+                "Records that a mirror has replicated to the cluster",
                 of(|counts| counts.handed_over as f64),
             ),
             (
                 "thalweg_mirror_lag_seconds",
                 Kind::Gauge,
-                "Age of the oldest record that a mirror has still to hand over",
+                "Age of the oldest record that a mirror has not yet replicated",
                 of(|counts| counts.lag.as_secs_f64()),
             ),
             (
                 "thalweg_mirror_lost_total",
                 Kind::Counter,
-                "Offsets that were deleted before they were handed over",
+                "Offsets that were deleted before they were replicated",
                 of(|counts| counts.lost as f64),
             ),
         ] {
@@ -257,7 +276,7 @@ impl Found {
             let (error, time) = counts.last_error.as_ref()?;
             Some((vec![id.clone(), error.to_string()], *time as f64 / 1000.0))
         });
-        let help = "Unix time at which a mirror last had an error";
+        let help = "Unix time of a mirror's most recent error";
         self.add("thalweg_mirror_last_error_seconds", Kind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
@@ -279,11 +298,11 @@ impl Found {
             }
         }
         for (name, kind, help, samples) in [
-            ("thalweg_queue_backlog", Kind::Gauge, "Jobs that are not done", backlog),
-            ("thalweg_queue_in_hand", Kind::Gauge, "Jobs that workers have", in_hand),
-            ("thalweg_queue_oldest_seconds", Kind::Gauge, "Age of the oldest job that is not done", oldest),
-            ("thalweg_queue_accepted_total", Kind::Counter, "Jobs that were done", accepted),
-            ("thalweg_queue_dead_letters_total", Kind::Counter, "Jobs that were given up", dead),
+            ("thalweg_queue_backlog", Kind::Gauge, "Jobs that are not yet completed", backlog),
+            ("thalweg_queue_in_hand", Kind::Gauge, "Jobs currently acquired by workers", in_hand),
+            ("thalweg_queue_oldest_seconds", Kind::Gauge, "Age of the oldest job that is not yet completed", oldest),
+            ("thalweg_queue_accepted_total", Kind::Counter, "Jobs that were completed", accepted),
+            ("thalweg_queue_dead_letters_total", Kind::Counter, "Jobs that were dead-lettered", dead),
         ] {
             self.add(name, kind, &["group", "topic"], help, samples);
         }
@@ -325,9 +344,9 @@ mod tests {
         }
     }
 
-    /// The dashboard is in the repository, and not in the package.
+    /// The test does nothing in the published package, which does not include the dashboard.
     #[test]
-    fn the_dashboard_asks_for_what_is_there() {
+    fn dashboard_queries_only_existing_metrics() {
         let Ok(text) = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("grafana/thalweg.json"))
         else {
             return;
@@ -342,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_escaped_as_prometheus_wants_it() {
+    fn label_values_are_escaped_for_prometheus() {
         let samples = vec![(vec!["a\"b\\c\nd".to_owned(), "e".to_owned()], 1.5)];
         let metric = Metric { name: "n", kind: Kind::Gauge, labels: &["x", "y"], help: "h", samples };
         let text = to_text(&[metric]);

@@ -1,4 +1,4 @@
-//! Who gets the numbers of a broker: a file in its directory, and the recorder of the `metrics` crate.
+//! Export of metrics to a file in the data directory, and to the recorder of the `metrics` crate.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,11 +9,11 @@ use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode};
 use crate::topic::{METRICS, METRICS_BESIDE, RecoveryReport};
 
-/// Publishes the numbers of a broker whenever it is asked to.
+/// Collects and exports the broker's metrics on each call to `publish`.
 pub(in crate::broker) struct Publisher {
     pub(in crate::broker) engine: Arc<Engine>,
     pub(in crate::broker) recovery: RecoveryReport,
-    /// The data directory, if there is to be a file in it.
+    /// The disk and the data directory, or `None` if the metrics file is disabled.
     pub(in crate::broker) file_in: Option<(Arc<dyn Disk>, PathBuf)>,
 }
 
@@ -23,11 +23,12 @@ impl Publisher {
         #[cfg(feature = "metrics")]
         record(&metrics);
         if let Err(error) = self.write(&metrics) {
-            tracing::warn!("the file of metrics could not be written: {error}");
+            tracing::warn!("could not write the metrics file: {error}");
         }
     }
 
-    /// Replaces the file as a whole, for those who read it meanwhile. Nothing is synced: the numbers are of this moment.
+    /// Replaces the metrics file with a rename, so that readers never see a partial file. It is not synced, because the
+    /// values soon become stale.
     fn write(&self, metrics: &[Metric]) -> io::Result<()> {
         let Some((disk, dir)) = &self.file_in else { return Ok(()) };
         let beside = dir.join(METRICS_BESIDE);
@@ -35,16 +36,16 @@ impl Publisher {
         disk.rename(&beside, &dir.join(METRICS))
     }
 
-    /// Removes the file: its numbers are those of an open broker.
+    /// Removes the metrics file at shutdown, because its values describe only a running broker.
     pub(in crate::broker) fn end(&self) {
         if let Some((disk, dir)) = &self.file_in {
-            let _ = disk.remove_file(&dir.join(METRICS_BESIDE)); // of a write that has failed
-            let _ = disk.remove_file(&dir.join(METRICS)); // the next open removes what is left
+            let _ = disk.remove_file(&dir.join(METRICS_BESIDE)); // left by a failed write
+            let _ = disk.remove_file(&dir.join(METRICS)); // if this fails, the next open removes it
         }
     }
 }
 
-/// Gives the numbers to the recorder that the application has installed, if there is one.
+/// Passes the metrics to the recorder that the application has installed, if any.
 #[cfg(feature = "metrics")]
 fn record(found: &[Metric]) {
     use super::metrics::Kind;

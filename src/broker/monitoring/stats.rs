@@ -1,4 +1,4 @@
-//! A broker in numbers.
+//! The statistics of a broker.
 
 use std::fmt;
 use std::time::Duration;
@@ -148,7 +148,7 @@ mod tests {
     use crate::types::{Durability, TopicPartition};
 
     #[test]
-    fn a_line_for_a_person() {
+    fn display_prints_a_one_line_summary() {
         let mut stats = BrokerStats { topics: 2, partitions: 51, segments: 60, bytes: 1000, ..Default::default() };
         let line = "2 topics, 51 partitions (0 read-only), 60 segments (0 mapped), 0 open files, 1000 bytes";
         assert_eq!(stats.to_string(), line);
@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Bytes of the batches in a segment file, without the room behind them.
+    /// Returns the size of the batches in a segment file, excluding its preallocated tail.
     fn batch_bytes(content: &[u8]) -> u64 {
         let mut end = 0;
         while let Some(length) = content.get(end + 8..end + 12).filter(|length| **length != [0; 4]) {
@@ -183,7 +183,8 @@ mod tests {
         end as u64
     }
 
-    /// What the engine counts is what a walk over the segments finds, and what the files have. Returns it.
+    /// Asserts that the usage counter, the statistics and the segment files agree on the total bytes, and returns that
+    /// total.
     fn assert_counted(broker: &Broker, dir: &Path) -> u64 {
         let mut on_disk = 0;
         for partition in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
@@ -198,18 +199,18 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_is_counted_whatever_happens() {
+    fn byte_count_matches_files_after_every_operation() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let counted = || assert_counted(&broker, dir.path());
         assert_eq!(counted(), 0);
         for topic in ["t", "u"] {
             broker.create_topic(topic, 2, config()).unwrap();
-            send(&broker, topic, 100); // and rolls
+            send(&broker, topic, 100); // enough to roll segments
         }
         assert!(counted() > 20_000);
         let before = counted();
-        // The background may be writing index files, and would meet the fault.
+        // Wait for background sealing, whose index writes could otherwise hit the injected fault.
         for topic in broker.engine().topics.all() {
             for partition in topic.partitions() {
                 while partition.log().unwrap().has_unsealed() {
@@ -219,7 +220,7 @@ mod tests {
         }
         *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
         send(&broker, "t", 1);
-        assert_eq!(counted(), before, "a failed append");
+        assert_eq!(counted(), before, "a failed append must not be counted");
         let partitions = ["t", "u"].map(|topic| broker.partition(&TopicPartition::new(topic, 0)).unwrap());
         partitions[0].delete_records(partitions[0].high_watermark().unwrap() / 2).unwrap();
         assert!(counted() < before);
@@ -227,7 +228,7 @@ mod tests {
         let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g")).unwrap();
         let before = counted();
         consumer.commit_sync_offsets(&offsets).unwrap();
-        assert!(counted() > before, "internal topics count");
+        assert!(counted() > before, "internal topics must be counted");
         broker.alter_topic("t", config().retention_bytes(Some(2000))).unwrap();
         let before = counted();
         let removed = broker.enforce_retention().unwrap();
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_recovery_cuts_or_imports_is_counted_as_it_is_then() {
+    fn byte_count_is_correct_after_truncation_and_import() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         broker.create_topic("t", 1, config().internal_segment_bytes(1 << 20)).unwrap();
@@ -260,7 +261,7 @@ mod tests {
         send(&broker, "t", 10);
         let whole = assert_counted(&broker, dir.path());
         broker.close().unwrap();
-        // A power cut that took the end of the last record, and then somebody who took the checkpoint.
+        // Simulate a power cut that tore the last record. Then remove the checkpoint, so that the log is imported.
         std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
         std::fs::write(&checkpoint, first_checkpoint).unwrap();
         let log =
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_that_take_no_records() {
+    fn failed_and_missing_partitions_count_as_read_only() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         broker.create_topic("t", 3, config().durability(Durability::Fsync)).unwrap();

@@ -1,4 +1,4 @@
-//! Printing the files beside a segment.
+//! Dump of indexes, producer snapshots and text files.
 
 use std::io::{self, Write};
 
@@ -7,7 +7,7 @@ use crate::check::inspect::txn_index::parse_txn_index;
 use crate::log::{ProducerEntry, parse_snapshot};
 use crate::types::Offset;
 
-/// A text file, line by line, with what is not printable escaped.
+/// Prints a text file line by line, and escapes unprintable bytes.
 pub(super) fn dump_text(bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     body.split(|byte| *byte == b'\n').filter(|_| !body.is_empty()).try_for_each(|line| {

@@ -1,4 +1,4 @@
-//! Printing files so that a person can read them.
+//! The `dump` entry point, which selects the printer for each file.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use crate::segment::SegmentFile;
 use crate::sys::{Disk, OpenMode, RealDisk};
 use crate::topic::{CLEAN_SHUTDOWN, CLOCKS, META_PROPERTIES, PRODUCER_IDS, topic_of_file};
 
-/// What [`dump`] prints.
+/// Options for [`dump`].
 #[derive(Clone, Debug, Default)]
 pub struct DumpOptions {
     pub(super) records: bool,
@@ -21,32 +21,33 @@ pub struct DumpOptions {
 }
 
 impl DumpOptions {
-    /// Batches without their records.
+    /// Creates the default options, which print batch headers but no records.
     pub fn new() -> Self {
         DumpOptions::default()
     }
 
-    /// Whether the records of each batch are printed behind it.
+    /// Sets whether the records of each batch are printed after its header.
     pub fn records(mut self, records: bool) -> Self {
         self.records = records;
         self
     }
 
-    /// Whether keys and values are printed as hexadecimal digits instead of text with escapes.
+    /// Sets whether keys and values are printed in hexadecimal instead of as escaped text.
     pub fn hex(mut self, hex: bool) -> Self {
         self.hex = hex;
         self
     }
 }
 
-/// Prints a file of a data directory, or each file in the directory of a partition, in the words of Kafka's own dump tool.
+/// Prints a file of a data directory, or all files of a partition directory, in the format of Kafka's dump tool.
 ///
-/// It knows `.log`, `.index`, `.timeindex`, `.txnindex`, `.snapshot` and `.topic` files, the small text files, and the side
-/// files that recovery leaves, whose positions are those in the segment they came from. Where a segment is damaged a line
-/// says where and why, and it goes on with the next batch that can be found. Bytes that are not printable are escaped.
+/// It supports `.log`, `.index`, `.timeindex`, `.txnindex`, `.snapshot` and `.topic` files, the small text files, and
+/// the `.corrupt` files that recovery leaves. Positions in a `.corrupt` file are shown relative to the original
+/// segment. For a corrupt part of a segment, it prints the position and the reason, and continues with the next intact
+/// batch. Unprintable bytes are escaped.
 ///
-/// No lock is taken and nothing is changed. A file that is written at the same time is printed as it is found: its last
-/// batch may be torn, and an index may not know the newest batches.
+/// The call takes no lock and changes nothing. If a broker is writing the file, its last batch may be incomplete, and
+/// an index may lack the newest batches.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -63,9 +64,8 @@ impl DumpOptions {
 ///
 /// # Errors
 ///
-/// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a file that it does not know,
-/// [`Io`](crate::ErrorKind::Io) for one that cannot be opened, or if `out` takes no more. A read that fails inside a
-/// segment is printed.
+/// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for an unsupported file type. [`Io`](crate::ErrorKind::Io) if
+/// a file cannot be opened or writing to `out` fails. A read error inside a segment is printed instead of returned.
 pub fn dump(path: impl AsRef<Path>, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
     dump_on(&RealDisk::default(), path.as_ref(), options, out)
 }
@@ -78,7 +78,7 @@ fn dump_on(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn Wr
     };
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         match dump_file(disk, &path.join(&entry.name), options, out) {
-            // Others may lie beside, and a file may go while this runs.
+            // Skip files of unsupported types, since the directory may contain unrelated files.
             Err(error) if matches!(error.kind(), ErrorKind::IllegalArgument { .. }) => {}
             outcome => outcome?,
         }
@@ -94,7 +94,10 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
             || topic_of_file(&name).is_some()
             || [META_PROPERTIES, PRODUCER_IDS, CLOCKS, CLEAN_SHUTDOWN].contains(&&*name);
     if matches!(kind, FileKind::Leftover | FileKind::Unknown) && !is_text {
-        return Err(Error::illegal_argument("this is no file of a log that can be printed").at_file(path));
+        return Err(Error::illegal_argument(
+            "cannot dump this file: its name is not that of a supported log or metadata file",
+        )
+        .at_file(path));
     }
     let opened = |error| Error::io("open", path, error);
     let file = disk.open(path, OpenMode::Read).map_err(opened)?;
@@ -116,7 +119,7 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     print()?.map_err(|error| Error::io("write the dump of", path, error))
 }
 
-/// Bytes on one line: null, text in quotes with escapes, or hexadecimal digits.
+/// Formats optional bytes on one line: as `null`, as quoted and escaped text, or in hexadecimal.
 pub(super) struct Shown<'a> {
     pub(super) bytes: Option<&'a [u8]>,
     pub(super) hex: bool,

@@ -1,4 +1,4 @@
-//! Printing the batches and records of a segment, or of a side file with a piece of one.
+//! Dump of the batches and records in a segment, or in a quarantined part of one.
 
 use std::io::{self, Write};
 use std::ops::ControlFlow;
@@ -9,7 +9,8 @@ use crate::segment::{announces_batch, data_end, find_batch_behind};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
-/// Prints every batch that can be found in `file`, which belongs to the segment at `base` and begins `ahead` bytes into it.
+/// Prints every batch that can be found in `file`. The file's data starts at byte `start_pos` of the segment with base
+/// offset `base`.
 pub(super) fn dump_log(
     file: &dyn DiskFile,
     (base, ahead): (Offset, u64),
@@ -53,16 +54,16 @@ struct LogDump<'a> {
     ahead: u64,
     options: &'a DumpOptions,
     out: &'a mut dyn Write,
-    /// The offset behind the last batch.
+    /// The offset after the last printed batch.
     expected: Offset,
-    /// The batch that was read, empty where there is none.
+    /// The bytes of the current batch, or empty if no valid batch was read.
     bytes: Vec<u8>,
-    /// For inflated records.
+    /// Reusable buffer for decompressing records.
     inflater: Inflater,
 }
 
 impl LogDump<'_> {
-    /// Reads the batch at `at` and returns its size, or why it is none.
+    /// Reads the batch at `file_pos`. Returns its size, or the reason why no valid batch starts there.
     fn read(&mut self, at: FilePos, len: FilePos) -> io::Result<Result<FilePos, String>> {
         let left = (len - at) as usize;
         self.fill(at, left.min(HEADER_LEN))?;
@@ -107,7 +108,7 @@ impl LogDump<'_> {
     }
 }
 
-/// One line, in the words and the order of Kafka's `DumpLogSegments`.
+/// Prints the batch header on one line, with the field names and order of Kafka's `DumpLogSegments`.
 fn write_batch(batch: &Batch<'_>, position: u64, is_valid: bool, out: &mut dyn Write) -> io::Result<()> {
     write!(
         out,
@@ -138,7 +139,7 @@ fn write_batch(batch: &Batch<'_>, position: u64, is_valid: bool, out: &mut dyn W
     )
 }
 
-/// A line for each record, if all of them hold; else one that says why not.
+/// Prints one line per record, or a single line with the reason if any record is malformed.
 fn write_records(
     batch: &Batch<'_>,
     inflater: &mut Inflater,

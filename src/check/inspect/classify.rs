@@ -1,4 +1,4 @@
-//! What a file in the directory of a partition is, by its name.
+//! Classification of the files in a partition directory by their names.
 
 use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, CORRUPT, snapshot_offset};
 use crate::segment::SegmentFile;
@@ -6,32 +6,33 @@ use crate::sys::{DiskEntry, INHERITED_BESIDE, SEGMENT_BESIDE};
 use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, TEMPORARY, TOPIC_COPY};
 use crate::types::Offset;
 
-/// The kinds of files.
+/// The role of a file in a partition directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::check) enum FileKind {
-    /// A file of the segment at this base.
+    /// The log file or an index of the segment with this base offset.
     Segment(SegmentFile, Offset),
-    /// The aborted transactions of the segment at this base.
+    /// The aborted-transaction index of the segment with this base offset.
     AbortedTransactions(Offset),
-    /// The state of idempotent producers before this offset.
+    /// A snapshot of the state of idempotent producers.
     ProducerSnapshot,
-    /// The log's checkpoint, or its second copy.
+    /// The log's checkpoint file, or its redundant copy.
     Checkpoint,
-    /// The second copy of the topic's file.
+    /// The redundant copy of the topic file.
     TopicCopy,
-    /// The topic id.
+    /// Kafka's `partition.metadata`, which holds the topic id.
     Metadata,
-    /// The leader epochs.
+    /// Kafka's `leader-epoch-checkpoint`.
     LeaderEpochs,
-    /// Bytes that a recovery or a repair took out of the log. They were at this position of the segment at this base.
+    /// A `.corrupt` file with bytes that recovery or repair removed from the log. The fields are the base offset of the
+    /// segment and the byte position that the data had in it.
     SideFile(Offset, u64),
-    /// A file that was being written, replaced or removed when its writer ended.
+    /// A temporary file left by an interrupted write, replacement or deletion.
     Leftover,
-    /// None of these.
+    /// A file with an unrecognized name.
     Unknown,
 }
 
-/// The kind of a file, by its name.
+/// Returns the role of the file with this name.
 pub(in crate::check) fn classify(name: &str) -> FileKind {
     let segment_files = [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex];
     if let Some(found) = segment_files.into_iter().find_map(|file| Some((file, file.base_of(name)?))) {
@@ -58,8 +59,7 @@ pub(in crate::check) fn classify(name: &str) -> FileKind {
     if is_leftover { FileKind::Leftover } else { FileKind::Unknown }
 }
 
-/// Whether a file is part of a replacement of segments, or of a removal, which was cut short and which the next open
-/// finishes.
+/// Returns whether the file belongs to an interrupted segment replacement or deletion, which the next open resolves.
 pub(in crate::check) fn is_of_replacement(name: &str) -> bool {
     let former = [".cleaned", ".swap", ".deleted"].iter().find_map(|ending| name.strip_suffix(ending));
     former.is_some_and(|former| {
@@ -68,8 +68,8 @@ pub(in crate::check) fn is_of_replacement(name: &str) -> bool {
     })
 }
 
-/// Whether there is a replacement of segments that the next open finishes. What was finished behind one that was still
-/// being written is taken back with it.
+/// Returns whether the next open will complete a segment replacement. A `.swap` file does not count if its base offset
+/// is at or above that of an unfinished `.cleaned` file, because both are rolled back.
 pub(in crate::check) fn is_replacing(entries: &[DiskEntry]) -> bool {
     let bases = |ending: &'static str| {
         let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_of_replacement(name));
@@ -80,8 +80,8 @@ pub(in crate::check) fn is_replacing(entries: &[DiskEntry]) -> bool {
     bases(".swap").any(|base| base < uncommitted_from)
 }
 
-/// Segments of a log, by base, with their lengths, and what only has the name of one: an empty file between others is what
-/// a failed roll left.
+/// Returns the base offset and file length of each segment, sorted by base offset. Also returns the base offsets of
+/// empty `.log` files between other segments, which are left by failed rolls and are not part of the log.
 pub(in crate::check) fn segments(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, Vec<Offset>) {
     let mut all: Vec<_> = entries
         .iter()
@@ -95,12 +95,13 @@ pub(in crate::check) fn segments(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, 
     (all, strays)
 }
 
-/// An offset in 20 digits.
+/// Parses a file stem that is a 20-digit offset.
 fn stem(text: &str) -> Option<Offset> {
     SegmentFile::Log.base_of(&format!("{text}.log"))
 }
 
-/// Base and position of `<base>.log.<position>.corrupt` or `<base>.log.corrupt`, with or without a number behind.
+/// Parses the base offset and byte position from `<base>.log.<position>.corrupt` or `<base>.log.corrupt`. Both names
+/// may have a numeric suffix.
 fn side_file(name: &str) -> Option<(Offset, u64)> {
     let (front, number) = name.split_once(CORRUPT)?;
     let is_number = number.strip_prefix('.').is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_say_what_a_file_is() {
+    fn files_are_classified_by_name() {
         for (name, kind) in [
             ("00000000000000000007.log", FileKind::Segment(SegmentFile::Log, 7)),
             ("00000000000000000007.timeindex", FileKind::Segment(SegmentFile::TimeIndex, 7)),
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn replacements_are_those_of_files_that_a_log_has() {
+    fn only_suffixed_log_files_count_as_replacement_files() {
         for (name, expected) in [
             ("00000000000000000007.log.swap", true),
             ("00000000000000000007.txnindex.cleaned", true),

@@ -1,4 +1,4 @@
-//! The index files of a segment against its batches.
+//! Validation of a segment's offset index and time index against its batches.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,20 +10,21 @@ use crate::segment::{SegmentFile, segment_path};
 use crate::sys::Disk;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// Compares the entries of both indexes with the batches of the segment, which it is shown one after the other.
+/// Compares the entries of both indexes with the segment's batches, which the caller passes in file order.
 ///
-/// An entry of the offset index has the last offset of the batch at its position. An entry of the
-/// time index has the largest timestamp so far, and the last offset of the first batch that carried it.
+/// An offset index entry must hold the last offset of the batch at its position. A time index entry must hold the
+/// largest timestamp so far, and the last offset of the first batch with that timestamp.
 #[derive(Debug)]
 pub(in crate::check) struct IndexCheck {
     base: Offset,
     offsets: Entries,
     times: Entries,
-    /// The largest timestamp so far.
+    /// The largest batch timestamp seen so far.
     largest: Timestamp,
 }
 
-/// An entry: a position or a timestamp, and an offset minus the segment's base.
+/// An index entry. `key` is a file position or a timestamp, and `relative_offset` is relative to the segment's base
+/// offset.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     key: i64,
@@ -31,7 +32,7 @@ struct Entry {
 }
 
 impl IndexCheck {
-    /// Reads the index files of the segment at `base`, whose `.log` file has `log_len` bytes.
+    /// Reads the index files of the segment with base offset `base`, whose `.log` file has `log_len` bytes.
     pub(in crate::check) fn load(disk: &dyn Disk, dir: &Path, base: Offset, log_len: FilePos) -> Self {
         let offsets = Entries::load(disk, segment_path(dir, base, SegmentFile::OffsetIndex), |bytes| {
             let (entries, torn) = read_offset_index(bytes);
@@ -52,7 +53,7 @@ impl IndexCheck {
         IndexCheck { base, offsets, times, largest: NO_TIMESTAMP }
     }
 
-    /// Takes note of the batch at `file_pos`, which follows those before.
+    /// Checks the index entries that refer to the next batch of the segment, which starts at `file_pos`.
     pub(in crate::check) fn note(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         let (file_pos, last) = (i64::from(file_pos), batch.last_offset());
         while let Some(entry) = self.offsets.peek().filter(|entry| entry.key <= file_pos) {
@@ -60,9 +61,9 @@ impl IndexCheck {
             self.offsets.judge(match (entry.key == file_pos, offset == last) {
                 (true, true) => Ok(()),
                 (true, false) => {
-                    Err(format!("offset {offset} at byte {file_pos}, where a batch ends with offset {last}"))
+                    Err(format!("offset {offset} at byte {file_pos}, but the batch there ends with offset {last}"))
                 }
-                (false, _) => Err(format!("offset {offset} at byte {}, where no batch begins", entry.key)),
+                (false, _) => Err(format!("offset {offset} at byte {}, but no batch starts there", entry.key)),
             });
         }
         let is_larger = batch.max_timestamp() > self.largest;
@@ -74,8 +75,7 @@ impl IndexCheck {
                 Ok(())
             } else {
                 Err(format!(
-                    "timestamp {} with offset {offset}, which is not the end of the first batch that carries it as the \
-                     largest",
+                    "timestamp {} at offset {offset}, but that is not the first batch with this maximum timestamp",
                     entry.key
                 ))
             });
@@ -83,14 +83,18 @@ impl IndexCheck {
         self.largest = self.largest.max(batch.max_timestamp());
     }
 
-    /// What was found. `whole` says that every batch was shown, `complete` that the files must be there as the segment has
-    /// been finished.
+    /// Returns the findings for both indexes. `saw_all_batches` is false if the scan stopped at corrupt data.
+    /// `is_sealed` means that the segment is no longer written, so its indexes should exist and be complete.
     pub(in crate::check) fn finish(mut self, whole: bool, complete: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         if whole && complete && self.times.is_sound() {
             let last = self.times.entries.last().map_or(NO_TIMESTAMP, |entry| entry.key);
             if last != self.largest {
-                let what = format!("it ends with timestamp {last}, the segment with {}; built again", self.largest);
+                let what = format!(
+                    "the last entry has timestamp {last}, but the segment's largest timestamp is {}; the index will \
+                 be rebuilt",
+                    self.largest
+                );
                 findings.push(Finding::new(Severity::Warning, &self.times.path, what));
             }
         }
@@ -101,7 +105,8 @@ impl IndexCheck {
     }
 }
 
-/// The entries of one index file, of which the first `judged` have been compared.
+/// The entries of one index file and the progress of their validation. The first `checked` entries have been compared
+/// with the log.
 #[derive(Debug)]
 struct Entries {
     path: PathBuf,
@@ -109,11 +114,11 @@ struct Entries {
     entries: Vec<Entry>,
     judged: usize,
     wrong: usize,
-    /// Position of the first wrong entry, and what is wrong with it.
+    /// The byte position of the first mismatching entry, and a description of the mismatch.
     first_wrong: Option<(u64, String)>,
-    /// Entries that name an offset inside the right batch.
+    /// Number of entries whose offset is in the correct batch, but is not its last offset.
     within: usize,
-    /// Why there are no entries, or no more.
+    /// The severity, byte position and description of the problem that stopped the parsing of the file.
     broken: Option<(Severity, Option<u64>, String)>,
     is_missing: bool,
 }
@@ -146,12 +151,13 @@ impl Entries {
         loaded
     }
 
-    /// Takes the entries up to the first that cannot be one.
+    /// Stores the entries up to the first one that `is_valid` rejects. `trailing_bytes` is the size of an incomplete
+    /// last entry.
     fn take(&mut self, entries: Vec<Entry>, torn: u64, fits: impl Fn(Option<&Entry>, &Entry) -> bool) {
         let count = entries.len();
         for entry in entries {
             if !fits(self.entries.last(), &entry) {
-                let what = "the entry does not follow the one before, or lies outside the log; built again";
+                let what = "the entry is out of order or points outside the log; the index will be rebuilt";
                 let file_pos = self.entries.len() as u64 * self.entry_len;
                 self.broken = Some((Severity::Warning, Some(file_pos), what.to_owned()));
                 return;
@@ -159,7 +165,7 @@ impl Entries {
             self.entries.push(entry);
         }
         if torn > 0 {
-            let what = format!("{torn} bytes are left behind the last entry; built again");
+            let what = format!("{torn} trailing bytes after the last entry; the index will be rebuilt");
             self.broken = Some((Severity::Warning, Some(count as u64 * self.entry_len), what));
         }
     }
@@ -183,30 +189,32 @@ impl Entries {
 
     fn finish(&mut self, whole: bool, complete: bool, findings: &mut Vec<Finding>) {
         while let Some(entry) = self.peek().filter(|_| whole) {
-            self.judge(Err(format!("{} stands for nothing in the log", entry.key)));
+            self.judge(Err(format!("{}, which matches no batch in the log", entry.key)));
         }
         let mut push = |severity, file_pos, what: String| {
             findings.push(Finding::new(severity, &self.path, what).at(file_pos, None));
         };
         if self.is_missing && complete {
-            push(Severity::Note, None, "missing; built again when it is needed".to_owned());
+            push(Severity::Note, None, "the index is missing; it will be rebuilt on demand".to_owned());
         }
         if let Some((severity, file_pos, what)) = self.broken.take() {
             push(severity, file_pos, what);
         }
         if let Some((file_pos, what)) = self.first_wrong.take() {
-            let what = format!("{} entries disagree with the log, the first says {what}", self.wrong);
+            let what = format!("{} entries do not match the log; the first one has {what}", self.wrong);
             push(Severity::Error, Some(file_pos), what);
         }
         if self.within > 0 {
-            let what =
-                format!("{} entries name an offset inside their batch, as older versions of Kafka do", self.within);
+            let what = format!(
+                "{} entries have an offset in the middle of their batch, as older versions of Kafka write them",
+                self.within
+            );
             push(Severity::Note, None, what);
         }
     }
 }
 
-/// Entries of an offset index, and the bytes that are left behind them.
+/// Parses an offset index. Returns its entries and the number of trailing bytes.
 fn read_offset_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
     let (entries, torn) = bytes.as_chunks::<8>();
     let entry = |[a, b, c, d, e, f, g, h]: &[u8; 8]| Entry {
@@ -216,7 +224,7 @@ fn read_offset_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
     (entries.iter().map(entry).collect(), torn.len() as u64)
 }
 
-/// Entries of a time index, and the bytes that are left behind them.
+/// Parses a time index. Returns its entries and the number of trailing bytes.
 fn read_time_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
     let (entries, torn) = bytes.as_chunks::<12>();
     let entry = |entry: &[u8; 12]| {
@@ -227,12 +235,12 @@ fn read_time_index(bytes: &[u8]) -> (Vec<Entry>, u64) {
     (entries.iter().map(entry).collect(), torn.len() as u64)
 }
 
-/// Position and offset of each entry of an offset index, for printing.
+/// Returns the file position and absolute offset of each entry in an offset index.
 pub(in crate::check) fn offset_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (i64, Offset)> {
     read_offset_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative)))
 }
 
-/// Timestamp and offset of each entry of a time index, for printing.
+/// Returns the timestamp and absolute offset of each entry in a time index.
 pub(in crate::check) fn time_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (Timestamp, Offset)> {
     read_time_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative)))
 }

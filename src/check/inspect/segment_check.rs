@@ -1,4 +1,4 @@
-//! The walk over one segment with every check that there is.
+//! A full check of one segment: batch checksums, records, leader epochs and indexes.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -12,37 +12,37 @@ use crate::segment::{Scan, ScanOffsets, SegmentFile, scan, segment_path};
 use crate::sys::{Disk, DiskFile};
 use crate::types::{FilePos, Offset};
 
-/// Most batches of a segment that are reported one by one.
+/// Maximum number of malformed batches that are reported per segment.
 const FINDINGS_MAX: usize = 100;
 
-/// A segment and what its batches are compared with.
+/// The segment to check, and the metadata that its batches are compared with.
 #[derive(Clone, Copy)]
 pub(in crate::check) struct WalkPlace<'a> {
     pub(in crate::check) disk: &'a dyn Disk,
     pub(in crate::check) dir: &'a Path,
     pub(in crate::check) base: Offset,
     pub(in crate::check) len: FilePos,
-    /// Below it there may be gaps in the offsets.
+    /// Gaps in the offsets are valid below this offset, because compaction may have left them.
     pub(in crate::check) gaps_below: Offset,
     pub(in crate::check) epochs: &'a LeaderEpochs,
-    /// Whether the segment has been finished, so that its index files have to be there.
+    /// Whether the segment is no longer written, so that its index files should exist.
     pub(in crate::check) complete: bool,
 }
 
-/// What a walk found.
+/// The result of checking one segment.
 #[derive(Debug)]
 pub(in crate::check) struct SegmentWalk {
-    /// The part that holds, and why the walk ended.
+    /// The valid prefix of the segment, and the corruption that ended the scan, if any.
     pub(in crate::check) found: Scan,
-    /// Records in the part that holds, but for batches that could not be inflated.
+    /// Number of records in the valid prefix, excluding batches that could not be decompressed.
     pub(in crate::check) records: u64,
-    /// What is wrong with batches that hold as such.
+    /// Problems in batches whose checksum is valid.
     pub(in crate::check) batch_findings: Vec<Finding>,
-    /// What is wrong with the index files.
+    /// Problems in the index files.
     pub(in crate::check) index_findings: Vec<Finding>,
 }
 
-/// Walks the segment in `file` up to the first batch that does not hold.
+/// Checks the segment in `file` up to its first corrupt batch.
 pub(in crate::check) fn walk_segment(file: &dyn DiskFile, place: &WalkPlace<'_>) -> io::Result<SegmentWalk> {
     let mut indexes = IndexCheck::load(place.disk, place.dir, place.base, place.len);
     let path = segment_path(place.dir, place.base, SegmentFile::Log);
@@ -57,16 +57,16 @@ pub(in crate::check) fn walk_segment(file: &dyn DiskFile, place: &WalkPlace<'_>)
     Ok(SegmentWalk { found, records, batch_findings: batches.finish(), index_findings })
 }
 
-/// Looks into batches whose checksum is right.
+/// Checks the records and the leader epoch of batches whose checksum is valid.
 struct BatchCheck<'a> {
     place: &'a WalkPlace<'a>,
     path: PathBuf,
     inflater: Inflater,
     records: u64,
     findings: Vec<Finding>,
-    /// Batches that this build cannot inflate, and why.
+    /// The number of batches whose codec this build does not support, and the last such error.
     not_inflated: (u64, String),
-    /// Batches whose leader epoch is not that of their offset, and the first of them.
+    /// The number of batches with an unexpected leader epoch, and the first of the most severe findings about them.
     wrong_epochs: (u64, Option<Finding>),
 }
 
@@ -98,8 +98,8 @@ impl<'a> BatchCheck<'a> {
         }
     }
 
-    /// The leader epoch lies outside the checksum; the file of epochs is what it can be compared with. A batch with an
-    /// epoch that was over is only noted: a log whose epoch a repair has raised may get batches of its one writer.
+    /// Compares the batch's leader epoch, which the checksum does not cover, with the leader epoch file. An older epoch
+    /// is only a note, because the writer may still use it after a repair has incremented the epoch.
     fn note_epoch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         let Some(expected) = self.place.epochs.at(batch.base_offset()) else { return };
         let epoch = batch.leader_epoch();
@@ -109,7 +109,7 @@ impl<'a> BatchCheck<'a> {
         self.wrong_epochs.0 += 1;
         let severity = if (0..expected).contains(&epoch) { Severity::Note } else { Severity::Warning };
         if self.wrong_epochs.1.as_ref().is_none_or(|first| first.severity < severity) {
-            let what = format!("leader epoch {epoch}, where leader-epoch-checkpoint has {expected}");
+            let what = format!("the batch has leader epoch {epoch}, but leader-epoch-checkpoint expects {expected}");
             let at = (Some(u64::from(file_pos)), Some(batch.base_offset()));
             self.wrong_epochs.1 = Some(Finding::new(severity, &self.path, what).at(at.0, at.1));
         }
@@ -117,11 +117,11 @@ impl<'a> BatchCheck<'a> {
 
     fn finish(mut self) -> Vec<Finding> {
         if let (count @ 1.., why) = self.not_inflated {
-            let what = format!("the records of {count} batches were not looked at: {why}");
+            let what = format!("the records of {count} batches were not checked: {why}");
             self.findings.push(Finding::new(Severity::Note, &self.path, what));
         }
         if let (count, Some(mut first)) = self.wrong_epochs {
-            first.what.push_str(&format!("; {count} batches in all"));
+            first.what.push_str(&format!("; {count} batches in total"));
             self.findings.push(first);
         }
         self.findings

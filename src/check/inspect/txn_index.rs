@@ -1,22 +1,23 @@
-//! The aborted transactions of a segment as Kafka keeps them beside it.
+//! Parser for `.txnindex` files, in which Kafka lists the aborted transactions of a segment.
 
 use crate::types::Offset;
 
-/// Bytes of an entry (Kafka's `AbortedTxn.json`).
+/// Size of an index entry in bytes (Kafka's `AbortedTxn.json`).
 const ENTRY_LEN: usize = 34;
 
-/// A transaction in a `<base>.txnindex`.
+/// An entry of a `<base>.txnindex` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::check) struct AbortedTransaction {
     pub(in crate::check) version: i16,
     pub(in crate::check) producer_id: i64,
     pub(in crate::check) first_offset: Offset,
-    /// The offset of its marker.
+    /// The offset of the transaction's abort marker.
     pub(in crate::check) last_offset: Offset,
     pub(in crate::check) last_stable_offset: Offset,
 }
 
-/// Reads the entries that can be read, and says what is wrong behind them, and where.
+/// Parses the index up to its first invalid entry. Returns the valid entries and, if there is an invalid one, its byte
+/// position and the reason.
 pub(in crate::check) fn parse_txn_index(
     bytes: &[u8],
     base: Offset,

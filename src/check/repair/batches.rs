@@ -17,11 +17,11 @@ use crate::segment::{End, SegmentFile, data_end, segment_path};
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset, TopicPartition};
 
-/// The damaged segments of one log, and their planned rewrites.
+/// The planned rewrites of the corrupt segments of one log.
 pub(super) struct BatchRepair<'a> {
     log: LogDir<'a>,
     name: &'a TopicPartition,
-    /// Base and length of each segment, by base.
+    /// The base offset and file length of each segment, sorted by base offset.
     segments: &'a [(Offset, u64)],
     checkpoint: Option<Checkpoint>,
     planned: Vec<SegmentRepair>,
@@ -37,9 +37,10 @@ impl<'a> BatchRepair<'a> {
         BatchRepair { log, name, segments, checkpoint, planned: Vec::new() }
     }
 
-    /// Plans the rewrite of segment number `at`, and returns its end. Returns `None` if a rewrite cannot repair it.
+    /// Plans the rewrite of the segment at `index`, and returns its end. Returns `None` if a rewrite cannot repair it.
     ///
-    /// Records that are missing, not damaged, are given up only with `accepts_loss`: their file may still be restored.
+    /// Records that are missing instead of corrupt are only written off if `accepts_loss` is set, because the user may
+    /// still restore their file.
     pub(super) fn plan(&mut self, at: usize, accepts_loss: bool) -> io::Result<Option<End>> {
         let Some((base, len)) = self.segments.get(at).copied() else { return Ok(None) };
         let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, Judge(self.checkpoint));
@@ -70,8 +71,8 @@ impl<'a> BatchRepair<'a> {
         let refused = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
         if let Some(offset) = restored.map_err(|error| refused("read the transactions of", self.log.dir, error))? {
             let what = format!(
-                "a transaction marker at offset {offset} is lost, and several transactions could own it; restore the segment \
-                 from a backup, or use the option to cut at damage"
+                "a transaction marker at offset {offset} is lost, and it could belong to several transactions; \
+                 restore the segment from a backup, or use the option to cut at damage"
             );
             repairing.leave(Some(self.name), self.log.dir, what);
             return Ok(false);
@@ -101,7 +102,7 @@ impl<'a> BatchRepair<'a> {
         Ok(true)
     }
 
-    /// The records in a hole that readers could still ask for.
+    /// Returns the lost records of a hole, excluding offsets below the log start and restored markers.
     fn lost_in(&self, hole: &Hole) -> Option<LostRecords> {
         let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
         let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;
@@ -139,7 +140,7 @@ impl<'a> BatchRepair<'a> {
                 "; these are scheduled records, which will not be delivered, or cancellations, which are undone",
             );
         } else if lost.is_some() && self.name.topic().starts_with("__") {
-            what.push_str("; this topic holds the broker's own state, so records and jobs may be delivered again");
+            what.push_str("; this topic holds the broker's internal state, so records and jobs may be delivered again");
         }
         what
     }

@@ -1,4 +1,4 @@
-//! Power cuts and a full disk while unreadable batches are dropped.
+//! Tests of power cuts and a full disk during a repair that drops unreadable batches.
 
 use std::fs;
 
@@ -34,7 +34,7 @@ fn write_damaged(data: &Path) {
     }
 }
 
-/// Opens the directory as it is, finishes the repair, and describes what is wrong afterwards.
+/// Opens the directory, completes the repair, and returns a description of the result if it is wrong.
 fn finish_and_check(data: &Path) -> Option<String> {
     let disk = SimulatedDisk::new();
     drop(disk.open_broker(data, crate::BrokerConfig::new()));
@@ -109,7 +109,8 @@ fn full_disk_at_any_step_leaves_a_repairable_log() {
     }
 }
 
-/// A crash can leave a damaged header below the recovery point without the index that leads past it.
+/// A crash can leave a corrupt header below the recovery point, without the index entries that would let a read skip
+/// it.
 #[test]
 fn append_after_a_crash_with_a_damaged_header_is_readable() {
     let dir = tempfile::tempdir().unwrap();

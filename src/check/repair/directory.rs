@@ -1,4 +1,4 @@
-//! Repairing a data directory.
+//! The `repair` entry point, with its options and its report.
 
 use std::fmt;
 use std::io;
@@ -14,8 +14,8 @@ use crate::sys::{Disk, RUNNING, RealDisk, SyncPoint};
 use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_of_file};
 use crate::types::{Offset, TopicPartition};
 
-/// What [`repair`] may do. By default only what loses no record: damaged checkpoints are written again, and wrong index
-/// files are removed.
+/// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
+/// corrupt checkpoints and removing invalid index files.
 ///
 /// ```
 /// let options = thalweg::RepairOptions::new().dry_run(true).drop_damaged(true);
@@ -31,19 +31,19 @@ pub struct RepairOptions {
 }
 
 impl RepairOptions {
-    /// What loses no record.
+    /// Creates the default options, which allow only repairs that lose no record.
     pub fn new() -> Self {
         RepairOptions::default()
     }
 
-    /// Whether to change nothing and only say what would be done.
+    /// Sets whether to only report the planned steps, without changing anything.
     pub fn dry_run(mut self, dry_run: bool) -> Self {
         self.dry_run = dry_run;
         self
     }
 
-    /// Whether to drop the batches that cannot be read, and keep all others at their offsets. This is the recommended repair
-    /// for corrupt batches.
+    /// Sets whether to drop unreadable batches and keep all others at their offsets. This is the recommended repair for
+    /// corrupt batches.
     ///
     /// The dropped bytes move to `.corrupt` files next to the log, and [`RepairReport::lost`] lists their offsets. Readers skip
     /// these offsets as they skip compacted ones, and no later record gets them. A damaged segment is rewritten, which needs free
@@ -60,47 +60,50 @@ impl RepairOptions {
         self
     }
 
-    /// Whether to end a log at the first batch that does not hold, where opening refuses to. Everything from there on
-    /// goes to `.corrupt` files beside the log, including intact batches after the damage, which
-    /// [`drop_damaged`](RepairOptions::drop_damaged) would keep. The leader epoch is raised, so that a client can see that
-    /// records were replaced.
+    /// Sets whether to truncate a log at its first corrupt batch, in cases where opening would not. All data from there
+    /// on moves to `.corrupt` files next to the log. That includes later intact batches, which
+    /// [`drop_damaged`](RepairOptions::drop_damaged) would keep. The leader epoch is incremented, so that clients can
+    /// detect the truncation.
     pub fn cut_damage(mut self, cut_damage: bool) -> Self {
         self.cut_damage = cut_damage;
         self
     }
 
-    /// Whether to go on without files that are gone. A log whose beginning is gone starts with the first segment that is
-    /// there. One that ends below its recovery point ends there, with a new leader epoch. One that ends below its start
-    /// begins again at its start, without a record, and one of which nothing is left at 0.
+    /// Sets whether to accept the loss of missing files.
+    ///
+    /// - If the first segments are missing, the log starts at the first remaining segment.
+    /// - If the log ends below its recovery point, that end is accepted and a new leader epoch starts.
+    /// - If the log ends below its start offset, it becomes an empty log at its start offset.
+    /// - If no file of the log remains, it becomes an empty log at offset 0.
     pub fn accept_loss(mut self, accept_loss: bool) -> Self {
         self.accept_loss = accept_loss;
         self
     }
 
-    /// Whether to write damaged topic files anew: with the id and number of partitions that the directories tell, and the
-    /// default settings, but for `retention.ms`, which has no limit.
+    /// Sets whether to rebuild corrupt topic files. The topic id and partition count are taken from the partition
+    /// directories. All settings get their defaults, except that `retention.ms` is unlimited.
     pub fn rebuild_topics(mut self, rebuild_topics: bool) -> Self {
         self.rebuild_topics = rebuild_topics;
         self
     }
 
-    /// Ends the log of `partition` at `offset`, or before, at the beginning of the batch that holds it. What is cut off
-    /// goes to `.corrupt` files, damage behind it included. No effect behind the log's end.
+    /// Truncates the log of `partition` at the start of the batch that contains `offset`. The removed data, including
+    /// any corrupt part, moves to `.corrupt` files. An offset past the end of the log has no effect.
     pub fn truncate_to(mut self, partition: TopicPartition, offset: Offset) -> Self {
         self.truncate_to.push((partition, offset));
         self
     }
 }
 
-/// One thing that a repair did, or would do.
+/// A step that a repair performed or would perform, or a problem that it left unrepaired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RepairStep {
-    /// The partition it concerns, if it concerns one.
+    /// The affected partition, if any.
     pub partition: Option<TopicPartition>,
-    /// The file it concerns.
+    /// The affected file.
     pub file: PathBuf,
-    /// What is done, or what is wrong and which option would repair it.
+    /// A description of the step, or of the problem and the option that would repair it.
     pub what: String,
 }
 
@@ -108,9 +111,9 @@ pub struct RepairStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LostRecords {
-    /// The partition.
+    /// The partition that held the records.
     pub partition: TopicPartition,
-    /// The offsets. The range is never empty.
+    /// The offsets of the lost records. The range is never empty.
     pub offsets: Range<Offset>,
     /// The number of records, including transaction markers that could not be restored.
     pub count: u64,
@@ -128,17 +131,18 @@ impl fmt::Display for LostRecords {
     }
 }
 
-/// What [`repair`] did. `Display` gives a few lines for a person.
+/// The result of [`repair`]. `Display` prints a short summary and the steps.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RepairReport {
-    /// Whether nothing was changed.
+    /// Whether this was a dry run, which changed nothing.
     pub dry_run: bool,
-    /// What was done, in this order, or would be.
+    /// The steps that were performed, or would be in a dry run, in order.
     pub steps: Vec<RepairStep>,
-    /// What is wrong and stays so, because the options do not allow to repair it or because it cannot be repaired.
+    /// The problems that remain, because the options do not allow their repair or because they cannot be repaired.
     pub left: Vec<RepairStep>,
-    /// The records that [`drop_damaged`](RepairOptions::drop_damaged) or a cut removed, or would remove, by partition and offset.
+    /// The records that [`drop_damaged`](RepairOptions::drop_damaged) or a truncation removed, or would remove, sorted
+    /// by partition and offset.
     pub lost: Vec<LostRecords>,
 }
 
@@ -160,13 +164,13 @@ impl fmt::Display for RepairReport {
     }
 }
 
-/// Makes a data directory that nobody has open fit to be opened, as far as `options` allow. Nothing is thrown away: what is
-/// taken out of a log stays beside it.
+/// Repairs a closed data directory as far as `options` allow. No data is discarded: bytes that are removed from a log
+/// are kept in `.corrupt` files next to it.
 ///
-/// Each step is durable before the next, in an order that leaves a directory that can be repaired again if the process ends
-/// in between. A `.log` file is never cut in place but replaced, so that backups that share it stay whole. After the first
-/// step the directory counts as not closed in order: the next open looks at the ends of all logs, and sets committed
-/// offsets back that lie behind them.
+/// Each step is durable before the next one starts. If the process is interrupted, run the repair again. A `.log` file
+/// is replaced instead of truncated in place, so backups that hard-link it stay intact. After the first step, the
+/// directory counts as not cleanly closed: the next open checks the end of every log, and lowers committed offsets that
+/// point past it.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -181,10 +185,10 @@ impl fmt::Display for RepairReport {
 ///
 /// # Errors
 ///
-/// [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) while a broker has it open,
-/// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory),
-/// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) for a partition that is to be truncated and is
-/// not there, and what the disk refuses: what was done until then stays done.
+/// - [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) while a broker has the directory open.
+/// - [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if the directory contains something else.
+/// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if a partition to truncate does not exist.
+/// - A disk error. Steps that were already completed are not undone.
 pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<RepairReport> {
     repair_on(directory.as_ref(), Arc::new(RealDisk::default()), options)
 }
@@ -216,7 +220,8 @@ fn repair_on(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Resul
 fn check_options(partitions: &[TopicPartition], options: &RepairOptions) -> Result<()> {
     for (name, offset) in &options.truncate_to {
         if *offset < 0 {
-            return Err(Error::illegal_argument(format!("a log cannot be cut at offset {offset}")).in_partition(name));
+            return Err(Error::illegal_argument(format!("cannot truncate a log at the negative offset {offset}"))
+                .in_partition(name));
         }
         if !partitions.contains(name) {
             let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
@@ -226,17 +231,18 @@ fn check_options(partitions: &[TopicPartition], options: &RepairOptions) -> Resu
     Ok(())
 }
 
-/// A repair under way.
+/// The state of a running repair: its directory, its options and the report so far.
 pub(super) struct Repairing<'a> {
     pub(super) directory: &'a ClosedDirectory,
     pub(super) options: &'a RepairOptions,
     report: RepairReport,
-    /// Whether something was changed.
+    /// Whether the first step has started, so that the clean-shutdown marker is already removed.
     begun: bool,
 }
 
 impl Repairing<'_> {
-    /// Notes a step. Returns whether to take it. Before the first one the mark of a close in order goes.
+    /// Adds a step to the report, and returns whether the caller should perform it, which is false in a dry run.
+    /// Removes the clean-shutdown marker before the first real step.
     pub(super) fn step(
         &mut self,
         partition: Option<&TopicPartition>,
@@ -252,12 +258,12 @@ impl Repairing<'_> {
         Ok(!self.options.dry_run)
     }
 
-    /// Records the loss that the latest step causes.
+    /// Adds the records that the current step loses to the report.
     pub(super) fn lose(&mut self, lost: Option<LostRecords>) {
         self.report.lost.extend(lost);
     }
 
-    /// Notes something that stays as it is.
+    /// Adds a problem that stays unrepaired to the report.
     pub(super) fn leave(&mut self, partition: Option<&TopicPartition>, file: &Path, what: impl Into<String>) {
         let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
         self.report.left.push(step);
@@ -295,7 +301,8 @@ mod tests {
     use crate::sys::FaultyDisk;
     use crate::types::Durability;
 
-    /// A directory whose log `t-0` has 30 records in several segments, and damage in the third.
+    /// Creates a directory whose log `t-0` has 30 records in several segments, with a corrupt batch in the third. Also
+    /// returns the offset of that batch.
     fn damaged() -> (tempfile::TempDir, Offset) {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
@@ -326,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_that_was_cut_short_anywhere_goes_on() {
+    fn interrupted_repair_is_completed_by_the_next_run() {
         let options = RepairOptions::new().cut_damage(true);
         for with_checkpoint in [true, false] {
             for syncs in 0.. {
@@ -342,7 +349,8 @@ mod tests {
                 assert_eq!(repaired.is_err(), failed);
                 if failed {
                     let opened = open_log_end(dir.path());
-                    // All of it, as damage in a sealed segment is found by reading; or nothing; or the end asked for.
+                    // The log fails to open, is already truncated, or still has all 30 records, because corruption in a
+                    // sealed segment is only detected on read.
                     assert!(opened.is_err() || opened.is_ok_and(|end| [30, expected].contains(&end)), "{syncs}");
                     let report = repair(dir.path(), &options).unwrap();
                     assert!(report.left.is_empty(), "{syncs}: {report}");
@@ -358,7 +366,7 @@ mod tests {
         }
     }
 
-    /// Takes back what is damaged in [`damaged`].
+    /// Undoes the corruption that [`damaged`] introduced.
     fn heal(dir: &Path, end: Offset) {
         let log = dir.join(format!("t-0/{:020}.log", end - 1));
         let mut content = fs::read(&log).unwrap();
@@ -366,8 +374,9 @@ mod tests {
         fs::write(log, content).unwrap();
     }
 
-    /// Ends a repair after each number of changes, opens what it left, and repairs again. `prepare` gets the directory of
-    /// [`damaged`] and the offset of its damage.
+    /// Interrupts a repair after every possible number of disk changes, opens the directory, repairs it again, and
+    /// checks that the log ends at an `expected` offset. `prepare` receives the directory from [`damaged`] and the
+    /// corrupt offset.
     fn check_going_on(prepare: impl Fn(&Path, Offset), options: &RepairOptions, expected: &[Offset]) {
         for changes in 0.. {
             let (dir, damage) = damaged();
@@ -396,16 +405,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_that_was_asked_for_goes_on() {
+    fn interrupted_truncation_is_completed_by_the_next_run() {
         for offset in [3, 8, 0] {
             let options = RepairOptions::new().truncate_to(TopicPartition::new("t", 0), offset);
             check_going_on(heal, &options, &[offset]);
-            check_going_on(|_, _| {}, &options, &[offset]); // in front of damage
+            check_going_on(|_, _| {}, &options, &[offset]); // truncates before the corrupt batch
         }
     }
 
     #[test]
-    fn a_log_that_begins_anew_goes_on_beginning() {
+    fn interrupted_log_reset_is_completed_by_the_next_run() {
         let starts_at = |dir: &Path, log_start| {
             let dir = dir.join("t-0");
             let old = Checkpoint::load(&RealDisk::default(), &dir).unwrap().0.unwrap();
@@ -413,7 +422,7 @@ mod tests {
         };
         let (options, behind) = (RepairOptions::new().cut_damage(true), damaged().1 + 1);
         check_going_on(|dir, damage| starts_at(dir, damage + 1), &options, &[behind]);
-        let (dir, _) = damaged(); // in a segment that nobody needs
+        let (dir, _) = damaged(); // the corrupt segment will be below the log start
         starts_at(dir.path(), 29);
         assert_eq!(repair(dir.path(), &options).unwrap().steps.len(), 0);
         assert_eq!(open_log_end(dir.path()).unwrap(), 30);
@@ -430,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_lost_is_not_taken_for_a_cut_that_was_asked_for() {
+    fn missing_segments_are_not_mistaken_for_an_interrupted_truncation() {
         let (dir, damage) = damaged();
         heal(dir.path(), damage);
         for entry in RealDisk::default().list(&dir.path().join("t-0")).unwrap() {

@@ -7,16 +7,17 @@ use crate::record::read_varlong;
 use crate::sys::DiskFile;
 use crate::types::FilePos;
 
-/// Bytes that are searched with one read.
+/// Number of bytes searched per read.
 const PIECE: FilePos = 64 * 1024;
 
-/// Most bytes of a record's length and attributes.
+/// Maximum size in bytes of a record's length prefix and attributes.
 const PREFIX_MAX: usize = 6;
 
-/// Most bytes of a varint.
+/// Maximum size of a varint in bytes.
 const VARINT_MAX: usize = 10;
 
-/// Returns the end of a well-formed record that starts at or after `from`, and has all of `batch` in one of its fields.
+/// Returns the end position of a well-formed record that starts at or after `from` and contains all of `batch` in one
+/// of its fields.
 ///
 /// The file has `len` bytes. A record is well-formed if the lengths of its fields add up to exactly its own length.
 pub(super) fn enclosing_record_end(
@@ -49,7 +50,8 @@ pub(super) fn enclosing_record_end(
     Ok(None)
 }
 
-/// The fields of a possible record. Keys and values are skipped, because a wrong length can be very large.
+/// A cursor over the fields of a candidate record. Keys and values are skipped instead of read, because a bogus length
+/// can be very large.
 struct Fields<'a> {
     file: &'a dyn DiskFile,
     at: u64,
@@ -60,7 +62,7 @@ struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Whether the fields after the attributes end exactly where the record does.
+    /// Returns whether the fields after the attributes end exactly at the end of the record.
     fn fill_record(&mut self) -> io::Result<bool> {
         let has_deltas = self.varint()?.is_some() && self.varint()?.is_some_and(|offset_delta| 0 <= offset_delta);
         if !has_deltas || !self.skip_bytes(-1)? || !self.skip_bytes(-1)? {
@@ -75,7 +77,7 @@ impl Fields<'_> {
         Ok(self.at == self.end)
     }
 
-    /// Skips a length of at least `min` and its bytes. Returns whether they are within the record.
+    /// Skips a length-prefixed field. Returns whether its length is at least `min` and it lies within the record.
     fn skip_bytes(&mut self, min: i64) -> io::Result<bool> {
         let Some(length) = self.varint()?.filter(|length| min <= *length) else { return Ok(false) };
         let start = self.at;

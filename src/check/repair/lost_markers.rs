@@ -1,7 +1,8 @@
-//! The transaction markers that were lost with unreadable batches.
+//! Restoration of transaction markers that were lost with unreadable batches.
 //!
-//! Without its marker, a transaction would share the outcome of its producer's next one, or hold back readers for ever. For each
-//! transaction that is open where a hole starts, the first matching row applies:
+//! Without its marker, a transaction would get the outcome of its producer's next transaction, or block
+//! `read_committed` consumers forever. A *hole* is an unreadable range of a segment. For each transaction that is open
+//! where a hole starts, the first matching row applies:
 //!
 //! | evidence | result |
 //! |---|---|
@@ -29,14 +30,14 @@ use crate::segment::{ScanOffsets, SegmentFile, scan_whole, segment_path};
 use crate::sys::{DiskFile, OpenMode, SyncPoint, write_atomically};
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// Bytes of a batch with a marker.
+/// Size in bytes of a control batch with one transaction marker.
 const MARKER_LEN: usize = 78;
 
-/// The position of a batch's checksum, and of the first byte that it covers.
+/// Byte positions, within a batch, of the checksum and of the first byte that it covers.
 const CRC: usize = 17;
 const CHECKSUMMED: usize = 21;
 
-/// A marker to write in the place of unreadable bytes.
+/// A transaction marker that replaces unreadable bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Marker {
     pub(super) offset: Offset,
@@ -75,7 +76,7 @@ impl AbortedIndex {
         }
     }
 
-    /// Replaces the index. Durable when it returns.
+    /// Atomically replaces the `.txnindex` file. The new file is durable when this returns.
     pub(super) fn store(&self, log: LogDir<'_>, base: Offset) -> io::Result<()> {
         let mut bytes = Vec::new();
         for entry in &self.0 {
@@ -88,7 +89,7 @@ impl AbortedIndex {
     }
 }
 
-/// An intact transactional batch.
+/// The metadata of an intact transactional batch.
 #[derive(Clone, Copy)]
 struct Transactional {
     producer: ProducerEpoch,
@@ -125,17 +126,18 @@ struct Open {
     latest: Transactional,
 }
 
-/// The transactions of a log, replayed from hole to hole.
+/// The state of a log's transactions, replayed in offset order up to each hole.
 struct Replay {
     batches: Vec<Transactional>,
     /// The number of `batches` that have been replayed.
     replayed: usize,
     open: BTreeMap<i64, Open>,
-    /// The well-formed `.txnindex` files, by the base of their segment.
+    /// The well-formed `.txnindex` files, keyed by the base offset of their segment.
     indexes: BTreeMap<Offset, AbortedIndex>,
 }
 
-/// Adds the markers that `repairs` have to write. `segments` are the bases and lengths of all segments.
+/// Adds the markers to write to each hole in `repairs`. `segments` holds the base offset and length of every segment of
+/// the log.
 ///
 /// Returns the first offset of a hole that has fewer offsets than transactions in doubt. Such a log cannot be repaired safely.
 pub(super) fn restore_markers(
@@ -159,7 +161,7 @@ pub(super) fn restore_markers(
             for marker in &markers {
                 let ended = replay.open.remove(&marker.producer.id);
                 let Some(open) = ended.filter(|_| marker.kind == ControlType::Abort) else { continue };
-                // Kafka's readers learn of an abort only from the index.
+                // Kafka's consumers learn of an abort only from the index, so the abort must be listed there.
                 let known = || replay.indexes.get(&repair.base).cloned().unwrap_or_default();
                 let AbortedIndex(entries) = repair.aborted.get_or_insert_with(known);
                 if let Err(at) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
@@ -177,7 +179,7 @@ pub(super) fn restore_markers(
 }
 
 impl Replay {
-    /// Collects the intact transactional batches of a segment, and its index.
+    /// Collects the intact transactional batches of a segment, and loads its `.txnindex`.
     fn read(&mut self, log: LogDir<'_>, base: Offset, len: FilePos, repair: Option<&SegmentRepair>) -> io::Result<()> {
         let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
         let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
@@ -205,7 +207,7 @@ impl Replay {
         }
     }
 
-    /// Returns the markers for a hole, by offset, or `None` if they do not fit.
+    /// Returns the markers to write into a hole, sorted by offset, or `None` if the hole has too few offsets for them.
     fn markers_of(&self, file: &dyn DiskFile, base: Offset, hole: &Hole) -> io::Result<Option<Vec<Marker>>> {
         let mut bytes = [0; MARKER_LEN];
         file.read_at(&mut bytes, u64::from(hole.bytes.start))?;
@@ -217,7 +219,8 @@ impl Replay {
         {
             return Ok(Some(vec![marker]));
         }
-        // Also for transactions that lie in the hole entirely: Kafka's readers skip a listed producer until its marker.
+        // Restore listed aborts even if the whole transaction lies in the hole: Kafka's consumers skip the records of a
+        // listed producer until they see its marker.
         let listed = self.aborted().filter(|entry| hole.offsets.contains(&entry.last_offset));
         let mut markers: BTreeMap<_, _> =
             listed.map(|entry| (entry.last_offset, self.abort(entry.producer_id, entry.last_offset))).collect();
@@ -248,7 +251,8 @@ impl Replay {
         Marker { offset, producer, kind: ControlType::Abort, timestamp, in_doubt_from: None }
     }
 
-    /// Finds the marker of an open transaction that has the checksum in `bytes`, or the same checksummed bytes.
+    /// Reconstructs a corrupt marker by encoding the possible markers of all open transactions. Returns the first one
+    /// whose checksum or checksummed bytes equal those in `bytes`.
     fn recover_marker(
         &self,
         offset: Offset,
@@ -278,7 +282,7 @@ impl Replay {
         Ok(None)
     }
 
-    /// Whether a transaction may have ended in `hole`, with an unknown outcome.
+    /// Returns whether the transaction may have ended in `hole` with an unknown outcome.
     fn is_in_doubt(&self, open: &Open, base: Offset, hole: &Hole) -> bool {
         let producer = open.latest.producer;
         let is_listed = self.aborted().any(|entry| {
@@ -296,7 +300,7 @@ impl Replay {
     }
 }
 
-/// Whether a hole that starts with the unvalidated `header` can contain a marker.
+/// Returns whether a hole that starts with the unvalidated `header` can contain a transaction marker.
 fn may_hold_marker(hole: &Hole, header: &BatchHeader) -> bool {
     let (len, offsets) = (hole.bytes.len(), hole.offsets.end - hole.offsets.start);
     if offsets == 0 || (1..MARKER_LEN).contains(&len) {

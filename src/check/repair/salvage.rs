@@ -5,7 +5,8 @@
 //! - A record can contain a batch. [`Salvage::chains`] separates the segment's own batches from embedded ones.
 //! - No checksum covers the base offset. [`Salvage::order`] drops batches whose offsets contradict their neighbours'.
 //!
-//! A batch that remains in doubt is dropped. Its bytes are kept in a side file, whereas a wrong record could not be taken back.
+//! A batch that remains in doubt is dropped. Its bytes are kept in a `.corrupt` file, whereas the delivery of a wrong
+//! record could not be undone.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +18,7 @@ use crate::segment::{End, ScanOffsets, data_end, find_batch_behind, scan_until};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
 
-/// A damaged segment and what is known about it from other files.
+/// The search for intact batches in one corrupt segment, with the evidence that other files provide.
 pub(super) struct Salvage<'a> {
     pub(super) file: &'a dyn DiskFile,
     pub(super) base: Offset,
@@ -58,7 +59,7 @@ impl Salvage<'_> {
     pub(super) fn runs(&self) -> io::Result<Vec<Run>> {
         let mut kept: Vec<Chain> = Vec::new();
         let chains = self.chains()?;
-        // Backwards, so that each chain is judged against the nearest one after it that is kept.
+        // Iterate backwards, so that each chain is checked against the nearest later chain that is kept.
         for chain in chains.into_iter().rev() {
             if chain.is_anchored || self.precedes_damaged_batch(&chain, kept.last())? {
                 kept.push(chain);
@@ -138,12 +139,13 @@ impl Salvage<'_> {
         }
     }
 
-    /// Whether a batch starts or ends the segment, in the file and in its offsets.
+    /// Returns whether a batch is the first or the last one of the segment, by both its file position and its offsets.
     fn is_at_edge(&self, start: End, end: End) -> bool {
         start == End { offset: self.base, file_pos: 0 } || (end.file_pos == self.len && Some(end.offset) == self.limit)
     }
 
-    /// Whether the bytes after `chain` are the remains of the segment's next batch, and not the rest of a record.
+    /// Returns whether the bytes after `chain` are the remains of the segment's next batch, and not the rest of an
+    /// enclosing record.
     fn precedes_damaged_batch(&self, chain: &Chain, next: Option<&Chain>) -> io::Result<bool> {
         let Some(end) = chain.runs.last().map(|run| run.end.offset) else { return Ok(false) };
         let next_start =
@@ -196,7 +198,7 @@ impl Salvage<'_> {
         kept
     }
 
-    /// Whether two runs cannot both have the right offsets.
+    /// Returns whether the offsets of two runs contradict each other, so that one of them must be wrong.
     fn contradict(&self, first: &Run, second: &Run) -> bool {
         let skips_offsets = first.end.file_pos == second.start.file_pos
             && first.end.offset < second.start.offset
@@ -229,10 +231,10 @@ impl Salvage<'_> {
     }
 }
 
-/// A chain of more bytes is not taken for the content of a record: the default of `max.message.bytes`, rounded up.
+/// Maximum size in bytes of a chain that may be embedded in a record: the default of `max.message.bytes`, rounded up.
 const EMBEDDED_MAX: usize = 2 << 20;
 
-/// Where an unvalidated header at `file_pos` claims that its batch ends.
+/// Returns the end of the batch according to the unvalidated header at `file_pos`.
 fn announced_end(file_pos: FilePos, header: &BatchHeader) -> Option<End> {
     let offset = header.base_offset().checked_add(Offset::from(header.last_offset_delta()) + 1)?;
     let size = FilePos::try_from(header.size()).ok().filter(|size| *size >= HEADER_LEN as FilePos)?;

@@ -1,4 +1,4 @@
-//! Writing a damaged topic file anew.
+//! Rebuilding of a corrupt topic file.
 
 use std::path::Path;
 
@@ -14,11 +14,12 @@ use crate::topic::{
 };
 use crate::types::TopicPartition;
 
-/// Longest name of a file (`NAME_MAX`).
+/// Maximum length of a file name in bytes (`NAME_MAX`).
 const NAME_LEN_MAX: usize = 255;
 
-/// Looks at the file of `topic` and, where it is damaged and that was asked for, writes another: with the id that the
-/// partitions carry, as many partitions as there are, and the settings of a topic that was found without any.
+/// Repairs the topic file of `topic` if it is corrupt. The file is restored from its redundant copy if possible.
+/// Otherwise, if the options allow it, it is rebuilt from the topic id and the count of its partitions, with the
+/// settings of an imported topic.
 pub(super) fn rebuild_topic_file(
     repairing: &mut Repairing<'_>,
     topic: &str,
@@ -30,11 +31,17 @@ pub(super) fn rebuild_topic_file(
     let text = String::from_utf8_lossy(&content);
     let Err(damage) = TopicFile::from_text(&text) else { return Ok(()) };
     if let Some(version) = TopicFile::foreign_version(&text) {
-        repairing.leave(None, &path, format!("it is whole, and of version {version}: open it with what wrote it"));
+        repairing.leave(
+            None,
+            &path,
+            format!(
+                "the file is intact, but has the unsupported version {version}; open it with the release that wrote it"
+            ),
+        );
         return Ok(());
     }
     if let Some(file) = read_topic_copy(&**disk, &repairing.directory.path, topic) {
-        if repairing.step(None, &path, format!("{damage}: written anew from its second copy"))? {
+        if repairing.step(None, &path, format!("{damage}: restored from its redundant copy"))? {
             write(repairing.directory, &path, &file)?;
         }
         return Ok(());
@@ -43,14 +50,18 @@ pub(super) fn rebuild_topic_file(
     let there: Vec<_> = own.iter().map(|partition| partition.partition()).collect();
     let (count, made) = count_partitions(&**disk, &repairing.directory.path, topic, &there);
     if !(1..=MAX_PARTITIONS).contains(&count) {
-        repairing.leave(None, &path, format!("{damage}, and its partitions do not tell how many there were"));
+        repairing.leave(
+            None,
+            &path,
+            format!("{damage}, and the partition count cannot be determined from the partition directories"),
+        );
         return Ok(());
     }
     if !repairing.options.rebuild_topics {
-        repairing.leave(None, &path, format!("{damage}; the option to rebuild topics writes it anew"));
+        repairing.leave(None, &path, format!("{damage}; to recreate the file, use the option to rebuild topics"));
         return Ok(());
     }
-    let what = format!("{damage}: written anew with {count} partitions and default settings, without retention");
+    let what = format!("{damage}: rebuilt with {count} partitions, default settings and unlimited retention");
     if !repairing.step(None, &path, what)? {
         return Ok(());
     }
@@ -78,7 +89,8 @@ fn find_id(directory: &ClosedDirectory, partitions: &[&TopicPartition]) -> Uuid 
     partitions.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4)
 }
 
-/// Keeps the damaged file, whose settings a person may be able to read. The longest topic names leave no room for that.
+/// Saves the corrupt topic file with the suffix `.corrupt`, so that the user can recover its settings. Does nothing if
+/// that name would be too long.
 fn keep(directory: &ClosedDirectory, topic: &str, content: &[u8]) -> Result<()> {
     let name = format!("{topic}{TOPIC_FILE_EXTENSION}.corrupt");
     if name.len() > NAME_LEN_MAX {

@@ -1,4 +1,4 @@
-//! Checking a data directory.
+//! The `verify` entry point, and the checks of the data directory's top level.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::topic::{
 };
 use crate::types::TopicPartition;
 
-/// Names that a Kafka broker leaves in its directory, and one of file systems.
+/// Entries that a Kafka broker or the file system creates in a data directory. They are not reported.
 const FOREIGN: [&str; 6] = [
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
@@ -27,11 +27,11 @@ const FOREIGN: [&str; 6] = [
     "lost+found",
 ];
 
-/// Reads everything in a data directory that nobody has open, and compares what can be compared: every batch with its
-/// checksum and its records, the offsets with each other, the indexes, checkpoints and small files with the log.
+/// Checks all files of a closed data directory. It verifies the checksum and records of every batch and the order of
+/// offsets, and compares indexes, checkpoints and metadata files with the log.
 ///
-/// Nothing is changed, but for the lock file of a directory that has none. One damaged file never hides what is wrong with
-/// the others. What is found is in the result, and that a device cannot be read as well.
+/// The call changes nothing, except that it creates the lock file if it is missing. A corrupt file does not stop the
+/// checks of other files. Corruption and read errors are returned as findings, not as errors.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -78,7 +78,7 @@ impl DirectoryCheck<'_> {
         const KNOWN: [&str; 7] = [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, CLOCKS, CLEAN_SHUTDOWN, RUNNING];
         for DiskEntry { name, is_dir, .. } in &self.directory.entries {
             if *is_dir && (KNOWN.contains(&name.as_str()) || is_reserve(name) || topic_of_file(name).is_some()) {
-                self.find(Severity::Error, name, "a directory, where a file should be");
+                self.find(Severity::Error, name, "expected a file, but found a directory");
                 continue;
             }
             if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_of_file(name).is_some() {
@@ -86,14 +86,14 @@ impl DirectoryCheck<'_> {
             }
             let what = match name.as_str() {
                 TEMPORARY | PRODUCER_IDS_BESIDE | OFFSETS_TOPIC_BESIDE | CLOCKS_BESIDE | METRICS_BESIDE => {
-                    "left by a write that was cut short"
+                    "a temporary file left by an interrupted write"
                 }
                 known if KNOWN.contains(&known) || FOREIGN.contains(&known) || is_reserve(known) => continue,
                 _ if ["-delete", "-future", "-stray"].iter().any(|ending| name.ends_with(ending)) => {
-                    "a partition that is not in use"
+                    "a partition directory that is not in use"
                 }
-                _ if name.contains(".corrupt") => "a damaged file that was set aside",
-                _ => "a name that is not known here",
+                _ if name.contains(".corrupt") => "a corrupt file that was quarantined",
+                _ => "an unrecognized file or directory",
             };
             self.find(Severity::Note, name, what);
         }
@@ -101,12 +101,12 @@ impl DirectoryCheck<'_> {
 
     fn check_meta_properties(&mut self) {
         if !self.directory.has(META_PROPERTIES) {
-            return self.find(Severity::Warning, META_PROPERTIES, "missing; the next open writes another");
+            return self.find(Severity::Warning, META_PROPERTIES, "the file is missing; the next open recreates it");
         }
         let path = self.directory.path.join(META_PROPERTIES);
         match read_text(&*self.directory.disk, &path) {
             Ok(text) if is_meta_properties(&text) => {}
-            Ok(_) => self.find(Severity::Warning, META_PROPERTIES, "there is no known version in it"),
+            Ok(_) => self.find(Severity::Warning, META_PROPERTIES, "the file has no supported version"),
             Err(error) => self.find(Severity::Error, META_PROPERTIES, format!("could not read: {error}")),
         }
     }
@@ -125,8 +125,8 @@ impl DirectoryCheck<'_> {
             let mut there = partitions.remove(topic).unwrap_or_default();
             let file = self.read_topic_file(&entry.name);
             let unfinished = match file.as_ref().map(|file| file.state) {
-                Some(TopicState::Creating) => "its creation was cut short; the next open takes it back",
-                Some(TopicState::Deleting) => "its deletion was cut short; the next open finishes it",
+                Some(TopicState::Creating) => "the topic's creation was interrupted; the next open rolls it back",
+                Some(TopicState::Deleting) => "the topic's deletion was interrupted; the next open completes it",
                 Some(TopicState::Live) | None => {
                     if let Some(file) = &file {
                         self.check_numbers(topic, file, &mut there);
@@ -140,19 +140,20 @@ impl DirectoryCheck<'_> {
         for (topic, there) in partitions {
             if is_kafkas_own_topic(topic) {
                 for number in there {
-                    let what = "what a Kafka broker keeps for itself; ignored";
+                    let what = "an internal partition of a Kafka broker; it is ignored";
                     self.find(Severity::Note, &TopicPartition::new(topic, number).to_string(), what);
                 }
                 continue;
             }
             for number in (0..there.last().copied().unwrap_or(0)).take(there.len() + 100) {
                 if there.binary_search(&number).is_err() {
-                    let what = "missing below others of a topic without a file; the next open cannot use it";
+                    let what = "the directory is missing, although this topic without a topic file has higher partitions; \
+                     the partition will be unavailable";
                     self.find(Severity::Warning, &TopicPartition::new(topic, number).to_string(), what);
                 }
             }
             for number in &there {
-                let what = "a partition without the file of its topic; the next open adopts it if it holds records";
+                let what = "the partition has no topic file; the next open imports it if it contains records";
                 self.find(Severity::Note, &TopicPartition::new(topic, *number).to_string(), what);
             }
             self.check_topic(topic, None, &there);
@@ -174,17 +175,18 @@ impl DirectoryCheck<'_> {
         let topic = topic_of_file(name).filter(|_| TopicFile::foreign_version(&text).is_none());
         let file = topic.and_then(|topic| read_topic_copy(&*self.directory.disk, &self.directory.path, topic));
         match file {
-            Some(_) => self.find(Severity::Warning, name, format!("{what}; the next open uses its second copy")),
+            Some(_) => self.find(Severity::Warning, name, format!("{what}; the next open uses the redundant copy")),
             None => self.find(Severity::Error, name, format!("{what}; the topic cannot be used")),
         }
         file
     }
 
-    /// The numbers of the partitions against the topic's file. What an attempt to add partitions left is taken out of them.
+    /// Compares the partition directories in `existing` with the topic file. Removes from `existing` the leftovers of
+    /// interrupted partition creations.
     fn check_numbers(&mut self, topic: &str, file: &TopicFile, there: &mut Vec<i32>) {
         for number in (0..file.partitions).filter(|number| file.is_made(*number)) {
             if there.binary_search(&number).is_err() {
-                let what = "the directory of the partition is missing, and its records with it";
+                let what = "the partition directory is missing, so its records are lost";
                 self.find(Severity::Error, &TopicPartition::new(topic, number).to_string(), what);
             }
         }
@@ -198,10 +200,10 @@ impl DirectoryCheck<'_> {
             let id = Some(file.id).filter(|_| !is_its);
             let is_leftover = is_leftover(&*self.directory.disk, &dir, id).unwrap_or(false);
             if is_leftover {
-                let what = "left by an attempt to make it that was cut short; the next open removes it";
+                let what = "left by an interrupted partition creation; the next open removes it";
                 self.find(Severity::Note, &name, what);
             } else if !is_its {
-                let what = format!("the topic has {} partitions only; ignored", file.partitions);
+                let what = format!("the topic has only {} partitions; this directory is ignored", file.partitions);
                 self.find(Severity::Warning, &name, what);
             }
             !is_leftover
@@ -246,7 +248,7 @@ mod tests {
     type Change = fn(&Broker) -> Result<()>;
 
     #[test]
-    fn a_change_of_topics_that_was_cut_short_anywhere_is_no_damage() {
+    fn interrupted_topic_changes_are_not_reported_as_corruption() {
         let create = |broker: &Broker| broker.create_topic("n", 2, TopicConfig::new()).map(drop);
         let alter = |broker: &Broker| broker.alter_topic("t", TopicConfig::new().max_message_bytes(54_321)).map(drop);
         let grow = |broker: &Broker| broker.create_partitions("t", 4).map(drop);

@@ -1,4 +1,4 @@
-//! Checking what no longer changes of a data directory that a broker has open.
+//! Verification of the sealed segments of a data directory that a broker may have open.
 
 use std::io;
 use std::path::Path;
@@ -14,14 +14,15 @@ use crate::sys::{Disk, DiskEntry, OpenMode, RealDisk};
 use crate::topic::{marks_data_directory, parse_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
-/// Looks at a segment that has changed while it was read.
+/// Maximum number of attempts to verify a partition whose segments change during the check.
 const LOOKS_MAX: usize = 3;
 
-/// Reads the finished segments of a data directory, whoever has it open, and compares every batch with its checksum and its
-/// records. Nothing is changed, and no lock is taken.
+/// Verifies the checksums and records of all sealed segments, even while a broker has the directory open. The call
+/// takes no lock and changes nothing.
 ///
-/// The segments that are appended to are left out, and so are indexes and small files, which change: [`verify`](crate::verify())
-/// looks at them once the directory is closed. What is deleted or compacted meanwhile is no finding.
+/// Active segments, indexes and metadata files are not checked, because they can change. Use
+/// [`verify`](crate::verify()) on the closed directory for those. Segments that are deleted or compacted during the
+/// call cause no findings.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -56,7 +57,8 @@ pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
     Ok(verification)
 }
 
-/// What is gone meanwhile is no finding, and what has changed is looked at once more.
+/// Verifies the sealed segments of one partition. Findings for segments that were deleted or replaced during the check
+/// are discarded, and the check is repeated.
 fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification) {
     for look in 1..=LOOKS_MAX {
         let before = match list(disk, dir) {
@@ -67,7 +69,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
             Ok(segments) => segments,
         };
         let mut found = Verification::default();
-        // There may be gaps that compaction has left.
+        // Compaction may have left gaps in the offsets.
         let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
         let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
         let mut suspects = Vec::new();
@@ -76,7 +78,8 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
             check(disk, dir, *segment, (next.0, gaps_below), &mut found);
             suspects.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
         }
-        // A finished segment loses the room behind its end, and compaction puts others in its place.
+        // Sealing trims a segment's preallocated tail and compaction replaces segments, so keep only findings for
+        // segments that are unchanged.
         let now = list(disk, dir).unwrap_or_default();
         let count = suspects.len();
         let is_there =
@@ -96,11 +99,11 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
 
 fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
     let mut found = segments(&disk.list(dir)?).0;
-    found.dedup_by_key(|(base, _)| *base); // a file that is renamed meanwhile can be listed twice
+    found.dedup_by_key(|(base, _)| *base); // a concurrent rename can list a file twice
     Ok(found)
 }
 
-/// Checks one finished segment, which has to lead to `next`.
+/// Checks one sealed segment, including that its offsets continue at `next`, the base offset of the following segment.
 fn check(
     disk: &dyn Disk,
     dir: &Path,
@@ -124,9 +127,9 @@ fn check(
     let what = match walk.found.damage {
         Some(damage) if damage != Damage::Zeros || !leads_on => {
             found.has_unreadable_batches = true;
-            format!("{damage}; the rest of the segment was not looked at")
+            format!("{damage}; the rest of the segment was not checked")
         }
-        _ if !leads_on => format!("the segment ends at offset {end}, the next one begins at {next}"),
+        _ if !leads_on => format!("the segment ends at offset {end}, but the next one starts at {next}"),
         _ => return,
     };
     let at = (Some(u64::from(walk.found.valid_end)), Some(end));
@@ -134,7 +137,8 @@ fn check(
 }
 
 fn walk(disk: &dyn Disk, dir: &Path, (base, len): (Offset, u64)) -> io::Result<SegmentWalk> {
-    let len = FilePos::try_from(len).map_err(|_| io::Error::other("a segment has less than 2^31 bytes"))?;
+    let len =
+        FilePos::try_from(len).map_err(|_| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
     let epochs = LeaderEpochs::default();
     let place = WalkPlace { disk, dir, base, len, gaps_below: Offset::MAX, epochs: &epochs, complete: false };
     walk_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &place)

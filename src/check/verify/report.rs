@@ -1,30 +1,31 @@
-//! What checking a data directory found.
+//! The result of verifying a data directory.
 
 use std::fmt;
 
 use crate::check::finding::{Finding, Severity};
 
-/// What [`verify`](crate::verify) found. `Display` gives a few lines for a person.
+/// The result of [`verify`](crate::verify). `Display` prints a summary and the findings.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Verification {
-    /// Everything that was found, by partition, file and position. What concerns the whole directory comes first.
+    /// All findings, sorted by partition, file and position. Findings that concern no partition come first.
     pub findings: Vec<Finding>,
-    /// Whether the directory was closed in order. If not, the next open walks the ends of all logs.
+    /// Whether the directory was closed cleanly. If not, the next open scans the end of every log.
     pub clean: bool,
-    /// Whether only what is finished was read: see [`verify_live`](crate::admin::verify_live).
+    /// Whether only sealed segments were checked. See [`verify_live`](crate::admin::verify_live).
     pub live: bool,
-    /// Topics, those included that the next open will make of directories that were put there.
+    /// Number of topics, including those that the next open will import from partition directories without a topic
+    /// file.
     pub topics: usize,
-    /// Directories of partitions.
+    /// Number of partition directories.
     pub partitions: usize,
-    /// Segments of all logs.
+    /// Number of segments in all logs.
     pub segments: usize,
-    /// Batches that hold.
+    /// Number of valid batches.
     pub batches: u64,
-    /// Records in batches that hold and could be inflated.
+    /// Number of records in valid batches that could be decompressed.
     pub records: u64,
-    /// Bytes of all segments, damaged ones included.
+    /// Total size of all segments in bytes, including corrupt ones.
     pub bytes: u64,
     /// Whether a segment has corrupt batches. [`RepairOptions::drop_damaged`](crate::RepairOptions::drop_damaged) is the
     /// recommended repair for them.
@@ -32,12 +33,12 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// The worst severity found, if anything was.
+    /// Returns the highest severity among the findings, or `None` if there are none.
     pub fn worst(&self) -> Option<Severity> {
         self.findings.iter().map(|finding| finding.severity).max()
     }
 
-    /// Number of findings of a severity.
+    /// Returns the number of findings with this severity.
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
@@ -46,7 +47,7 @@ impl Verification {
         self.findings.push(finding);
     }
 
-    /// Brings the findings into an order that does not depend on the order of the checks.
+    /// Sorts the findings, so that their order does not depend on the order of the checks.
     pub(super) fn sort(&mut self) {
         self.findings.sort_by(|a, b| {
             let key = |finding: &Finding| (finding.partition.clone(), finding.file.clone(), finding.file_pos);
@@ -61,9 +62,9 @@ impl fmt::Display for Verification {
             f,
             "{}: {} topics, {} partitions, {} segments, {} batches, {} records, {} bytes; {} errors, {} warnings, {} notes",
             match (self.live, self.clean) {
-                (true, _) => "finished segments of an open directory",
-                (false, true) => "closed in order",
-                (false, false) => "not closed in order",
+                (true, _) => "sealed segments of an open directory",
+                (false, true) => "closed cleanly",
+                (false, false) => "not closed cleanly",
             },
             self.topics,
             self.partitions,
@@ -79,7 +80,7 @@ impl fmt::Display for Verification {
             self.findings.iter().partition(|finding| finding.severity == Severity::Note);
         others.iter().chain(notes.iter().take(NOTES_SHOWN)).try_for_each(|finding| write!(f, "\n  {finding}"))?;
         if let Some(more @ 1..) = notes.len().checked_sub(NOTES_SHOWN) {
-            write!(f, "\n  and {more} notes more")?;
+            write!(f, "\n  and {more} more notes")?;
         }
         if self.has_unreadable_batches {
             f.write_str(
@@ -91,5 +92,5 @@ impl fmt::Display for Verification {
     }
 }
 
-/// Notes that are shown to a person, so that they do not hide what is worse; all of them are in the findings.
+/// Maximum number of notes that `Display` prints, so that they do not hide warnings and errors.
 const NOTES_SHOWN: usize = 10;
