@@ -1,7 +1,8 @@
-//! The topic of schemas: which schema wrote a record is found where the record is.
+//! The internal topic that stores the schemas of a data directory alongside its records.
 //!
-//! Each record of [`SCHEMAS_TOPIC`] has a schema's id as its key, in the bytes that other records name it by, and the schema's
-//! text as its value. A schema is durable before the first record that names it, and copied after the last one.
+//! Each record of [`SCHEMAS_TOPIC`] has a schema id as its key, encoded as in the records that refer to it, and the
+//! schema's text as its value. A schema is durable before the first record that refers to it is written. A backup
+//! copies the schemas after those records.
 
 use std::collections::HashMap;
 
@@ -16,7 +17,7 @@ use crate::sync::{Arc, Mutex};
 use crate::topic::{InternalTopic, Partition, Replay, SCHEMAS_TOPIC, TopicPlace, replay};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-/// Segments of the topic, as of that of committed offsets: small, since there is little in them.
+/// The segment size of the schemas topic in bytes. It is small because the topic holds little data.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 impl Broker {
@@ -64,19 +65,19 @@ impl ReadOnlyBroker {
     }
 }
 
-/// What has been read of the topic.
+/// An in-memory cache of the schemas topic.
 #[derive(Debug, Default)]
 pub(super) struct KnownSchemas {
     next_offset: Offset,
     by_id: HashMap<Vec<u8>, Arc<str>>,
-    /// The oldest first.
+    /// All schemas, oldest first.
     in_order: Vec<Arc<str>>,
-    /// The end of those that were appended here, and may not be durable yet.
+    /// The end offset of the last schema that this broker appended. That schema may not be durable yet.
     end: Offset,
 }
 
 impl KnownSchemas {
-    /// Reads what has come since the last time.
+    /// Loads the schemas that were appended since the previous call.
     fn read_on(&mut self, partition: &Partition) -> Result<()> {
         let mut next_offset = self.next_offset;
         let result = replay(partition, &mut next_offset, self);
@@ -129,7 +130,7 @@ fn if_there<T>(found: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Those of the directory that the broker has open.
+/// The schemas of the directory that the broker has open.
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut known = self.schemas.lock();
@@ -143,12 +144,15 @@ impl Schemas for Engine {
         self.check_open()?;
         let partition = self.schemas_topic().partition(0)?;
         let end = {
-            // Of two changes that contradict each other one is the first.
+            // Hold the lock from the compatibility check to the append, so that two conflicting schemas cannot both
+            // pass.
             let mut known = self.schemas.lock();
             known.read_on(&partition)?;
             match known.by_id.get(id) {
                 Some(there) if **there == *schema => {}
-                Some(there) => return Err(format!("the number of the schema is taken, by {there}").into()),
+                Some(there) => {
+                    return Err(format!("the schema's id is already used by a different schema: {there}").into());
+                }
                 None => {
                     allow(&known.in_order)?;
                     known.append(&partition, self.clock.now(), id, schema)?;
@@ -156,7 +160,8 @@ impl Schemas for Engine {
             }
             known.end
         };
-        // Also for one that another thread has appended, and without the lock: who waits may be run by this.
+        // Sync even if another thread appended the schema. The lock is released first, because waking may run the
+        // waiters' tasks.
         partition.wake_waiters();
         Ok(partition.sync_to(end)?)
     }
@@ -169,11 +174,11 @@ impl Engine {
     }
 }
 
-/// Those of a directory that is open for reading.
+/// The schemas of a directory that is open read-only.
 #[derive(Debug)]
 struct ReadOnlySchemas {
     place: TopicPlace,
-    /// Once it is there.
+    /// The partition of the schemas topic, or `None` until that topic exists.
     partition: Mutex<Option<Arc<Partition>>>,
     known: Mutex<KnownSchemas>,
 }
@@ -192,6 +197,6 @@ impl Schemas for ReadOnlySchemas {
     }
 
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {
-        Err(Error::illegal_state("the directory is open for reading only").into())
+        Err(Error::illegal_state("cannot register a schema: the data directory is open read-only").into())
     }
 }

@@ -1,17 +1,18 @@
-//! Creating, changing and deleting topics, so that a crash at any moment leaves the old state or the new one.
+//! Crash-atomic creation, alteration and deletion of topics.
 //!
-//! The topic file decides. What it does not speak of yet is made before it is written, and what it does not speak of any
-//! more goes after:
+//! Writing the topic file is the commit point of each change. New directories are created before the file refers to
+//! them, and old ones are removed after it no longer does:
 //!
-//! | | before | decided by | after |
+//! | operation | before the commit | commit point | after the commit |
 //! |---|---|---|---|
-//! | create | a file that says `creating`, the directories | the file without that | |
-//! | alter | | the file with the settings | logs and clients go on with them |
-//! | add partitions | their directories | the file with their number | clients see them |
-//! | delete | | the file that says `deleting` | directories are renamed, or removed where they cannot be, committed offsets forgotten, the file and then the directories removed |
+//! | create | write the file with state `creating`, create the directories | write the file without that state | |
+//! | alter | | write the file with the new settings | logs and clients apply them |
+//! | add partitions | create their directories | write the file with the new count | clients see them |
+//! | delete | | write the file with state `deleting` | rename the directories (or remove them if that is impossible), delete committed offsets, remove the file, remove the directories |
 //!
-//! One change at a time. When a step before the decision fails, what was done is taken back; where that fails as well,
-//! the next attempt or the next open does it. A step behind the decision that fails is tried again by the next open.
+//! Changes are serialized. If a step before the commit point fails, the change is rolled back. If the rollback also
+//! fails, the next attempt or the next open completes it. A step that fails after the commit point is retried by the
+//! next open.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 
 impl Topics {
-    /// Creates a topic; durable when it returns.
+    /// Creates a topic. The topic is durable when this returns.
     pub(crate) fn create(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         check_new(name, partitions, &config)?;
         let changing = self.begin_change()?;
@@ -50,7 +51,7 @@ impl Topics {
         Ok(topic)
     }
 
-    /// Refuses what [`create`](Topics::create) would refuse, and creates nothing.
+    /// Runs the validation of [`create`](Topics::create) without creating the topic.
     #[cfg(feature = "server")]
     pub(crate) fn check_creation(&self, name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
         check_new(name, partitions, config)?;
@@ -71,22 +72,22 @@ impl Topics {
             check_portable_name(name, topics.names().chain(others))?;
         }
         if topics.collides(name) {
-            let reason = "a topic is there whose name differs in \".\" and \"_\" only";
+            let reason = "it collides with an existing topic whose name differs only in \".\" and \"_\"";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
         Ok(())
     }
 
-    /// Replaces the settings of a topic; durable when it returns, and in use.
+    /// Replaces the settings of a topic. They are durable and in effect when this returns.
     pub(crate) fn alter(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
         config.check()?;
         config.check_codec()?;
         let changing = self.begin_change()?;
-        let making = self.making.lock(); // its file says which partitions have been made
+        let making = self.making.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
         let former = self.get(name)?;
         let topic = Arc::new(former.altered(Arc::new(config)));
         self.place.write_topic_file(name, &topic.file()).inspect_err(|_| {
-            // If this fails as well, the next open finds the one or the other.
+            // If this rollback also fails, the next open finds either the old or the new settings.
             let _ = self.place.write_topic_file(name, &former.file());
         })?;
         topic.partitions.iter().for_each(|partition| partition.alter(&topic.config));
@@ -96,7 +97,7 @@ impl Topics {
         Ok(topic)
     }
 
-    /// Adds partitions to a topic until it has `count`; durable when it returns.
+    /// Adds partitions to a topic until it has `count`. They are durable when this returns.
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
         let mut changing = self.begin_change()?;
         let former = self.get(name)?;
@@ -106,7 +107,7 @@ impl Topics {
         let leftovers = self.place.leftovers(name, added.clone(), Some(file.id))?;
         let create = || {
             if !leftovers.is_empty() {
-                self.place.write_topic_file(name, &file)?; // what failed may have left one that counts them
+                self.place.write_topic_file(name, &file)?; // a failed attempt may have left a topic file that includes them
                 self.place.remove(&leftovers)?;
             }
             let topic = former.grown(self.place.create_partitions(&former.name, &file, added)?);
@@ -122,11 +123,14 @@ impl Topics {
         Ok(topic)
     }
 
-    /// Deletes a topic. When it returns the deletion is durable, and the name is free. `forget` removes what others keep
-    /// of the topic; it is done when it returns, and may be called again for the same topic.
+    /// Deletes a topic. On success, the deletion is durable and the name can be reused. If `id` is given, it must match
+    /// the topic's id.
     ///
-    /// An error can leave the topic there as it was, or gone with something left of it: then its name is not free, and
-    /// the next call for it goes on, or the next open.
+    /// `delete_state` removes the state that other layers store for the topic. It must finish before it returns, and
+    /// may be called repeatedly for the same topic.
+    ///
+    /// After an error, the topic is either unchanged, or deleted with some files or state left. In the second case, its
+    /// name stays reserved until another call or the next open completes the deletion.
     pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, forget: impl Fn(&str) -> Result<()>) -> Result<()> {
         let mut changing = self.begin_change()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {
@@ -150,7 +154,8 @@ impl Topics {
         outcome.map(drop)
     }
 
-    /// Without the topic's file, the next open would make a topic of its name of what somebody put there.
+    /// Fails if logs with this topic's name exist beyond its partition count. Once the topic file is deleted, the next
+    /// open would import them as a topic.
     fn check_no_foreign_logs(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
         let file = topic.file();
         self.place.find_strays(&topic.name, &file, strays)?;
@@ -160,27 +165,30 @@ impl Topics {
         }
         let names = logs.join(", ");
         let reason = format!(
-            "topic {} has {} partitions, and there are others that are not its own: {names}; move them elsewhere first",
+            "topic {} has {} partitions, but there are log directories with its name that are not its \
+             partitions: {names}; move them out of the data directory first",
             topic.name,
             topic.partition_count()
         );
         Err(Error::illegal_state(reason))
     }
 
-    /// Writes that the topic is deleted. From then on it is, whatever happens.
+    /// Commits the deletion by writing the topic file with state `deleting`.
     fn mark_deleted(&self, topic: &Topic) -> Result<()> {
         let live = topic.file();
         let deleting = TopicFile { state: TopicState::Deleting, ..live.clone() };
         self.place.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
             if self.place.write_topic_file(&topic.name, &live).is_err() {
-                // The next open may find the one or the other, so nothing may be acknowledged any more.
-                let reason = "it is not known whether the topic is deleted: delete it again, or open the broker again";
+                // The next open may find the topic either live or deleted, so no further append may be acknowledged.
+                let reason =
+                    "a disk error left it unknown whether the topic is deleted: delete it again, or reopen the broker";
                 topic.partitions.iter().for_each(|partition| partition.fail(reason));
             }
         })
     }
 
-    /// Does what is left to do for a topic that was deleted, and frees its name. Returns the directories that went.
+    /// Completes a committed deletion and frees the topic's name. Returns the names of the removed partition
+    /// directories.
     fn finish_deletion(
         &self,
         changing: &mut Changing,
@@ -190,7 +198,7 @@ impl Topics {
         let Some(deletion) = changing.deletions.get_mut(name) else { return Ok(Vec::new()) };
         let strays = changing.strays.entry(name.to_owned()).or_default();
         let finished = self.place.clear_partitions(name, &deletion.file, strays).and_then(|cleared| {
-            // Before the file goes: afterwards nobody would know that there was something to forget.
+            // Do this before removing the topic file, which is the only record that this state still has to be deleted.
             forget(name)?;
             self.place.remove_topic_file(name)?;
             Ok(cleared)
@@ -201,12 +209,12 @@ impl Topics {
             changing.strays.remove(name);
         }
         for dir in cleared.iter().filter_map(|(_, dir)| dir.as_ref()) {
-            let _ = self.place.disk.remove_dir(dir); // what is left goes with the next open
+            let _ = self.place.disk.remove_dir(dir); // the next open removes any remains
         }
         Ok(cleared.into_iter().map(|(former, _)| former).collect())
     }
 
-    /// Finishes the deletions that the last user of the directory could not finish, and reports them.
+    /// Completes the deletions that the previous process left unfinished, and adds the results to `report`.
     pub(crate) fn finish_deletions(&self, forget: impl Fn(&str) -> Result<()>, report: &mut RecoveryReport) {
         let mut changing = self.changing.lock();
         let names: Vec<_> = changing.deletions.keys().cloned().collect();
@@ -218,7 +226,7 @@ impl Topics {
         }
     }
 
-    /// Waits for the change or the copy that is under way, and refuses another one after the close.
+    /// Takes the lock that serializes topic changes and backups. Fails with `Closed` after shutdown.
     pub(super) fn begin_change(&self) -> Result<impl std::ops::DerefMut<Target = Changing> + '_> {
         let changing = self.changing.lock();
         if changing.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(changing) }

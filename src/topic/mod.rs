@@ -1,20 +1,19 @@
-//! Topics and their partitions: names, settings, identity on the disk, and those who wait for a partition to move.
+//! Topics and their partitions: names, settings, files, waiting fetches and background work.
 //!
-//! # In the data directory
+//! # Files in the data directory
 //!
 //! | name | content |
 //! |---|---|
-//! | `<topic>.topic` | the topic's id, number of partitions and settings, see [`topic_file`] |
+//! | `<topic>.topic` | the topic's id, partition count and settings, see [`directory::topic_file`] |
 //! | `<topic>-<partition>/` | the partition's log, see [`crate::log`] |
-//! | `<topic>-0/thalweg-topic.copy` | the second copy of the topic's file, for when that is damaged |
+//! | `<topic>-0/thalweg-topic.copy` | a redundant copy of the topic file, used if the original is corrupt |
 //! | `<topic>-<partition>/partition.metadata` | Kafka's file with the topic id |
-//! | `<topic>-<partition>/leader-epoch-checkpoint` | Kafka's file with the leader epochs: one, 0 |
+//! | `<topic>-<partition>/leader-epoch-checkpoint` | Kafka's file with the leader epochs; initially only epoch 0 |
+//! | `<topic>-<partition>.<32 hex>-delete/` | a partition of a deleted topic that has yet to be removed |
 //!
-//! | `<topic>-<partition>.<32 hex>-delete/` | a partition of a deleted topic, on its way out |
-//!
-//! A topic exists once its file says so: see [`administration`] for the order of things when it is created, changed or
-//! deleted, and for what a crash in between leaves. Directories of logs without a file were put there by somebody and
-//! become a topic with the default settings.
+//! The topic file decides whether a topic exists. [`administration`] describes the steps of each topic change, and what
+//! a crash between them leaves. Log directories without a topic file were added from outside, and are imported as a
+//! topic with default settings and unlimited retention.
 
 mod administration;
 mod background;
@@ -23,7 +22,7 @@ mod fetch;
 mod internal;
 mod near_names;
 mod partition;
-#[expect(clippy::module_inception, reason = "a file is named after its main type")]
+#[expect(clippy::module_inception, reason = "the file is named after its main type")]
 mod topic;
 mod topic_map;
 mod topic_name;
@@ -50,9 +49,9 @@ pub use fetch::future::FetchFuture;
 pub use fetch::options::FetchOptions;
 pub(crate) use internal::{InternalTopic, Replay, partition_for_group, replay};
 pub use partition::Partition;
-pub(crate) use partition::{OpenBatches, PendingWrite};
 pub use partition::append_batch::AppendedBatch;
 pub(crate) use partition::read_marks::{ReadMark, Unread};
+pub(crate) use partition::{OpenBatches, PendingWrite};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, no_partition};
 pub(crate) use topic_name::GROUP_CONFIGS_TOPIC;

@@ -1,4 +1,4 @@
-//! Names of topics that are spelled nearly like one that is not there.
+//! Suggestions of similar topic names for messages about unknown topics.
 
 use super::topic_name::is_internal;
 use super::topics::Topics;
@@ -6,31 +6,32 @@ use crate::config::mistakes;
 use crate::error::ErrorKind;
 use crate::sync::Arc;
 
-/// Most names that are told.
+/// Maximum number of suggested names.
 const COUNT_MAX: usize = 3;
 
-/// Most missing topics of one subscription that the log names.
+/// Maximum number of missing topics that are logged per subscription.
 const MISSING_MAX: usize = 10;
 
 impl Topics {
-    /// Says in the log which of the topics that a consumer subscribes to are not there. They may come later.
+    /// Logs a warning for each subscribed topic that does not exist. This is not an error, because it may be created
+    /// later.
     pub(crate) fn tell_missing(&self, names: &[Arc<str>]) {
         let is_missing = |name: &&Arc<str>| {
             self.get(name).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }))
         };
         for name in names.iter().filter(is_missing).take(MISSING_MAX) {
-            tracing::warn!(topic = &**name, "subscribed to {name}, which is not there{}", self.near(name));
+            tracing::warn!(topic = &**name, "subscribed to topic {name}, which does not exist{}", self.near(name));
         }
     }
 
-    /// The end of a message that says that there is no topic `name`: which ones are spelled nearly like it. Empty if none is.
-    /// Costs a look at every name.
+    /// Returns a message suffix that suggests topics with names similar to `name`, or an empty string if there are
+    /// none. It compares `name` with every topic.
     pub(crate) fn near(&self, name: &str) -> String {
         let all = self.all();
         let others = all.iter().map(|topic| &**topic.name()).filter(|other| !is_internal(other));
         let mut near: Vec<_> = others.filter_map(|other| Some((mistakes(name, other)?, other))).collect();
         near.sort_unstable();
         let names: Vec<_> = near.iter().take(COUNT_MAX).map(|(_, other)| *other).collect();
-        if names.is_empty() { String::new() } else { format!(", but there is {}", names.join(", ")) }
+        if names.is_empty() { String::new() } else { format!("; similar topics: {}", names.join(", ")) }
     }
 }

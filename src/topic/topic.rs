@@ -1,4 +1,4 @@
-//! A topic in memory.
+//! The in-memory state of a topic, and its public description.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -12,15 +12,16 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Ordering};
 
-/// A topic: its settings and its partitions, numbered from 0. A change makes a new one with the same partitions.
+/// An immutable snapshot of a topic's settings and partitions. A change creates a new snapshot that shares the existing
+/// partitions.
 #[derive(Debug)]
 pub(crate) struct Topic {
     pub(super) name: Arc<str>,
     pub(super) id: Uuid,
     pub(super) config: Arc<TopicConfig>,
     pub(super) partitions: Vec<Arc<Partition>>,
-    /// Whether the topic was changed or deleted. Set once, after the map of topics has the new state; a stale `false` is
-    /// as if the reader had come earlier.
+    /// Whether the topic was changed or deleted since this snapshot. It is set once, after the topic map is updated. A
+    /// stale `false` is equivalent to reading just before the change.
     superseded: AtomicBool,
 }
 
@@ -34,18 +35,18 @@ impl Topic {
         Topic { name, id, config: config.into(), partitions, superseded: AtomicBool::new(false) }
     }
 
-    /// The topic with other settings.
+    /// Returns a new snapshot of this topic with different settings.
     pub(super) fn altered(&self, config: Arc<TopicConfig>) -> Self {
         Topic::new(Arc::clone(&self.name), self.id, config, self.partitions.clone())
     }
 
-    /// The topic with these partitions behind its own.
+    /// Returns a new snapshot of this topic with the partitions `added` appended.
     pub(super) fn grown(&self, added: Vec<Arc<Partition>>) -> Self {
         let partitions = self.partitions.iter().cloned().chain(added).collect();
         Topic::new(Arc::clone(&self.name), self.id, Arc::clone(&self.config), partitions)
     }
 
-    /// What its file says.
+    /// Returns the topic file that describes this topic.
     pub(super) fn file(&self) -> TopicFile {
         let made = self.partitions.iter().filter(|partition| partition.is_made());
         let are_all = self.partitions.iter().all(|partition| partition.is_made());
@@ -58,53 +59,50 @@ impl Topic {
         }
     }
 
-    /// The map of topics has another state of it, or none.
+    /// Marks this snapshot as outdated, after the topic map has replaced or removed it.
     pub(super) fn supersede(&self) {
         self.superseded.store(true, Ordering::Release);
     }
 
-    /// Whether the topic was neither changed nor deleted.
+    /// Returns whether the topic has been neither changed nor deleted since this snapshot.
     pub(crate) fn is_current(&self) -> bool {
         !self.superseded.load(Ordering::Acquire)
     }
 
-    /// Whether the topic was deleted.
+    /// Returns whether the topic was deleted.
     pub(crate) fn is_deleted(&self) -> bool {
         self.partitions.first().is_some_and(|partition| partition.check_exists().is_err())
     }
 
-    /// The name.
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    /// What tells it from an earlier one of its name.
+    /// Returns the topic id, which distinguishes this topic from others that had the same name.
     pub(crate) fn id(&self) -> Uuid {
         self.id
     }
 
-    /// The settings.
     pub(crate) fn config(&self) -> &TopicConfig {
         &self.config
     }
 
-    /// All partitions, by number.
+    /// Returns all partitions, indexed by partition number.
     pub(crate) fn partitions(&self) -> &[Arc<Partition>] {
         &self.partitions
     }
 
-    /// Number of partitions.
     pub(crate) fn partition_count(&self) -> i32 {
         i32::try_from(self.partitions.len()).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
 
-    /// One partition.
+    /// Returns the partition with this number, or `UnknownTopicOrPartition`.
     pub(crate) fn partition(&self, number: i32) -> Result<&Arc<Partition>> {
         let found = usize::try_from(number).ok().and_then(|number| self.partitions.get(number));
         found.ok_or_else(|| no_partition(&self.name, number, self.partition_count()))
     }
 
-    /// What a user may know of it.
+    /// Returns the public description of the topic.
     pub(crate) fn describe(&self) -> TopicDescription {
         TopicDescription {
             name: Arc::clone(&self.name),
@@ -115,26 +113,26 @@ impl Topic {
     }
 }
 
-/// The error of a partition that a topic with `count` of them does not have.
+/// Returns the error for a partition `number` that is out of range in a topic with `count` partitions.
 #[cold]
 pub(crate) fn no_partition(topic: &str, number: i32, count: i32) -> Error {
     let kind = ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: Some(number) };
     Error::new(kind).caused_by(Has(count))
 }
 
-/// How many partitions there are instead.
+/// The source of an unknown-partition error, which states the topic's partition count.
 #[derive(Debug)]
 struct Has(i32);
 
 impl fmt::Display for Has {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it has {}, numbered from 0", self.0)
+        write!(f, "the topic's partition count is {}, and partitions are numbered from 0", self.0)
     }
 }
 
 impl StdError for Has {}
 
-/// A topic's identity and settings, as they were when they were asked for.
+/// A snapshot of a topic's identity and settings.
 #[derive(Clone, Debug)]
 pub struct TopicDescription {
     name: Arc<str>,
@@ -148,27 +146,28 @@ impl TopicDescription {
         TopicDescription { name, id, partitions, config }
     }
 
-    /// The name.
+    /// Returns the topic's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The id, which tells a topic from an earlier one of the same name: 16 bytes, written by Kafka as base64.
+    /// Returns the topic id, which distinguishes this topic from earlier ones with the same name. Kafka displays these
+    /// 16 bytes as base64.
     pub fn id(&self) -> [u8; 16] {
         *self.id.as_bytes()
     }
 
-    /// Number of partitions.
+    /// Returns the number of partitions.
     pub fn partitions(&self) -> i32 {
         self.partitions
     }
 
-    /// The settings.
+    /// Returns the topic's settings.
     pub fn config(&self) -> &TopicConfig {
         &self.config
     }
 
-    /// Whether it belongs to the engine, which alone writes to it.
+    /// Returns whether this is an internal topic, which only the broker writes to.
     pub fn is_internal(&self) -> bool {
         is_internal(&self.name)
     }

@@ -1,4 +1,4 @@
-//! The topics by name.
+//! The index of topics by name and by id.
 
 use std::collections::HashMap;
 
@@ -7,13 +7,14 @@ use uuid::Uuid;
 use super::topic::Topic;
 use crate::sync::Arc;
 
-/// The topics by name. What a change of one topic needs to know of the others costs the same however many there are.
+/// The topics, indexed by name and id. Lookups and collision checks take constant time, regardless of the number of
+/// topics.
 #[derive(Debug, Default)]
 pub(super) struct TopicMap {
     topics: HashMap<Arc<str>, Arc<Topic>>,
-    /// Their names by their ids.
+    /// The topic name for each topic id.
     by_id: HashMap<Uuid, Arc<str>>,
-    /// How many topics have each name in Kafka's metrics, for names that can share one.
+    /// The number of topics with each normalized metric name, for names that contain `.` or `_`.
     in_metrics: HashMap<String, usize>,
 }
 
@@ -35,15 +36,15 @@ impl TopicMap {
         self.topics.values()
     }
 
-    /// Whether a topic of another name would be one with `name` in Kafka's metrics, which is why Kafka refuses the second.
-    /// There is none of this name.
+    /// Returns whether `name` has the same metric name as an existing topic, in which case Kafka rejects it. The caller
+    /// has checked that no topic is named exactly `name`.
     ///
-    /// Rule: Kafka's `Topic.hasCollision`.
+    /// The rule is that of Kafka's `Topic.hasCollision`.
     pub(super) fn collides(&self, name: &str) -> bool {
         name_in_metrics(name).is_some_and(|name| self.in_metrics.contains_key(&name))
     }
 
-    /// Makes `topic` what its name stands for, and returns what it stood for before.
+    /// Inserts or replaces a topic, and returns the previous topic with its name.
     pub(super) fn insert(&mut self, topic: Arc<Topic>) -> Option<Arc<Topic>> {
         let name = Arc::clone(topic.name());
         self.by_id.insert(topic.id(), Arc::clone(&name));
@@ -56,14 +57,14 @@ impl TopicMap {
         former
     }
 
-    /// Makes the name stand for nothing, and returns what it stood for before.
+    /// Removes and returns the topic with this name.
     pub(super) fn remove(&mut self, name: &str) -> Option<Arc<Topic>> {
         let former = self.topics.remove(name)?;
         self.by_id.remove(&former.id());
         if let Some(name) = name_in_metrics(name)
             && let Some(count) = self.in_metrics.get_mut(&name)
         {
-            *count -= 1; // counted when it came
+            *count -= 1; // cannot underflow, because `insert` counted it
             if *count == 0 {
                 self.in_metrics.remove(&name);
             }
@@ -72,7 +73,7 @@ impl TopicMap {
     }
 }
 
-/// The name of a topic in Kafka's metrics, if another one can have the same.
+/// Returns the name that Kafka uses for a topic in metrics, or `None` if it cannot collide with another topic's.
 fn name_in_metrics(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
@@ -83,14 +84,14 @@ mod tests {
     use crate::config::TopicConfig;
 
     #[test]
-    fn dots_and_underscores_collide_as_long_as_one_is_there() {
+    fn dot_and_underscore_names_collide_until_both_are_removed() {
         let mut map = TopicMap::default();
         let topic = |name: &str| Arc::new(Topic::new(name.into(), Uuid::new_v4(), TopicConfig::new(), Vec::new()));
         for name in ["a.b", "a-b", "ab", "a.b"] {
             map.insert(topic(name));
         }
         assert!(map.collides("a_b") && !map.collides("a-b.") && !map.collides("a") && !map.collides("b_a"));
-        map.insert(topic("a_b")); // as a directory from elsewhere can have it
+        map.insert(topic("a_b")); // an imported directory can contain colliding names
         map.remove("a.b").unwrap();
         assert!(map.collides("a.b") && map.get("a.b").is_none() && map.get("a_b").is_some());
         map.remove("a_b").unwrap();

@@ -1,4 +1,4 @@
-//! Which names a topic may have, and which directories are partitions.
+//! Validation of topic names, the names of internal topics, and the names of partition directories.
 
 use uuid::Uuid;
 
@@ -6,70 +6,71 @@ use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::TopicPartition;
 
-/// Longest topic name, in bytes (Kafka's `Topic.MAX_NAME_LENGTH`).
+/// Maximum length of a topic name in bytes (Kafka's `Topic.MAX_NAME_LENGTH`).
 const NAME_LEN_MAX: usize = 249;
 
-/// Longest name of a directory, in bytes.
+/// Maximum length of a directory name in bytes.
 const DIR_NAME_LEN_MAX: usize = 255;
 
-/// The topic that holds committed offsets and groups.
+/// The internal topic that stores committed offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The topic that holds the schemas by which records were written. Kafka has none; other topics of users may be called
-/// `_schemas`, as that of a registry is.
+/// The internal topic that stores record schemas. Kafka has no equivalent. The name avoids `_schemas`, which a user's
+/// schema registry may use.
 pub(crate) const SCHEMAS_TOPIC: &str = "__thalweg_schemas";
 
-/// The topic that holds the settings of groups, which Kafka has in the metadata of its cluster.
+/// The internal topic that stores group settings, which Kafka stores in its cluster metadata.
 pub(crate) const GROUP_CONFIGS_TOPIC: &str = "__thalweg_group_configs";
 
-/// The topic that holds how far share groups have come.
+/// The internal topic that stores the delivery state of share groups.
 pub(crate) const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
-/// The topic that holds the state of transactions.
+/// The internal topic that stores the state of transactions.
 pub(crate) const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
 
-/// The topic that holds records until their time has come.
+/// The internal topic that stores scheduled records until they are due.
 pub(crate) const SCHEDULE_TOPIC: &str = "__schedule";
 
-/// Number of its partitions, each of which has the records of one hour.
+/// Number of partitions of the schedule topic. Records are assigned to them by the hour in which they are due.
 pub(crate) const SCHEDULE_PARTITIONS: i32 = 256;
 
-/// Whether the engine alone writes to the topic.
+/// Returns whether this is an internal topic, which only the broker writes to.
 pub(crate) fn is_internal(topic: &str) -> bool {
     holds_state(topic) || topic == SCHEDULE_TOPIC
 }
 
-/// Whether the topic holds what the engine knows, and not records of applications: it may use the space that is kept back for a
-/// full disk.
+/// Returns whether the topic stores broker state instead of application records. Such a topic may use the space that is
+/// reserved for a full disk.
 pub(crate) fn holds_state(topic: &str) -> bool {
     is_compacted(topic) || topic == SHARE_STATE_TOPIC
 }
 
-/// Whether the last record of each key is all that the engine needs of the topic.
+/// Returns whether this is an internal topic that only needs the latest record of each key.
 fn is_compacted(topic: &str) -> bool {
     [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC].contains(&topic)
 }
 
-/// Whether a log of this name is what a Kafka broker keeps for itself: the metadata of the cluster and of tiered storage, and the
-/// state of its transactions. Nobody but that broker can do anything with them.
+/// Returns whether this is a topic that only a Kafka broker can use, if Kafka wrote it: cluster metadata, tiered
+/// storage metadata, or transaction state.
 pub(crate) fn is_kafkas_own_topic(name: &str) -> bool {
     ["__cluster_metadata", TRANSACTION_STATE_TOPIC, "__remote_log_metadata"].contains(&name)
 }
 
-/// The settings of a topic that has come without any, or lost them: nothing is removed until somebody decides.
+/// Returns the settings for a topic that was imported or has lost its topic file. Retention is unlimited until the user
+/// changes it.
 pub(crate) fn settings_of_unknown(topic: &str) -> TopicConfig {
     let policy = if is_compacted(topic) { CleanupPolicy::Compact } else { CleanupPolicy::Delete };
     TopicConfig::new().cleanup_policy(policy).retention(None)
 }
 
-/// Refuses names that Kafka refuses.
+/// Fails for topic names that Kafka rejects.
 ///
-/// Rule: Kafka's `Topic.validate`.
+/// The rules are those of Kafka's `Topic.validate`.
 pub(crate) fn check_topic_name(name: &str) -> Result<()> {
     let reason = if name.is_empty() {
         "it is empty"
     } else if name == "." || name == ".." {
-        "\".\" and \"..\" are directories"
+        "\".\" and \"..\" are not allowed, because they refer to directories"
     } else if name.len() > NAME_LEN_MAX {
         "it has more than 249 characters"
     } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
@@ -80,9 +81,10 @@ pub(crate) fn check_topic_name(name: &str) -> Result<()> {
     Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
 }
 
-/// Refuses a name that a topic cannot have on every system beside those that are `there`, of which none is the same.
+/// Fails for a topic name that is not usable on every operating system alongside the `existing` names, none of which
+/// equals `name`.
 ///
-/// Rule: Windows' reserved names, which are devices in every directory and with every ending.
+/// Windows reserves its device names in every directory and with any extension.
 pub(super) fn check_portable_name<'a>(name: &str, mut there: impl Iterator<Item = &'a str>) -> Result<()> {
     let device = name.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let has_number = |name: &str| name.len() == 4 && name.ends_with(|last: char| ('1'..='9').contains(&last));
@@ -90,29 +92,29 @@ pub(super) fn check_portable_name<'a>(name: &str, mut there: impl Iterator<Item 
     let reason = if is_port || ["con", "prn", "aux", "nul"].contains(&&*device) {
         "it is the name of a device on Windows"
     } else if name.ends_with('.') {
-        "Windows takes no name that ends with a dot"
+        "Windows does not allow names that end with a dot"
     } else if !is_internal(name) && is_internal(&name.to_ascii_lowercase()) {
-        // These are made when they are needed, and would take the files of this one.
-        "Windows and macOS do not tell it from the name of a topic of the engine's own"
+        // Internal topics are created on demand, and would then use this topic's files.
+        "it differs only in case from the name of an internal topic, and Windows and macOS ignore case"
     } else if there.any(|other| other.eq_ignore_ascii_case(name)) {
-        "a topic is there whose name differs in the case of its letters only, which Windows and macOS do not tell apart"
+        "it differs only in case from the name of an existing topic, and Windows and macOS ignore case"
     } else {
         return Ok(());
     };
     Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
 }
 
-/// The name that the directory of a partition gets when its topic is deleted. `unique` tells it from others, since the
-/// topic's name is shortened to fit.
+/// Returns the name to which a partition directory is renamed when its topic is deleted. `unique` prevents collisions,
+/// since the topic name may be truncated to fit.
 ///
-/// Rule: Kafka's `LocalLog.logDeleteDirName`.
+/// The format is that of Kafka's `LocalLog.logDeleteDirName`.
 pub(super) fn deleted_dir_name(partition: &TopicPartition, unique: Uuid) -> String {
     let suffix = format!("-{}.{}-delete", partition.partition(), unique.simple());
     let topic: String = partition.topic().chars().take(DIR_NAME_LEN_MAX - suffix.len()).collect();
     topic + &suffix
 }
 
-/// Whether a directory of this name is one of a deleted topic, ours or Kafka's.
+/// Returns whether this is the name of a deleted partition's directory, from thalweg or Kafka.
 pub(super) fn is_deleted_dir(name: &str) -> bool {
     is_set_aside(name, "-delete")
 }
@@ -122,12 +124,12 @@ pub(super) fn deleted_partition(name: &str) -> Option<(&str, i32)> {
     parse_partition_dir(name.rsplit_once('.').filter(|_| is_deleted_dir(name))?.0)
 }
 
-/// Whether a directory of this name is what a Kafka broker makes of a partition for reasons that do not concern us.
+/// Returns whether this is the name of one of Kafka's `-future` or `-stray` directories, which thalweg ignores.
 pub(super) fn is_kafkas_own_dir(name: &str) -> bool {
     is_set_aside(name, "-future") || is_set_aside(name, "-stray")
 }
 
-/// Whether it is `<topic>-<partition>.<32 hex><suffix>`.
+/// Returns whether `name` has the form `<topic>-<partition>.<32 hex><suffix>`.
 fn is_set_aside(name: &str, suffix: &str) -> bool {
     name.strip_suffix(suffix).and_then(|name| name.rsplit_once('.')).is_some_and(|(partition, unique)| {
         let is_unique = unique.len() == 32 && unique.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -135,8 +137,8 @@ fn is_set_aside(name: &str, suffix: &str) -> bool {
     })
 }
 
-/// Topic and partition of a directory name: the digits behind the last `-` are the partition
-/// (`LocalLog.parseTopicPartitionName`).
+/// Parses the topic and the partition number from a directory name. The number follows the last `-`, as in Kafka's
+/// `LocalLog.parseTopicPartitionName`.
 pub(crate) fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
     let (topic, partition) = name.rsplit_once('-')?;
     check_topic_name(topic).ok()?;
@@ -149,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_not_every_system_takes() {
+    fn non_portable_names_are_rejected() {
         let check = |name: &str| check_portable_name(name, ["Orders", "a"].into_iter());
         for name in [
             "con",
@@ -173,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn names_that_kafka_takes() {
+    fn names_valid_in_kafka_are_accepted() {
         for name in ["a", "orders", "A.b_c-9", "...", "__consumer_offsets", &"x".repeat(249)] {
             check_topic_name(name).unwrap();
         }
     }
 
     #[test]
-    fn names_that_kafka_refuses() {
+    fn names_invalid_in_kafka_are_rejected() {
         for name in ["", ".", "..", "a/b", "a b", "a\0", "größe", "a:b", "../x", &"x".repeat(250)] {
             let error = check_topic_name(name).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::InvalidTopic { topic, .. } if topic == name), "{name}");
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_of_deleted_topics() {
+    fn deleted_directory_names_are_generated_and_recognized() {
         let unique = Uuid::from_u128(0x00112233_4455_6677_8899_aabbccddeeff);
         let name = deleted_dir_name(&TopicPartition::new("orders", 3), unique);
         assert_eq!(name, "orders-3.00112233445566778899aabbccddeeff-delete");
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_directories() {
+    fn only_canonical_partition_directory_names_are_parsed() {
         assert_eq!(parse_partition_dir("orders-3"), Some(("orders", 3)));
         assert_eq!(parse_partition_dir("a-b-0"), Some(("a-b", 0)));
         for name in [

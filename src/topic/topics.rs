@@ -1,4 +1,4 @@
-//! All topics of a data directory.
+//! The registry of all topics in a data directory.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -20,45 +20,47 @@ use crate::sys::{SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Waiters};
 
-/// Most partitions of one topic.
+/// The maximum number of partitions in one topic.
 pub const MAX_PARTITIONS: i32 = 10_000;
 
-/// All topics of a data directory, by name.
+/// The registry of all topics in a data directory.
 #[derive(Debug)]
 pub(crate) struct Topics {
     pub(super) place: TopicPlace,
     pub(super) compaction: Compaction,
     clock_watch: ClockWatch,
     pub(super) by_name: RwLock<TopicMap>,
-    /// Topics whose file could not be read: not served, and not created a second time.
+    /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
+    /// reused.
     pub(super) unreadable: HashMap<String, Error>,
-    /// Held while a topic is created, changed or deleted, and while all are copied.
+    /// Held while a topic is created, altered or deleted, and during a backup.
     pub(super) changing: Mutex<Changing>,
-    /// Held while a partition is made that is needed now: whoever changes or copies topics may be at it for long. Locked
-    /// after `changing`, if both are.
+    /// Held while a partition is materialized on demand. It is separate from `admin`, which can be held for a long
+    /// time. If both are needed, `admin` is locked first.
     pub(super) making: Mutex<Making>,
-    /// Number of changes of `by_name`. Raised after each; a stale value is as if the reader had come earlier.
+    /// The number of changes to `by_name`, incremented after each. A stale value is equivalent to reading just before
+    /// the change.
     version: AtomicU64,
-    /// Those who wait for the next change.
+    /// Waiters for the next change of the topic map.
     waiters: Waiters,
 }
 
-/// What whoever changes a topic has to know.
+/// The state that topic creation, alteration and deletion share.
 #[derive(Debug, Default)]
 pub(super) struct Changing {
-    /// Whether nothing may be changed any more.
+    /// Set at shutdown, after which all changes fail.
     pub(super) closed: bool,
-    /// Deleted topics of which something is left, by name, and why. Their names are not free yet.
+    /// Deleted topics whose cleanup is unfinished, by name. Their names cannot be reused yet.
     pub(super) deletions: HashMap<String, Deletion>,
-    /// Numbers of directories that may be there and are not partitions of the topic, by its name: what the open found, and
-    /// what an attempt may have left that could not be taken back. Nobody lists the data directory after the open.
+    /// For each topic name, the numbers of directories that may exist but are not its partitions. They were found at
+    /// open or left by a failed rollback. They are tracked here so that topic changes need not list the data directory.
     pub(super) strays: HashMap<String, BTreeSet<i32>>,
 }
 
-/// What whoever makes a partition has to know.
+/// The state of on-demand partition creation.
 #[derive(Debug, Default)]
 pub(super) struct Making {
-    /// Whether none may be made any more.
+    /// Set at shutdown, after which no partition can be materialized.
     closed: bool,
 }
 
@@ -68,24 +70,24 @@ impl Making {
     }
 }
 
-/// A deletion that is decided and not finished.
+/// A topic deletion that is committed but whose cleanup is unfinished.
 #[derive(Clone, Debug)]
 pub(super) struct Deletion {
     pub(super) file: TopicFile,
-    /// What kept it from being finished; `None` if nobody has tried.
+    /// The error of the last cleanup attempt, or `None` if there has been none.
     pub(super) error: Option<Error>,
 }
 
 impl Topics {
-    /// Opens every topic of the directory. What is wrong with one partition or topic is kept for those who ask for it
-    /// and does not keep the others from opening. `left_by` tells how the last process left the directory.
+    /// Opens every topic in the directory. A topic or partition that fails does not affect the others, and its error is
+    /// returned when it is accessed. `previous_exit` is how the last process ended.
     ///
-    /// Topics whose deletion was cut short are not there any more, but their names are not free until
+    /// Topics with an interrupted deletion are not visible, but their names stay reserved until
     /// [`finish_deletions`](Topics::finish_deletions).
     pub(crate) fn open(place: TopicPlace, compaction: Compaction, left_by: LeftBy) -> Result<(Self, RecoveryReport)> {
         let Opening { topics, unreadable, deletions, strays, mut report, .. } = Opening::run(&place, left_by)?;
         let (clock_watch, damaged) = ClockWatch::open(&place.dir, &place.disk, &*place.clock);
-        // It is not always synced, so a crash may tear it.
+        // The clock file is not always synced, so corruption is only worth reporting after a clean shutdown.
         report.damaged_files.extend(damaged.filter(|_| left_by == LeftBy::Close));
         let topics = Topics {
             clock_watch,
@@ -98,11 +100,11 @@ impl Topics {
             version: AtomicU64::new(0),
             waiters: Waiters::default(),
         };
-        topics.expiry_time(); // before anything goes
+        topics.expiry_time(); // passes it to the logs before anything can expire
         Ok((topics, report))
     }
 
-    /// The topic of this name.
+    /// Returns the topic with this name. Fails if it does not exist or its topic file is unreadable.
     pub(crate) fn get(&self, name: &str) -> Result<Arc<Topic>> {
         if let Some(topic) = self.by_name.read().get(name) {
             return Ok(Arc::clone(topic));
@@ -112,46 +114,49 @@ impl Topics {
         }))
     }
 
-    /// The topic with this id.
+    /// Returns the topic with this id, if it exists.
     #[cfg(feature = "server")]
     pub(crate) fn find_by_id(&self, id: uuid::Uuid) -> Option<Arc<Topic>> {
         self.by_name.read().find_by_id(id).cloned()
     }
 
-    /// The data directory.
+    /// Returns the path of the data directory.
     #[cfg(feature = "server")]
     pub(crate) fn dir(&self) -> &std::path::Path {
         &self.place.dir
     }
 
-    /// Whether the files of all topics could be read: else one that is not here may be there all the same.
+    /// Returns whether all topic files could be read. If not, a topic that is missing from the registry may still
+    /// exist.
     pub(crate) fn are_all_readable(&self) -> bool {
         self.unreadable.is_empty()
     }
 
-    /// One partition.
+    /// Returns the partition with this topic name and number.
     pub(crate) fn partition(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
         self.get(name.topic())?.partition(name.partition()).cloned()
     }
 
-    /// All topics, by name.
+    /// Returns all topics, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.by_name.read().values().cloned().collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics
     }
 
-    /// A number that grows when a topic is created, changed or deleted.
+    /// Returns a counter that increases whenever a topic is created, altered or deleted.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Those who wait for [`version`](Topics::version) to grow, whatever their target.
+    /// Returns the waiters for [`version`](Topics::version) to increase. Every change wakes all of them, regardless of
+    /// their targets.
     pub(crate) fn waiters(&self) -> &Waiters {
         &self.waiters
     }
 
-    /// Makes `topic` what the name stands for, or nothing.
+    /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments the version
+    /// and wakes the waiters.
     pub(super) fn publish(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let former = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),
@@ -165,18 +170,19 @@ impl Topics {
         self.waiters.wake_all();
     }
 
-    /// Removes what the topics' settings let go, everywhere. A partition that fails does not keep the others from it; the
-    /// first error is returned, with the segments and bytes that went.
+    /// Applies the retention settings to all partitions, and continues after a failure. Returns the total removed and
+    /// the first error.
     pub(crate) fn enforce_retention(&self) -> (Removed, Result<()>) {
         let (mut removed, mut outcome) = (Removed::default(), Ok(()));
-        self.expiry_time(); // publishes it to the logs
+        self.expiry_time(); // passes the current expiry time to the logs
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             match self.guarded(partition, || partition.enforce_retention(true)) {
                 Ok(some) => {
                     removed.segments += some.segments;
                     removed.bytes += some.bytes;
                 }
-                // What did not open or was deleted has nothing to give, and its error is known.
+                // A partition that failed to open or was deleted has nothing to remove, and its error is reported
+                // elsewhere.
                 Err(_) if partition.log().is_err() => {}
                 Err(error) => outcome = outcome.and(Err(error)),
             }
@@ -184,7 +190,8 @@ impl Topics {
         (removed, outcome)
     }
 
-    /// Checks for a jump of the wall clock, and returns the time at which ages are measured. The logs use it, too, from now on.
+    /// Checks for a jump of the wall clock, and returns the time at which ages are measured. Also passes that time to
+    /// the logs.
     pub(crate) fn expiry_time(&self) -> Timestamp {
         let expiry_time = self.clock_watch.check(&*self.place.clock).expiry_time;
         self.place.usage.set_expiry_time(expiry_time);
@@ -198,73 +205,75 @@ impl Topics {
         state.renewal
     }
 
-    /// Positions above a log end that were reset.
+    /// Returns the number of consumer positions that were reset because they were past the log end.
     pub(crate) fn positions_above_end(&self) -> u64 {
         self.place.fetch_limits.positions_above_end.load(Ordering::Relaxed)
     }
 
-    /// Wakes those who wait at their deadlines, where there is a timer.
+    /// Returns the service that wakes waiters at their deadlines, or `None` if there is no timer thread.
     pub(crate) fn deadlines(&self) -> Option<&Arc<Deadlines>> {
         self.place.fetch_limits.deadlines.as_ref()
     }
 
-    /// Lets no file be opened any more: the directory is going to be somebody else's.
+    /// Removes the running marker and prevents any further file from being opened, because the directory is about to be
+    /// unlocked.
     pub(crate) fn close_files(&self) {
         self.place.open_files.running.remove();
         self.place.open_files.close();
     }
 
-    /// What syncs in the background, and several partitions at once.
+    /// Returns the queue for background flushes and combined syncs.
     pub(crate) fn flusher(&self) -> &Flusher {
         &self.place.flusher
     }
 
-    /// How many files are synced together, and why it is not by io_uring.
+    /// Returns the method for syncing several files together, and the reason if it is not io_uring.
     pub(crate) fn sync_method(&self) -> Option<(SyncMethod, Option<&std::io::Error>)> {
         self.place.disk.sync_method()
     }
 
-    /// How long syncs take.
+    /// Returns the statistics of sync durations.
     pub(crate) fn sync_stats(&self) -> SyncStats {
         self.place.open_files.sync_times.stats()
     }
 
-    /// Whether fetches can be expected to borrow from maps. Otherwise they may copy, which takes memory and can block.
+    /// Returns whether fetches can be expected to borrow from memory maps. Otherwise they may copy, which takes memory
+    /// and can block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_from_maps(&self) -> bool {
         self.place.open_files.reads_from_maps()
     }
 
-    /// Handles of files that are written to and open now.
+    /// Returns the number of files that are currently open for writing.
     pub(crate) fn open_handles(&self) -> usize {
         self.place.open_files.handles.len()
     }
 
-    /// Sees that the data directory is still in its place. If it is not, every change is refused from then on, with the reason.
+    /// Checks that the data directory has not been replaced. If it has, all further writes fail with that reason.
     pub(crate) fn look_after_directory(&self) {
         let _ = self.place.disk.confirm();
     }
 
-    /// Does what is to be done every now and then in every partition. What fails is tried again the next time.
+    /// Runs the periodic maintenance of every partition. Failures are retried by the next call.
     pub(crate) fn tick(&self) {
-        let _ = self.place.reserve.take_back(); // there may be room again
+        let _ = self.place.reserve.take_back(); // refill the reserve, in case disk space has been freed
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             let _ = self.guarded(partition, || partition.tick());
         }
     }
 
-    /// The partitions with something that a killed process had written and the device may not have.
+    /// Returns the partitions with data that a killed process wrote and that may not have reached the device.
     pub(crate) fn with_inherited(&self) -> Vec<Arc<Partition>> {
         let has_inherited = |partition: &&Arc<Partition>| partition.log().is_ok_and(Log::has_inherited);
         self.all().iter().flat_map(|topic| &topic.partitions).filter(has_inherited).cloned().collect()
     }
 
-    /// Sees to what is left of that in one of them.
+    /// Syncs the data that a killed process left unsynced in `partition`.
     pub(crate) fn settle_inherited(&self, partition: &Arc<Partition>) {
-        let _ = self.guarded(partition, || partition.settle_inherited()); // whoever needs it gets the error
+        let _ = self.guarded(partition, || partition.settle_inherited()); // the partition's users get any error
     }
 
-    /// Has every partition forget idempotent producers that have been idle for `idle_max` or longer.
+    /// Removes from every partition the idempotent producers that have been idle for at least `idle_max`.
     pub(crate) fn expire_producers(&self, idle_max: Duration) {
         let expiry_time = self.expiry_time();
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
@@ -272,25 +281,25 @@ impl Topics {
         }
     }
 
-    /// Closes every partition and lets no topic be created, changed or deleted. All are closed even if some fail; the
-    /// first error is returned.
+    /// Closes every partition, and rejects further topic changes. Continues after a failure, and returns the first
+    /// error.
     pub(crate) fn close(&self) -> Result<()> {
         self.changing.lock().closed = true;
         self.making.lock().closed = true;
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));
-        self.flusher().committer.sync_to(&ends.collect::<Vec<_>>()); // its errors are those of the closes, too
+        self.flusher().committer.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
         let outcome = partitions.map(|partition| partition.close()).fold(Ok(()), Result::and);
         self.waiters.wake_all();
         outcome
     }
 
-    /// Does something for a partition in the background. A panic harms that partition, which takes no more appends, and
-    /// keeps nobody from seeing to the others.
+    /// Runs background work for one partition. A panic fails that partition, so that it rejects appends, and is
+    /// returned as an error.
     pub(super) fn guarded<T>(&self, partition: &Partition, run: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.flusher().committer.panics.catch("the care of a partition", run).unwrap_or_else(|| {
-            let reason = "the background work panicked: nothing more is accepted; open the broker again";
+        self.flusher().committer.panics.catch("partition maintenance", run).unwrap_or_else(|| {
+            let reason = "background maintenance panicked, so the partition rejects appends; reopen the broker";
             partition.fail(reason);
             Err(Error::storage(reason).in_partition(partition.name()))
         })

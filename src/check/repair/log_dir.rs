@@ -1,4 +1,4 @@
-//! The changes that a repair makes to a log, each durable when it returns.
+//! The operations that a repair performs on a log's files. Each is durable when it returns.
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use crate::segment::{End, SegmentFile, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::Offset;
 
-/// The directory of a log.
+/// A log's directory, and the disk that it is on.
 #[derive(Clone, Copy)]
 pub(super) struct LogDir<'a> {
     pub(super) disk: &'a dyn Disk,
@@ -16,13 +16,16 @@ pub(super) struct LogDir<'a> {
 }
 
 impl LogDir<'_> {
-    /// Ends the log in the segment at `base`, of `len` bytes, with `behind` the segments that follow it.
+    /// Truncates the log at `end`, which lies in `segment`, and quarantines `later_segments`. Each segment is given as
+    /// its base offset and file length.
     ///
-    /// The order: what is cut off is kept, the epoch is raised, later segments go from the last to the first, the
-    /// segment is replaced, the checkpoint follows. Until the segment is replaced the same repair finds the same place
-    /// to cut; from then on the log ends there, and where that is below the recovery point, the raised epoch tells that
-    /// a repair cut it. So the same repair goes on, wherever it was cut short. Opening in between finds the log as it
-    /// was, or without its end, which it refuses to append to where that was below the recovery point.
+    /// The steps are, in order: save the removed bytes, increment the leader epoch, quarantine the later segments from
+    /// last to first, replace the segment, and write the checkpoint.
+    ///
+    /// Running the same repair again completes an interrupted one. Until the segment is replaced, it finds the same
+    /// truncation point. After that, the log already ends there, and the new leader epoch shows that a repair truncated
+    /// it, even below the recovery point. An open in between sees either the old log or a shorter one, and rejects
+    /// appends if the log ends below its recovery point.
     pub(super) fn cut(
         self,
         (base, len): (Offset, u64),
@@ -47,11 +50,11 @@ impl LogDir<'_> {
         checkpoint.store(self.disk, self.dir)
     }
 
-    /// Begins the log anew at `offset`, without a record.
+    /// Replaces the log with an empty one that starts at `offset`.
     ///
-    /// The epoch and the checkpoint go first, so that a log without a segment can be told from one that lost them:
-    /// [`is_restarting`](LogDir::is_restarting). With some of the old segments the same repair finds what it found, and
-    /// opening refuses, or finds what the old log has from `offset` on.
+    /// The leader epoch and the checkpoint are written first, so that [`is_restarting`](LogDir::is_restarting) can
+    /// distinguish an interrupted reset from a loss of segments. If a crash leaves some old segments, the same repair
+    /// finds the same problem again. An open then either fails or sees the old records from `offset` onward.
     pub(super) fn restart(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
         self.raise_epoch(offset)?;
         restarted(offset).store(self.disk, self.dir)?;
@@ -63,22 +66,22 @@ impl LogDir<'_> {
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 
-    /// Whether a log without a segment is what [`restart`](LogDir::restart) leaves before it makes one.
+    /// Returns whether a log without segments was left by an interrupted [`restart`](LogDir::restart).
     pub(super) fn is_restarting(self, checkpoint: Checkpoint) -> io::Result<bool> {
         Ok(checkpoint == restarted(checkpoint.log_start) && self.has_cut_at(checkpoint.log_start)?)
     }
 
-    /// Whether a cut at `offset` was begun, and nothing was cut after it.
+    /// Returns whether the leader epoch file shows that the most recent truncation was at `offset`.
     pub(super) fn has_cut_at(self, offset: Offset) -> io::Result<bool> {
         Ok(LeaderEpochs::load(self.disk, self.dir)?.0.has_cut_at(offset))
     }
 
-    /// Begins a leader epoch at `log_end`. A file that cannot be read is written anew.
+    /// Starts a new leader epoch at `log_end`. An unreadable epoch file is recreated.
     pub(super) fn raise_epoch(self, log_end: Offset) -> io::Result<()> {
         LeaderEpochs::load(self.disk, self.dir)?.0.raised_at(log_end).store(self.disk, self.dir)
     }
 
-    /// Removes the index files of a segment. They are a cache and are built again.
+    /// Removes the index files of a segment. They are rebuilt from the log when needed.
     pub(super) fn remove_indexes(self, base: Offset) -> io::Result<()> {
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
             match self.disk.remove_file(&segment_path(self.dir, base, index)) {
@@ -95,7 +98,7 @@ impl LogDir<'_> {
     }
 }
 
-/// The checkpoint of a log that begins at `offset` and has no record.
+/// Returns the checkpoint of an empty log that starts at `offset`.
 fn restarted(offset: Offset) -> Checkpoint {
     Checkpoint {
         recovery_point: offset,

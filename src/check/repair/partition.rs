@@ -1,4 +1,4 @@
-//! Repairing one partition: what is there, what is to be done about it, and doing it.
+//! Repair of one partition: scanning its segments, planning the changes, and applying them.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,28 +17,28 @@ use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
-/// The repair of one partition.
+/// The state of the repair of one partition.
 pub(super) struct PartitionRepair<'r, 'a> {
     repairing: &'r mut Repairing<'a>,
     name: TopicPartition,
     dir: PathBuf,
     checkpoint: Option<Checkpoint>,
-    /// What is wrong with its file, if anything is.
+    /// A description of the corruption in the checkpoint file, if any.
     damaged_checkpoint: Option<&'static str>,
-    /// Base and length of each segment, by base.
+    /// The base offset and file length of each segment, sorted by base offset.
     segments: Vec<(Offset, u64)>,
 }
 
-/// A log as far as it holds.
+/// The result of scanning a log: where its valid prefix ends, and why.
 struct Survey {
-    /// Number of the segment in which it ends, counted from 0.
+    /// The index in `segments` of the segment in which the valid prefix ends.
     last: usize,
     end: End,
-    /// Why it ends there, if it does before its last byte: what was found, and in words.
+    /// The kind and a description of the corruption that ends the valid prefix, if any.
     damage: Option<(Found, String)>,
 }
 
-/// What is to become of a log.
+/// The change that a repair makes to the end of a log.
 enum Plan {
     Keep,
     Cut { segment: usize, end: End, why: String },
@@ -63,8 +63,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             let (name, what) = match (&plan.corrupt, only_copy) {
                 (Some((name, ..)), _) => (
                     name,
-                    "this replacement of segments is corrupt: if the segments that it replaces are still there, move it out of the \
-                     directory; otherwise remove the suffix `.swap`. Then repair again",
+                    "this replacement segment is corrupt: if the segments that it replaces still exist, move it \
+                     out of the directory; otherwise remove the suffix `.swap`. Then run the repair again",
                 ),
                 (None, Some((name, _))) => (
                     name,
@@ -72,7 +72,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 ),
                 (None, None) => (
                     &entry.name,
-                    "a replacement or removal of segments was cut short: open the directory first, which finishes it",
+                    "a segment replacement or deletion was interrupted: open the directory first, which completes it",
                 ),
             };
             self.leave(&self.dir.join(name), what);
@@ -84,7 +84,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let below = self.judge().count_below_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them
         if !entries.iter().any(|entry| entry.name == CHECKPOINT_FILE) {
-            self.damaged_checkpoint = None; // where it is missing, the next open writes one
+            self.damaged_checkpoint = None; // not corrupt, only missing: the next open writes one
         }
         if self.segments.is_empty() {
             return self.repair_empty();
@@ -110,51 +110,56 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         &*self.repairing.directory.disk
     }
 
-    /// A log without a segment. Without a checkpoint it is none, and opening makes one, unless its topic counts it.
+    /// Repairs a log that has no segments. If it has no checkpoint either and the topic file does not list it, nothing
+    /// was lost, and the next open creates it.
     fn repair_empty(&mut self) -> Result<()> {
         let (offset, why) = match self.checkpoint {
             Some(Checkpoint { log_start, log_end, .. }) => {
-                (log_start, format!("all segments are gone, and the log went up to {log_end} at least"))
+                (log_start, format!("all segments are missing, and the log had reached at least offset {log_end}"))
             }
-            None if self.is_in_use() => (0, "all segments and the checkpoint are gone".to_owned()),
+            None if self.is_in_use() => (0, "all segments and the checkpoint are missing".to_owned()),
             None => return Ok(()),
         };
         let goes_on = self.checkpoint.map_or(Ok(false), |checkpoint| self.log_dir().is_restarting(checkpoint));
         let goes_on = goes_on.map_err(|error| self.refused("read the leader epochs of", &self.dir, error))?;
         if !self.repairing.options.accept_loss && !goes_on {
-            self.leave(&self.dir.clone(), &format!("{why}; the option to accept the loss begins it anew at {offset}"));
+            self.leave(
+                &self.dir.clone(),
+                &format!("{why}; to reset it to an empty log at offset {offset}, use the option to accept the loss"),
+            );
             return Ok(());
         }
         self.restart(offset, &why)
     }
 
-    /// Whether the file of the topic counts the partition.
+    /// Returns whether the topic file lists this partition as live and created.
     fn is_in_use(&self) -> bool {
         let path = self.repairing.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
         let file = read_text(self.disk(), &path).ok().and_then(|text| TopicFile::from_text(&text).ok());
         file.is_some_and(|file| file.state == TopicState::Live && file.is_made(self.name.partition()))
     }
 
-    /// Walks the segments up to the first that is damaged or does not lead to the next, and removes index files that are
-    /// wrong. `None` if one cannot be read, which is left as it is. A segment that `batches` can repair counts as intact.
+    /// Scans the segments up to the first one that is corrupt or followed by a gap, and removes invalid index files. A
+    /// segment that `batches` can repair counts as intact. Returns `None`, and reports the problem, if a segment cannot
+    /// be read.
     fn survey(&mut self, mut batches: Option<&mut BatchRepair<'_>>) -> Result<Option<Survey>> {
         let mut survey: Option<Survey> = None;
         for (at, (base, len)) in self.segments.clone().into_iter().enumerate() {
             let path = segment_path(&self.dir, base, SegmentFile::Log);
             let Some(short) = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos) else {
-                self.leave(&path, "a segment has less than 2^31 bytes: cut or remove it by hand");
+                self.leave(&path, "the segment exceeds the maximum size of 2^31 bytes: truncate or remove it manually");
                 return Ok(None);
             };
             let walk = match self.walk(base, short) {
                 Ok(walk) => walk,
                 Err(error) => {
-                    self.leave(&path, &format!("it cannot be read: {error}"));
+                    self.leave(&path, &format!("could not read the segment: {error}"));
                     return Ok(None);
                 }
             };
             let next = self.segments.get(at + 1).map(|(next, _)| *next);
             let end = End { offset: walk.found.next_offset, file_pos: walk.found.valid_end };
-            // Whether whole batches follow makes no difference here.
+            // It does not matter here whether intact batches follow the corruption.
             let Ok(found) = self
                 .judge()
                 .look_at(walk.found.damage, end.offset, next, self.is_walked(at), || Ok::<_, Infallible>(false));
@@ -169,7 +174,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             }
             let damage = found.filter(|found| *found != Found::Short).map(|found| match (walk.found.damage, next) {
                 (None, Some(next)) => {
-                    (found, format!("the segment ends at offset {}, the next one begins at {next}", end.offset))
+                    (found, format!("the segment ends at offset {}, but the next one starts at {next}", end.offset))
                 }
                 (damage, _) => (found, damage.map(|damage| damage.to_string()).unwrap_or_default()),
             });
@@ -183,7 +188,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(survey)
     }
 
-    /// Plans to drop the unreadable batches of segment number `at`, if it has any, and returns its end.
+    /// Plans to drop the unreadable batches of the segment at `index`. Returns the segment's end, or `None` if it needs
+    /// no rewrite or cannot be repaired by one.
     fn plan_drop(
         &self,
         batches: &mut BatchRepair<'_>,
@@ -197,7 +203,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             None => walk.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
             Some(Found::Damaged) => true,
             Some(found) if !self.is_walked(at) || !Judge::is_cut(found, place) => true,
-            // Recovery removes an incomplete write. With intact batches after it, it is a damaged length instead.
+            // Recovery removes a torn write by itself. But if intact batches follow, this is a corrupt length field and
+            // not a torn write.
             Some(_) => {
                 let file = self.disk().open(&self.segment_path(at), OpenMode::Read)?;
                 let range = (walk.found.valid_end, FilePos::try_from(len).unwrap_or(FilePos::MAX));
@@ -207,20 +214,21 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if is_damaged { batches.plan(at, self.repairing.options.accept_loss) } else { Ok(None) }
     }
 
-    /// The records that a cut at `end` removes, as far as the checkpoint and the survey know the end of the log.
+    /// Returns the records that a truncation at `end` removes, estimating the log end from the checkpoint and the scan.
     fn lost_from(&self, end: Offset, survey: &Survey) -> Option<LostRecords> {
         let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(survey.end.offset);
         let (base, len) = self.segments.last().copied().unwrap_or_default();
         let is_known = survey.damage.is_none()
             || self.checkpoint.is_some_and(|known| (known.active_base, u64::from(known.active_size)) == (base, len));
-        // Past the checkpoint, allow one record per byte.
+        // Where the checkpoint does not give the log end, assume at most one record per byte.
         let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
         let count = u64::try_from(log_end - end).ok().filter(|count| *count > 0)?;
         let is_exact = is_known && self.judge().gaps_below() <= end;
         Some(LostRecords { partition: self.name.clone(), offsets: end..log_end, count, is_exact })
     }
 
-    /// Walks one segment as the device has it: a page that a failed sync left in the cache is no evidence.
+    /// Checks one segment. Unless this is a dry run, it first drops the cached pages, because after a failed sync they
+    /// may differ from the device.
     fn walk(&self, base: Offset, len: FilePos) -> io::Result<SegmentWalk> {
         let disk = self.disk();
         let path = segment_path(&self.dir, base, SegmentFile::Log);
@@ -245,7 +253,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Judge(self.checkpoint)
     }
 
-    /// Whether the next open walks segment number `at`.
+    /// Returns whether recovery would scan the segment at `index` on the next open.
     fn is_walked(&self, at: usize) -> bool {
         self.judge().first_walked(self.segments.iter().map(|(base, _)| *base)) <= at
     }
@@ -254,15 +262,15 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let Some(finding) = walk.index_findings.iter().find(|finding| finding.severity > Severity::Note) else {
             return Ok(());
         };
-        let what = format!("{}: removed with the other index of the segment, to be built again", finding.what);
+        let what = format!("{}: both indexes of the segment are removed, and will be rebuilt", finding.what);
         if self.step(&finding.file, what)? {
             self.log_dir().remove_indexes(base).map_err(|error| self.refused("remove", &finding.file, error))?;
         }
         Ok(())
     }
 
-    /// What is to be done; `None` if nothing may be done. A cut that was asked for comes first: damage behind it goes with
-    /// it.
+    /// Decides how to repair the log. Returns `None` if the options do not allow the necessary repair. A requested
+    /// truncation takes precedence, and also removes any corruption after it.
     fn plan(&mut self, survey: &Survey) -> Result<Option<Plan>> {
         if let Some(cut) = self.plan_truncation(survey)? {
             return Ok(self.plan_start(survey, cut, true));
@@ -275,7 +283,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let Some((found, damage)) = &survey.damage else { return Some(Plan::Keep) };
         let place = self.judge().place(survey.end.offset, survey.last + 1 == self.segments.len());
         if self.is_walked(survey.last) && Judge::is_cut(*found, place) {
-            return Some(Plan::Keep); // the next open does it anyhow
+            return Some(Plan::Keep); // recovery truncates it on the next open
         }
         let why = format!("{damage}, at byte {} and offset {}", survey.end.file_pos, survey.end.offset);
         if self.repairing.options.cut_damage {
@@ -284,15 +292,16 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let path = self.segment_path(survey.last);
         let keeping = match found {
             Found::Gap => {
-                "the option to drop damaged batches, with the option to accept the loss, keeps all other records"
+                "to keep all other records, use the option to drop damaged batches together with the option to \
+                 accept the loss"
             }
-            _ => "the option to drop damaged batches keeps all other records",
+            _ => "to keep all other records, use the option to drop damaged batches",
         };
-        self.leave(&path, &format!("{why}; {keeping}; the option to cut at damage ends the log there"));
+        self.leave(&path, &format!("{why}; {keeping}; to truncate the log there, use the option to cut at damage"));
         None
     }
 
-    /// Whether the log ends where a former run, which was cut short, was asked to cut it, as this one is.
+    /// Returns whether an interrupted earlier run has already truncated the log as this run requests.
     fn has_truncated(&self, survey: &Survey) -> Result<bool> {
         let end = survey.end.offset;
         if survey.damage.is_some() || self.asked_end().is_none_or(|offset| offset < end) {
@@ -302,18 +311,18 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         cut.map_err(|error| self.refused("read the leader epochs of", &self.dir, error))
     }
 
-    /// The smallest offset at which the log is to be cut.
+    /// Returns the lowest offset at which the options request a truncation of this partition.
     fn asked_end(&self) -> Option<Offset> {
         let asked = self.repairing.options.truncate_to.iter().filter(|(name, _)| *name == self.name);
         asked.map(|(_, offset)| *offset).min()
     }
 
-    /// The cut that was asked for by offset.
+    /// Plans the truncation that the options request, if it would remove anything.
     fn plan_truncation(&self, survey: &Survey) -> Result<Option<Plan>> {
         let end = survey.end.offset;
         let is_before = |offset: &Offset| *offset < end || (*offset == end && survey.damage.is_some());
         let Some(offset) = self.asked_end().filter(is_before) else { return Ok(None) };
-        let why = format!("to be cut at offset {offset}");
+        let why = format!("truncation at offset {offset} was requested");
         let walked = self.segments.get(..=survey.last).unwrap_or_default();
         let Some(segment) = walked.partition_point(|(base, _)| *base <= offset).checked_sub(1) else {
             return Ok(Some(Plan::Restart { offset, why }));
@@ -323,7 +332,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(Some(Plan::Cut { segment, end, why }))
     }
 
-    /// Where the batch begins that holds `offset`, which lies in segment number `segment` and in a part that holds.
+    /// Returns the start of the batch that contains `offset`, which must lie in the valid prefix of the segment at
+    /// index `segment`.
     fn end_before(&self, segment: usize, offset: Offset) -> io::Result<End> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
@@ -338,8 +348,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(end)
     }
 
-    /// Compares where the log will end and where it begins with what its checkpoint says. `truncated` is whether it ends
-    /// where it was asked to be cut.
+    /// Checks the log's first segment and planned end against its checkpoint, and returns the plan to execute, or
+    /// `None` if the options do not accept the loss. `truncated` is whether the log ends at a requested truncation.
     fn plan_start(&mut self, survey: &Survey, plan: Plan, truncated: bool) -> Option<Plan> {
         let Some(checkpoint) = self.checkpoint else { return Some(plan) };
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
@@ -352,8 +362,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let file = self.dir.join(CHECKPOINT_FILE);
         if end < checkpoint.recovery_point.max(checkpoint.log_start) && !may_end_early {
             let what = format!(
-                "the log ends at {end}, below its recovery point or start, {}; the option to accept the loss goes on \
-                 without the rest",
+                "the log ends at offset {end}, below its recovery point or log start {}; to continue without \
+                 the missing records, use the option to accept the loss",
                 checkpoint.recovery_point.max(checkpoint.log_start)
             );
             self.leave(&file, &what);
@@ -361,15 +371,15 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         }
         if checkpoint.log_start < first_base && !accepts {
             let what = format!(
-                "the segments from the log's start, {}, to {first_base} are gone; the option to accept the loss makes \
-                 {first_base} the start",
+                "the segments from the log start {} to offset {first_base} are missing; to move the log start \
+                 to {first_base}, use the option to accept the loss",
                 checkpoint.log_start
             );
             self.leave(&file, &what);
             return None;
         }
         if end < checkpoint.log_start && !truncated {
-            let why = format!("the log ends at {end}, below its start, {}", checkpoint.log_start);
+            let why = format!("the log ends at offset {end}, below its log start {}", checkpoint.log_start);
             return Some(Plan::Restart { offset: checkpoint.log_start, why });
         }
         Some(plan)
@@ -383,8 +393,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 let path = self.segment_path(segment);
                 let lost = self.lost_from(end.offset, survey);
                 let what = format!(
-                    "{why}: the log ends at offset {} from now on, what was behind is kept in .corrupt files, and a new \
-                     leader epoch begins{}",
+                    "{why}: the log is truncated to offset {}, the removed data is kept in .corrupt files, and \
+                     a new leader epoch starts{}",
                     end.offset,
                     lost.as_ref().map(|lost| format!("; {lost}")).unwrap_or_default()
                 );
@@ -400,10 +410,10 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         }
     }
 
-    /// The checkpoint of a log that ends in segment number `segment`.
+    /// Returns the checkpoint for a log that ends at `end`, in the segment at index `segment`.
     ///
-    /// A log without one comes from elsewhere: gaps may be anywhere in it, and its transactions are not ours. Opening
-    /// such a log has gaps end at its end, too.
+    /// A log without a checkpoint was imported, so it may have offset gaps anywhere. As when such a log is opened, gaps
+    /// are then allowed up to its current end.
     fn new_checkpoint(&self, segment: usize, end: End) -> Checkpoint {
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
         let log_start = self.checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));
@@ -418,7 +428,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         }
     }
 
-    /// Writes the checkpoint where it is damaged, or says what the segments do not have.
+    /// Rewrites the checkpoint if it is corrupt, or if it refers to offsets that the segments no longer contain.
     fn correct_checkpoint(&mut self, survey: &Survey) -> Result<()> {
         let path = self.dir.join(CHECKPOINT_FILE);
         let wanted = self.new_checkpoint(survey.last, survey.end);
@@ -426,17 +436,17 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let (what, lost_end) = match self.checkpoint {
             Some(old) if end < old.recovery_point.max(old.log_start) => {
                 let what = format!(
-                    "the log ends at {end}, below its recovery point or start, {}: it ends there from now on, and a new \
-                     leader epoch begins",
+                    "the log ends at offset {end}, below its recovery point or log start {}: this end is \
+                     accepted, and a new leader epoch starts",
                     old.recovery_point.max(old.log_start)
                 );
                 (what, true)
             }
             Some(old) if old.log_start < wanted.log_start => {
-                (format!("the log starts at {} from now on, no longer at {}", wanted.log_start, old.log_start), false)
+                (format!("the log start moves to {} from {}", wanted.log_start, old.log_start), false)
             }
             _ => match self.damaged_checkpoint {
-                Some(what) => (format!("{what}; written anew, from {} to {end}", wanted.log_start), false),
+                Some(what) => (format!("{what}; rewritten for offsets {} to {end}", wanted.log_start), false),
                 None => return Ok(()),
             },
         };
@@ -453,10 +463,12 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn restart(&mut self, offset: Offset, why: &str) -> Result<()> {
         let dir = self.dir.clone();
         let what = format!(
-            "{why}: the log begins anew at offset {offset}, without a record; its segments are kept as .corrupt files"
+            "{why}: the log is reset to an empty log at offset {offset}; its segments are kept as .corrupt files"
         );
         if self.step(&dir, what)? {
-            self.log_dir().restart(offset, &self.segments).map_err(|error| self.refused("begin anew", &dir, error))?;
+            self.log_dir()
+                .restart(offset, &self.segments)
+                .map_err(|error| self.refused("reset the log in", &dir, error))?;
         }
         Ok(())
     }

@@ -19,19 +19,19 @@ use crate::segment::{Damage, End, ScanOffsets, SegmentFile, scan, segment_path};
 use crate::sys::{DiskFile, OpenMode, SEGMENT_BESIDE, SyncPoint};
 use crate::types::{FilePos, Offset};
 
-/// Bytes that are copied with one write.
+/// Number of bytes copied per write.
 const PIECE: FilePos = 256 * 1024;
 
-/// A part of a segment that cannot be read.
+/// An unreadable range of a segment, which the repair replaces.
 #[derive(Debug)]
 pub(super) struct Hole {
-    /// Empty if the batches are missing from the file.
+    /// The range in the file. It is empty if the batches are missing entirely.
     pub(super) bytes: Range<FilePos>,
-    /// Empty if the bytes are surplus.
+    /// The lost offsets. The range is empty if the bytes are garbage between consecutive batches.
     pub(super) offsets: Range<Offset>,
     /// Whether each of the offsets is known to have had a record.
     pub(super) is_exact: bool,
-    /// The transaction markers to write into the hole, by offset.
+    /// The transaction markers to write into the hole, sorted by offset.
     pub(super) markers: Vec<Marker>,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Hole {
 pub(super) struct SegmentRepair {
     pub(super) base: Offset,
     pub(super) len: FilePos,
-    /// Ordered by position.
+    /// The unreadable ranges, sorted by file position.
     pub(super) holes: Vec<Hole>,
     /// The end of the last batch that is kept or replaced, in the old file. Any bytes after it are left to recovery.
     pub(super) end: End,
@@ -74,7 +74,7 @@ impl SegmentRepair {
         Ok((fits && !repair.holes.is_empty()).then_some(repair))
     }
 
-    /// Records what is missing between the current end and `to`, and moves the end there.
+    /// Adds a hole for any bytes or offsets between the current end and `to`, and then moves the end to `to`.
     fn add_hole(&mut self, to: End, gaps_below: Offset, is_end_known: bool) {
         let (bytes, offsets) = (self.end.file_pos..to.file_pos, self.end.offset..to.offset);
         let is_compacted = offsets.start < gaps_below;
@@ -100,9 +100,10 @@ impl SegmentRepair {
             Ok(end)
         };
         let end = prepare().and_then(|end| log.disk.rename(&beside, &path).map(|()| end)).inspect_err(|_| {
-            let _ = log.disk.remove_file(&beside); // the disk may be full
+            let _ = log.disk.remove_file(&beside); // frees its space, since the disk may be full
         })?;
-        // The index is evidence for the search, so it has to outlive the damaged file.
+        // Remove the indexes only after the rename is durable, because a repeated repair of the old file needs them as
+        // evidence.
         log.disk.sync_dir(log.dir, SyncPoint::RepairName)?;
         log.remove_indexes(self.base)?;
         Ok(end)
@@ -125,7 +126,7 @@ impl SegmentRepair {
 }
 
 impl Hole {
-    /// Returns the batches that take the place of the hole: its markers, and empty batches for all other offsets.
+    /// Returns the batches that replace the hole: its markers, and empty batches for all other offsets.
     fn replacement(&self, epochs: &LeaderEpochs) -> io::Result<Vec<u8>> {
         let (mut bytes, mut next) = (Vec::with_capacity(HEADER_LEN), self.offsets.start);
         let fields = |base_offset| BatchFields {

@@ -1,4 +1,4 @@
-//! Checking one partition.
+//! Verification of one partition directory.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,20 +18,20 @@ use crate::sys::{Disk, DiskEntry, OpenMode};
 use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, id_in_partition_metadata, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
-/// A partition that is to be checked.
+/// The partition to verify, and the facts about its topic and data directory that the checks need.
 pub(super) struct PartitionPlace<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) dir: PathBuf,
     pub(super) name: TopicPartition,
-    /// The topic's id, if its file could be read.
+    /// The topic id, or `None` if the topic file could not be read.
     pub(super) topic_id: Option<Uuid>,
-    /// Whether the file of its topic counts it, so that it has been a log for as long as it is there.
+    /// Whether the topic file lists the partition as created, so that it must contain a log.
     pub(super) is_in_use: bool,
-    /// Whether the data directory was closed in order.
+    /// Whether the data directory was closed cleanly.
     pub(super) clean: bool,
 }
 
-/// Checks everything in the partition's directory and adds what it finds.
+/// Checks all files in the partition's directory, and adds the findings to `verification`.
 pub(super) fn verify_partition(place: &PartitionPlace<'_>, verification: &mut Verification) {
     let (checkpoint, epochs) = (None, LeaderEpochs::default());
     let mut check = PartitionCheck { place, verification, checkpoint, epochs, is_replacing: false };
@@ -46,17 +46,17 @@ struct PartitionCheck<'a> {
     verification: &'a mut Verification,
     checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
-    /// Whether a replacement of segments waits for the next open to finish it: until then nobody can tell whether the
-    /// segments follow each other.
+    /// Whether the next open will complete a segment replacement. Until then, the segments cannot be checked for
+    /// consecutive offsets.
     is_replacing: bool,
 }
 
-/// Where the log turned out to end.
+/// The end of a log, as found by scanning its segments.
 struct LogEnd {
     offset: Offset,
     base: Offset,
     file_pos: FilePos,
-    /// Whether each segment was whole and led to the next.
+    /// Whether all segments were intact and had consecutive offsets.
     whole: bool,
 }
 
@@ -67,7 +67,7 @@ impl PartitionCheck<'_> {
         let (mut segments, strays) = segments(entries);
         for base in strays {
             let path = segment_path(&self.place.dir, base, SegmentFile::Log);
-            self.find(Finding::new(Severity::Note, path, "an empty segment between others; ignored"));
+            self.find(Finding::new(Severity::Note, path, "an empty segment between other segments; it is ignored"));
         }
         self.load_checkpoint(has(CHECKPOINT_FILE));
         self.check_epochs(has(LEADER_EPOCHS));
@@ -79,14 +79,18 @@ impl PartitionCheck<'_> {
         let below = self.judge().count_below_start(segments.iter().map(|(base, _)| *base));
         for (base, _) in segments.drain(..below) {
             let path = segment_path(&self.place.dir, base, SegmentFile::Log);
-            self.find(Finding::new(Severity::Note, path, "it lies below the log's start; the next open removes it"));
+            self.find(Finding::new(
+                Severity::Note,
+                path,
+                "the segment is below the log start; the next open removes it",
+            ));
         }
         let end = self.check_segments(&segments);
         match self.checkpoint {
             _ if self.is_replacing => {}
             Some(checkpoint) => self.check_ends(checkpoint, segments.first().map(|(base, _)| *base), end),
             None if segments.is_empty() && self.place.is_in_use => {
-                let what = "all segments and the checkpoint are gone, and the records with them";
+                let what = "all segments and the checkpoint are missing, so the records are lost";
                 self.find(Finding::new(Severity::Error, &self.place.dir, what));
             }
             None => {}
@@ -109,7 +113,7 @@ impl PartitionCheck<'_> {
                 self.checkpoint = checkpoint;
                 if let Some(what) = what.or((!is_there).then_some("missing")) {
                     let severity = if is_there { Severity::Warning } else { Severity::Note };
-                    self.find(Finding::new(severity, path, format!("{what}; the next open walks the whole log")));
+                    self.find(Finding::new(severity, path, format!("{what}; the next open scans the whole log")));
                 }
             }
             Err(error) => self.find(Finding::new(Severity::Error, path, format!("could not read: {error}"))),
@@ -136,9 +140,9 @@ impl PartitionCheck<'_> {
         match self.text(&path).map(|text| id_in_partition_metadata(&text)) {
             Ok(Some(id)) if self.place.topic_id.is_none_or(|topic_id| topic_id == id) => {}
             Ok(Some(_)) => {
-                self.find(Finding::new(Severity::Warning, path, "the topic id is not the one of the topic's file"));
+                self.find(Finding::new(Severity::Warning, path, "the topic id differs from the id in the topic file"));
             }
-            Ok(None) => self.find(Finding::new(Severity::Warning, path, "there is no topic id in it")),
+            Ok(None) => self.find(Finding::new(Severity::Warning, path, "the file contains no topic id")),
             Err(what) => self.find(Finding::new(Severity::Error, path, what)),
         }
     }
@@ -147,14 +151,17 @@ impl PartitionCheck<'_> {
         read_text(self.place.disk, path).map_err(|error| format!("could not read: {error}"))
     }
 
-    /// Files beside the segments and what belongs to each log.
+    /// Checks a directory entry that has no check of its own, such as a snapshot, a transaction index or a leftover
+    /// file.
     fn check_other(&mut self, entry: &DiskEntry, segments: &[(Offset, u64)]) {
         let path = self.path(&entry.name);
         if entry.is_dir {
             let (severity, what) = match classify(&entry.name) {
-                FileKind::Unknown | FileKind::Leftover => (Severity::Note, "a directory that is not known here"),
-                FileKind::Segment(SegmentFile::Log, _) => (Severity::Error, "a directory, where a segment should be"),
-                _ => (Severity::Warning, "a directory, where a file should be"),
+                FileKind::Unknown | FileKind::Leftover => (Severity::Note, "an unrecognized directory"),
+                FileKind::Segment(SegmentFile::Log, _) => {
+                    (Severity::Error, "expected a segment file, but found a directory")
+                }
+                _ => (Severity::Warning, "expected a file, but found a directory"),
             };
             return self.find(Finding::new(severity, path, what));
         }
@@ -164,32 +171,35 @@ impl PartitionCheck<'_> {
             FileKind::Segment(_, base) | FileKind::AbortedTransactions(base)
                 if !segments.iter().any(|(segment, _)| *segment == base) =>
             {
-                Some((Severity::Note, None, "it belongs to no segment".to_owned()))
+                Some((Severity::Note, None, "the index has no matching segment".to_owned()))
             }
-            FileKind::Segment(..) => None, // looked at with its segment
+            FileKind::Segment(..) => None, // checked together with its segment
             FileKind::AbortedTransactions(base) => self.bytes(&path).map_or_else(Some, |bytes| {
                 parse_txn_index(&bytes, base).1.map(|(at, what)| (Severity::Warning, Some(at), what))
             }),
             FileKind::ProducerSnapshot => self
                 .bytes(&path)
                 .map_or_else(Some, |bytes| parse_snapshot(&bytes).err().map(|what| (Severity::Warning, None, what))),
-            FileKind::SideFile(..) => {
-                Some((Severity::Note, None, format!("{} bytes that were taken out of the log", entry.len)))
-            }
+            FileKind::SideFile(..) => Some((
+                Severity::Note,
+                None,
+                format!("{} bytes that recovery or repair removed from the log", entry.len),
+            )),
             FileKind::Leftover if is_of_replacement(&entry.name) => {
                 Some(self.judge_replacement(&entry.name, entry.len))
             }
             FileKind::Leftover => {
-                Some((Severity::Note, None, "left by a write or removal that was cut short".to_owned()))
+                Some((Severity::Note, None, "a temporary file left by an interrupted write or deletion".to_owned()))
             }
-            FileKind::Unknown => Some((Severity::Note, None, "a file that is not known here".to_owned())),
+            FileKind::Unknown => Some((Severity::Note, None, "an unrecognized file".to_owned())),
         };
         if let Some((severity, file_pos, what)) = finding {
             self.find(Finding::new(severity, path, what).at(file_pos, None));
         }
     }
 
-    /// Reports the leftovers whose records no segment holds, and returns their names. An open keeps such files.
+    /// Reports leftover files whose records are in no segment, and returns their names. An open does not delete such
+    /// files.
     fn check_only_copies(&mut self, entries: &[DiskEntry]) -> Vec<String> {
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
         if self.checkpoint.is_none() || !files.iter().any(|name| is_of_replacement(name)) {
@@ -207,9 +217,10 @@ impl PartitionCheck<'_> {
         names
     }
 
-    /// A file that the next open renames or removes. Opening reads a replacement through before it uses it.
+    /// Checks a file that the next open renames or removes, and returns the severity, position and text of its finding.
+    /// A `.swap` segment is scanned, because the open also scans it before using it.
     fn judge_replacement(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
-        let what = "part of a replacement or removal of segments that was cut short; the next open finishes it";
+        let what = "left by an interrupted segment replacement or deletion; the next open completes it";
         let finished = (Severity::Warning, None, what.to_owned());
         let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.base_of(name));
         let Some(base) = base.filter(|_| self.is_replacing) else { return finished };
@@ -219,8 +230,9 @@ impl PartitionCheck<'_> {
         match opened.and_then(|file| scan(&*file, range, offsets, |_, _| {})) {
             Err(error) => (Severity::Error, None, format!("could not read: {error}")),
             Ok(Scan { damage: Some(damage), valid_end, .. }) => {
-                let what =
-                    format!("a replacement of segments is damaged: {damage}; the partition does not open with it");
+                let what = format!(
+                    "a replacement segment is corrupt: {damage}; the partition cannot be opened while it exists"
+                );
                 (Severity::Error, Some(u64::from(valid_end)), what)
             }
             Ok(_) => finished,
@@ -231,7 +243,8 @@ impl PartitionCheck<'_> {
         read_whole(self.place.disk, path).map_err(|error| (Severity::Error, None, format!("could not read: {error}")))
     }
 
-    /// Walks every segment, whatever is wrong with those before.
+    /// Checks every segment, even after a corrupt one, and returns the end of the log if the last segment could be
+    /// read.
     fn check_segments(&mut self, segments: &[(Offset, u64)]) -> Option<LogEnd> {
         self.verification.segments += segments.len();
         let mut end = None;
@@ -241,7 +254,8 @@ impl PartitionCheck<'_> {
             let next = segments.get(at + 1).map(|(next, _)| *next);
             let path = segment_path(&self.place.dir, *base, SegmentFile::Log);
             if taken_out {
-                let what = "it lies behind the place where the next open cuts the log, which takes it out of it";
+                let what = "the segment follows the point where the next open truncates the log, so it will be removed \
+                 from the log";
                 self.find(Finding::new(Severity::Warning, &path, what).at(None, Some(*base)));
             }
             let walk = match self.walk(*base, *len, next.is_none()) {
@@ -265,7 +279,7 @@ impl PartitionCheck<'_> {
 
     fn walk(&mut self, base: Offset, len: u64, is_last: bool) -> Result<SegmentWalk, String> {
         let len = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos);
-        let len = len.ok_or("a segment has less than 2^31 bytes")?;
+        let len = len.ok_or("the segment exceeds the maximum size of 2^31 bytes")?;
         let walk_place = WalkPlace {
             disk: self.place.disk,
             dir: &self.place.dir,
@@ -285,7 +299,7 @@ impl PartitionCheck<'_> {
         walk.batch_findings.drain(..).for_each(|finding| self.find(finding));
         for mut finding in walk.index_findings.drain(..) {
             if !self.place.clean {
-                finding.severity = finding.severity.min(Severity::Warning); // never synced, and looked at before it is used
+                finding.severity = finding.severity.min(Severity::Warning); // after a crash, indexes may be unsynced, and they are validated before use
             }
             self.find(finding);
         }
@@ -296,8 +310,11 @@ impl PartitionCheck<'_> {
         Judge(self.checkpoint)
     }
 
-    /// Whether the segment is whole and leads to the next one, and how bad it is if not: opening cuts what was not vouched for,
-    /// and refuses the rest. Only from where it is walked does opening look at a segment.
+    /// Reports corruption or an offset gap at the end of a segment's valid batches. Returns whether the segment is
+    /// intact and contiguous with the next one, and the severity otherwise.
+    ///
+    /// The severity is a warning if the next open truncates the log there, and an error if not. Recovery can only
+    /// truncate a segment that it scans (`is_scanned_by_recovery`).
     fn check_end_of_segment(
         &mut self,
         path: &Path,
@@ -316,18 +333,18 @@ impl PartitionCheck<'_> {
         let severity = if is_cut(found.unwrap_or(Found::Torn)) { Severity::Warning } else { Severity::Error };
         let bytes = len - u64::from(walk.found.valid_end);
         if found.is_none() && walk.found.damage.is_some() {
-            let what = format!("{bytes} bytes are reserved behind the last batch; the next open gives them back");
+            let what = format!("{bytes} bytes are preallocated after the last batch; the next open releases them");
             self.find(Finding::new(Severity::Note, path, what).at(at.0, at.1));
             return (true, severity);
         }
         if let Some(damage) = walk.found.damage {
             let mut what = match severity {
-                Severity::Warning => format!("{damage}; the next open cuts {bytes} bytes off"),
-                _ => format!("{damage}; {bytes} bytes of the segment cannot be read from here on"),
+                Severity::Warning => format!("{damage}; the next open truncates {bytes} bytes"),
+                _ => format!("{damage}; the remaining {bytes} bytes of the segment cannot be read"),
             };
             self.verification.has_unreadable_batches |= severity == Severity::Error || found == Some(Found::Damaged);
             if let Some(behind) = behind {
-                what.push_str(&format!("; a whole batch follows at byte {behind}"));
+                what.push_str(&format!("; an intact batch follows at byte {behind}"));
             }
             self.find(Finding::new(severity, path, what).at(at.0, at.1));
             return (false, severity);
@@ -335,7 +352,7 @@ impl PartitionCheck<'_> {
         let Some(next) = next.filter(|_| found == Some(Found::Gap) && !self.is_replacing) else {
             return (true, severity);
         };
-        let what = format!("the segment ends at offset {end}, the next one begins at {next}");
+        let what = format!("the segment ends at offset {end}, but the next one starts at {next}");
         self.find(Finding::new(severity, path, what).at(at.0, at.1));
         (false, severity)
     }
@@ -346,24 +363,25 @@ impl PartitionCheck<'_> {
         find_batch_behind(&*file, range, (base, walk.found.next_offset)).ok()?
     }
 
-    /// The checkpoint against the segments.
+    /// Compares the checkpoint with the actual start and end of the log.
     fn check_ends(&mut self, checkpoint: Checkpoint, first_base: Option<Offset>, end: Option<LogEnd>) {
         let path = self.path(CHECKPOINT_FILE);
         let (Some(first_base), Some(end)) = (first_base, end) else {
             if first_base.is_none() {
-                let what = format!("all segments are gone, and the log went up to {} at least", checkpoint.log_end);
+                let what =
+                    format!("all segments are missing, and the log had reached at least offset {}", checkpoint.log_end);
                 self.find(Finding::new(Severity::Error, path, what));
             }
             return;
         };
         let Checkpoint { recovery_point, log_start, log_end, active_base, active_size, .. } = checkpoint;
         if log_start < first_base {
-            let what = format!("the segments from the log's start, {log_start}, to {first_base} are gone");
+            let what = format!("the segments from the log start {log_start} to offset {first_base} are missing");
             self.find(Finding::new(Severity::Error, &path, what).at(None, Some(log_start)));
         }
         if end.offset < recovery_point.max(log_start) {
             let what = format!(
-                "the log ends at {}, below its recovery point or start, {}",
+                "the log ends at offset {}, below its recovery point or log start {}",
                 end.offset,
                 recovery_point.max(log_start)
             );
@@ -374,8 +392,8 @@ impl PartitionCheck<'_> {
             && (end.offset, end.base, end.file_pos) != (log_end, active_base, active_size)
         {
             let what = format!(
-                "the log ends at offset {} in byte {} of segment {}, not at {log_end} in byte {active_size} of \
-                 {active_base}, where it was closed; the next open walks its end",
+                "the log ends at offset {} (byte {} of segment {}), but it was closed at offset {log_end} (byte \
+                 {active_size} of segment {active_base}); the next open scans its end",
                 end.offset, end.file_pos, end.base
             );
             self.find(Finding::new(Severity::Warning, &path, what));

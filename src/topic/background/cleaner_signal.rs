@@ -1,48 +1,50 @@
-//! What wakes the thread that cleans before its time.
+//! The signal that wakes the cleaner thread before its next scheduled task.
 
 use std::time::Instant;
 
 use crate::sync::{Condvar, Mutex};
 
-/// The sleep of the thread that cleans, and what ends it.
+/// An interruptible sleep for a background thread. It ends early when a segment is sealed, on an interrupt, or at
+/// shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Alarm {
     state: Mutex<AlarmState>,
     changed: Condvar,
 }
 
-/// How a pause ended.
+/// The reason why a throttling pause ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pause {
     Over,
-    /// Somebody wants to know whether there is more to do.
+    /// The running compaction should check whether it has been cancelled.
     Interrupted,
-    /// There is no more to do.
+    /// The broker is shutting down.
     Stopped,
 }
 
 #[derive(Debug, Default)]
 struct AlarmState {
     stopped: bool,
-    /// Whether a compacted log got a finished segment since somebody [asked](Alarm::take_sealed).
+    /// Whether a compacted log has sealed a segment since the last call to [`Alarm::take_sealed`].
     sealed: bool,
-    /// Whether the present pause, or the next one, is to end at once.
+    /// Whether the current pause, or the next one, should end immediately.
     interrupted: bool,
 }
 
 impl Alarm {
-    /// A compacted log has a finished segment more.
+    /// Wakes the cleaner because a compacted log has sealed a segment.
     pub(in crate::topic) fn note_sealed(&self) {
         self.state.lock().sealed = true;
         self.changed.notify_all();
     }
 
-    /// Whether one has, since the last call.
+    /// Returns whether a compacted log has sealed a segment since the previous call.
     pub(crate) fn take_sealed(&self) -> bool {
         std::mem::take(&mut self.state.lock().sealed)
     }
 
-    /// Sleeps until `at`, for ever without one, or until a log has a finished segment more. False: there is no more to do.
+    /// Sleeps until `deadline`, or indefinitely if it is `None`, but wakes early when a segment is sealed. Returns
+    /// false at shutdown.
     pub(crate) fn sleep_until(&self, at: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         if !state.stopped && !state.sealed {
@@ -54,7 +56,8 @@ impl Alarm {
         !state.stopped
     }
 
-    /// Sleeps until `at`, not at all without one, whatever logs get, unless that is [interrupted](Alarm::interrupt).
+    /// Pauses until `deadline`, or not at all if it is `None`. Only an [interrupt](Alarm::interrupt) or shutdown ends
+    /// the pause early.
     pub(crate) fn pause_until(&self, at: Option<Instant>) -> Pause {
         let mut state = self.state.lock();
         if let Some(at) = at {
@@ -67,13 +70,13 @@ impl Alarm {
         }
     }
 
-    /// Somebody waits for the end of a compaction that he has forbidden.
+    /// Ends the current or next pause, so that a cancelled compaction stops promptly.
     pub(in crate::topic) fn interrupt(&self) {
         self.state.lock().interrupted = true;
         self.changed.notify_all();
     }
 
-    /// Ends all sleep from now on.
+    /// Ends all current and future sleeps, for shutdown.
     pub(crate) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_all();

@@ -1,4 +1,4 @@
-//! The file that remembers what the clocks said, from one process to the next.
+//! The `wall-clock` file, which passes the state of clock jump detection from one process to the next.
 //!
 //! ```text
 //! version=1
@@ -12,8 +12,9 @@
 //! crc32=b1e3e9f2
 //! ```
 //!
-//! Each [jump on trial](super::clock_watch) has a `jump` line with the fields of [`Jump`]. `jumped-ms` and `believed-ms` repeat
-//! the latest one for earlier versions, which write only those. Without the file nothing is known, as in a new directory.
+//! Each [jump in probation](super::clock_jump) has a `jump` line with the fields of [`Jump`]. `jumped-ms` and
+//! `believed-ms` repeat the latest jump for earlier releases, which write only those keys. A missing file means that no
+//! jump is known.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,12 +27,13 @@ use crate::sys::{Disk, OpenMode, SyncPoint, damage_of};
 use crate::topic::directory::file_names::{CLOCKS, CLOCKS_BESIDE};
 use crate::topic::directory::small_file::read_text;
 
-/// Where a data directory keeps what its clocks said.
+/// Reads and writes the `wall-clock` file of a data directory.
 #[derive(Debug)]
 pub(in crate::topic) struct ClockFile {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
-    /// What [`uptime`](crate::clock::Clock::uptime) counts from, as the file has it.
+    /// The id of the current boot. Stored [`uptime`](crate::clock::Clock::uptime) values are only comparable within one
+    /// boot.
     boot: Option<String>,
 }
 
@@ -40,12 +42,13 @@ impl ClockFile {
         ClockFile { dir: dir.to_owned(), disk: Arc::clone(disk), boot }
     }
 
-    /// What the last process knew, at `now`; within that nothing if the file is damaged.
+    /// Loads the previous process's state, adjusted to `now` after a reboot. Returns `None` if the file cannot be read,
+    /// and `Some(Err(_))` if it is corrupt.
     pub(in crate::topic) fn load(&self, now: Clocks) -> Option<Result<Watched, DamagedFile>> {
         let path = self.dir.join(CLOCKS);
         let text = read_text(&*self.disk, &path).ok()?;
         let damaged =
-            || DamagedFile::new(path, format!("{}: written anew", damage_of(&*self.disk, &self.dir.join(CLOCKS))));
+            || DamagedFile::new(path, format!("{}: rewritten", damage_of(&*self.disk, &self.dir.join(CLOCKS))));
         Some(self.understand(&text, now).ok_or_else(damaged))
     }
 
@@ -68,7 +71,7 @@ impl ClockFile {
         Some(if is_same_boot { watched } else { watched.after_reboot(now) })
     }
 
-    /// Writes down what is known; with `is_synced` durably. What fails is not remembered.
+    /// Replaces the file, durably if `is_synced` is set. A failure is only logged.
     pub(in crate::topic) fn store(&self, Watched { last, jumps, last_forward }: &Watched, is_synced: bool) {
         let boot = self.boot.as_deref().unwrap_or_default();
         let mut text =
@@ -94,7 +97,9 @@ impl ClockFile {
             if is_synced { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
         };
         if let Err(error) = store() {
-            tracing::warn!("what the clocks say could not be written down for the next process: {error}");
+            tracing::warn!(
+                "could not write the wall-clock file, so the next process may not detect a clock jump: {error}"
+            );
         }
     }
 }

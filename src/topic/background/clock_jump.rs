@@ -1,15 +1,16 @@
 //! Detection of wall clock jumps, so that a wrong clock expires nothing early.
 //!
-//! An age is the wall clock minus a timestamp, as in Kafka, so setting that clock forward makes everything old at once. The
-//! broker therefore compares it with the uptime. Each jump is on trial for a day of uptime. Ages are measured at the
-//! [expiry time](ClockState::expiry_time), which stays where the wall clock stood before the jumps that are still on trial. This
-//! covers records, tombstones, committed offsets, idle producers and transactional ids, but not deletion by size or by request.
+//! As in Kafka, an age is the wall clock minus a timestamp, so setting the clock forward would suddenly make all data
+//! old. The broker therefore compares the wall clock with the uptime. Each jump is in *probation* for a day of uptime.
+//! Ages are measured at the [expiry time](ClockState::expiry_time), which stays at the wall time before the jumps that
+//! are still in probation. This covers records, tombstones, committed offsets, idle producers and transactional ids,
+//! but not deletion by size or by request.
 //!
-//! A later jump does not prolong the trial of an earlier one. On a virtual machine that is paused every night, the expiry time
-//! therefore follows the wall clock with a bounded lag.
+//! A later jump does not extend the probation of an earlier one. On a virtual machine that is paused every night, the
+//! expiry time therefore follows the wall clock with a bounded lag.
 //!
-//! A [file](super::clock_file) carries the state to the next process, which also detects a jump while no broker was open. After
-//! a reboot, elapsed time and a forward jump look the same, and the clock is trusted.
+//! A [file](super::clock_file) passes the state to the next process, which also detects a jump that happened while no
+//! broker was open. After a reboot, elapsed time and a forward jump are indistinguishable, so the clock is trusted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::sync::{Arc, Mutex};
 use crate::sys::Disk;
 use crate::types::Timestamp;
 
-/// Looks at the wall clock, and at one that nobody sets.
+/// Detects jumps of the wall clock by comparing it with the uptime, which cannot be set.
 #[derive(Debug)]
 pub(in crate::topic) struct ClockWatch {
     watched: Mutex<Watched>,
@@ -31,9 +32,9 @@ pub(in crate::topic) struct ClockWatch {
 #[derive(Clone, Debug)]
 pub(in crate::topic) struct Watched {
     pub(in crate::topic) last: Clocks,
-    /// The jumps that are on trial, oldest first.
+    /// The jumps that are in probation, oldest first.
     pub(in crate::topic) jumps: Vec<Jump>,
-    /// The wall time after the latest forward jump, also once its trial is over.
+    /// The wall time after the latest forward jump, even if its probation has ended.
     pub(in crate::topic) last_forward: Option<Timestamp>,
 }
 
@@ -42,25 +43,25 @@ pub(in crate::topic) struct Watched {
 pub(in crate::topic) struct ClockState {
     /// The time at which ages are measured. It is never later than the wall clock.
     pub(in crate::topic) expiry_time: Timestamp,
-    /// The wall time of the latest jump on trial that [renews commits](Jump::renews_commits).
+    /// The wall time of the latest jump in probation that [restarts offset retention](Jump::renews_commits).
     pub(in crate::topic) renewal: Option<Timestamp>,
 }
 
-/// What both clocks said at one moment.
+/// A simultaneous reading of the wall clock and the uptime.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::topic) struct Clocks {
     pub(in crate::topic) wall: Timestamp,
     pub(in crate::topic) uptime: Duration,
 }
 
-/// The wall clock was set.
+/// A detected jump of the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::topic) struct Jump {
-    /// What the wall clock would have shown without the jump.
+    /// The time that the wall clock would have shown without the jump.
     pub(in crate::topic) before: Timestamp,
     /// The wall time at which the jump was detected.
     pub(in crate::topic) at: Timestamp,
-    /// The uptime at which the trial ends.
+    /// The uptime at which the probation ends and the new time is trusted.
     pub(in crate::topic) believed: Duration,
     /// Whether the retention of committed offsets restarts. That holds for forward jumps, except for recurring pauses of the
     /// machine: offsets would never expire if each of those restarted it.
@@ -116,11 +117,12 @@ impl Watched {
         }
     }
 
-    /// Converts the trials to an uptime that has restarted. Only the wall clock tells how much of each is left.
+    /// Converts the ends of the probations to the uptime of a new boot. The remaining time can only be derived from the
+    /// wall clock.
     pub(super) fn after_reboot(self, now: Clocks) -> Self {
         let remaining = |jump: Jump| {
             let stood = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
-            let at = jump.at.min(now.wall); // a trial that begins in the future would never end
+            let at = jump.at.min(now.wall); // a probation that starts in the future would never end
             Some(Jump { at, believed: now.uptime + TRIAL.checked_sub(stood)?, ..jump })
         };
         Watched { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
@@ -128,7 +130,8 @@ impl Watched {
 }
 
 impl ClockWatch {
-    /// Goes on with what the last process knew in the data directory `dir`. Also returns the file that says so, if it is damaged.
+    /// Resumes detection from the state stored in the data directory `dir`. Also returns a report if the state file is
+    /// corrupt.
     pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
         let (now, file) = (Clocks::of(clock), ClockFile::new(dir, disk, clock.boot()));
         let (mut watched, damaged) = match file.load(now) {
@@ -136,7 +139,7 @@ impl ClockWatch {
             found => (Watched::new(now), found.and_then(Result::err)),
         };
         watched.update(now);
-        file.store(&watched, watched.last_forward.is_some() || !watched.jumps.is_empty()); // it takes the place of a file that may know of the jump
+        file.store(&watched, watched.last_forward.is_some() || !watched.jumps.is_empty()); // sync if it replaces a file that may record a jump
         (ClockWatch { watched: Mutex::new(watched), file }, damaged)
     }
 
@@ -144,16 +147,17 @@ impl ClockWatch {
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockState {
         let mut watched = self.watched.lock();
         if watched.update(Clocks::of(clock)) {
-            self.file.store(&watched, true); // before anything is decided by the new time, for the next process, too
+            self.file.store(&watched, true); // durable before any decision uses the new time, so the next process agrees
         }
         watched.state()
     }
 }
 
-/// How long a new time has to stand before it is believed.
+/// How long a new wall time must persist, in uptime, before it is trusted.
 const TRIAL: Duration = Duration::from_secs(24 * 3600);
 
-/// What a time service corrects at once without having been wrong by much. No retention is meant to the minute.
+/// The largest step in milliseconds that counts as a routine time correction instead of a jump. Retention does not need
+/// to be accurate to the minute.
 const CORRECTION_MAX_MS: u64 = 60_000;
 
 /// The longest forward jump that can be a regular pause of the machine: a week.
@@ -162,7 +166,8 @@ const PAUSE_MAX_MS: i64 = 7 * 24 * 3_600_000;
 /// Forward jumps recur if they are at most this far apart: 30 days.
 const RECURRENCE_MS: u64 = 30 * 24 * 3_600_000;
 
-/// Most jumps on trial. Further ones are merged into the newest, which delays expiry by at most another day.
+/// Maximum number of jumps in probation. Further ones are merged into the newest, which delays expiry by at most
+/// another day.
 const JUMPS_MAX: usize = 16;
 
 #[cfg(test)]
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
     use crate::sys::RealDisk;
 
-    /// Both clocks, in milliseconds.
+    /// A manually controlled clock: the wall time and the uptime, in milliseconds.
     #[derive(Debug, Default)]
     struct Set(Mutex<(Timestamp, u64)>);
 
@@ -182,7 +187,7 @@ mod tests {
     }
 
     impl ClockWatch {
-        /// The wall time of the latest jump on trial.
+        /// Returns the wall time of the latest jump in probation.
         fn jumped_at(&self, clock: &dyn Clock) -> Option<Timestamp> {
             self.check(clock);
             self.watched.lock().jumps.last().map(|jump| jump.at)
@@ -206,7 +211,7 @@ mod tests {
         }
 
         fn instant(&self) -> Instant {
-            unreachable!("nobody waits")
+            unreachable!("clock jump detection does not use instants")
         }
 
         fn boot(&self) -> Option<String> {
@@ -217,11 +222,11 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn a_new_time_is_believed_after_a_day() {
+    fn jump_is_trusted_after_a_day_of_uptime() {
         let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.pass(100 * 24 * HOUR);
-        assert_eq!(watch.jumped_at(&clock), None, "however long nobody has looked");
+        assert_eq!(watch.jumped_at(&clock), None, "a long gap between checks is not a jump");
         for by in [1_700_000_000_000, -1_000_000_000] {
             clock.0.lock().0 += by;
             let jumped_at = clock.now();
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn another_jump_begins_the_day_anew_and_a_correction_does_not() {
+    fn each_jump_gets_its_own_probation_and_small_corrections_get_none() {
         let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.0.lock().0 += 60_000;
@@ -260,14 +265,18 @@ mod tests {
                 let first_on_trial = history.iter().skip(1).find(|then| now.uptime < then.uptime + TRIAL).unwrap();
                 let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * TRIAL <= now.uptime);
                 assert!(two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_on_trial.wall);
-                assert_eq!(renewal.is_some(), now.uptime < history[1].uptime + TRIAL, "only the first jump renews");
+                assert_eq!(
+                    renewal.is_some(),
+                    now.uptime < history[1].uptime + TRIAL,
+                    "only the first jump should restart offset retention"
+                );
                 assert!(watched.jumps.len() <= JUMPS_MAX);
             }
         }
     }
 
     #[test]
-    fn jump_recorded_without_its_origin_holds_back_everything() {
+    fn jump_from_legacy_file_pauses_all_expiry() {
         let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
         clock.0.lock().0 = 5000;
         let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
@@ -278,7 +287,7 @@ mod tests {
         }
     }
 
-    /// The same clocks after the machine was started anew.
+    /// A test clock after a reboot: the underlying clock, the new boot id, and the uptime at which the reboot happened.
     #[derive(Debug)]
     struct Rebooted<'a>(&'a Set, &'static str, Duration);
 
@@ -292,7 +301,7 @@ mod tests {
         }
 
         fn instant(&self) -> Instant {
-            unreachable!("nobody waits")
+            unreachable!("clock jump detection does not use instants")
         }
 
         fn boot(&self) -> Option<String> {
@@ -301,12 +310,12 @@ mod tests {
     }
 
     #[test]
-    fn the_next_process_knows_what_this_one_knew() {
+    fn jump_state_survives_a_process_restart() {
         let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
         clock.pass(30 * 24 * HOUR);
-        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a process that did not run for a month");
-        clock.0.lock().0 += 1_700_000_000_000; // while nobody looks
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a month of downtime is not a jump");
+        clock.0.lock().0 += 1_700_000_000_000; // while no process is running
         let jumped_at = clock.now();
         for passed in [0, 12, 11] {
             clock.pass(passed * HOUR);
@@ -315,11 +324,11 @@ mod tests {
         clock.pass(HOUR);
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
         std::fs::write(dir.path().join("wall-clock"), "version=1\nwall-ms=7\nuptime-ms=1\ncrc32=00000000\n").unwrap();
-        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a damaged file says nothing");
+        assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a corrupt file should be ignored");
     }
 
     #[test]
-    fn a_day_goes_on_when_the_machine_is_started_anew_and_none_begins() {
+    fn reboot_continues_a_probation_but_does_not_start_one() {
         for boot in ["two", ""] {
             let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
             watch(dir.path(), &clock);
@@ -338,18 +347,22 @@ mod tests {
         watch(dir.path(), &clock);
         clock.0.lock().0 += 1_700_000_000_000;
         let rebooted = Rebooted(&clock, "two", clock.uptime());
-        assert_eq!(watch(dir.path(), &rebooted).jumped_at(&rebooted), None, "that time may have passed");
+        assert_eq!(
+            watch(dir.path(), &rebooted).jumped_at(&rebooted),
+            None,
+            "a clock change across a reboot should count as elapsed time"
+        );
     }
 
     #[test]
-    fn a_day_ends_on_a_machine_that_is_off_at_night_though_the_clock_was_years_ahead() {
+    fn probation_ends_across_reboots_after_clock_is_set_back() {
         let (clock, dir) = (Set::default(), tempfile::tempdir().unwrap());
         clock.pass(1000 * 24 * HOUR);
         let ahead = 900 * 24 * HOUR as i64;
         watch(dir.path(), &clock);
         clock.0.lock().0 += ahead;
         watch(dir.path(), &clock).jumped_at(&clock).unwrap();
-        clock.0.lock().0 -= ahead; // while it is off
+        clock.0.lock().0 -= ahead; // while the machine is off
         let is_believed = ["two", "three", "four"].map(|boot| {
             let rebooted = Rebooted(&clock, boot, clock.uptime());
             let watch = watch(dir.path(), &rebooted);
@@ -361,7 +374,8 @@ mod tests {
         assert_eq!(is_believed, [false, true, true]);
     }
 
-    /// Whether what finds a directory after a power cut still knows of a jump that was noticed before it, with one sync left out.
+    /// Returns whether a detected jump is still known after a simulated power cut, with the sync `skipped_sync`
+    /// disabled.
     #[cfg(feature = "simulation")]
     fn survives_a_cut(off: Option<crate::sys::SyncPoint>, is_reopened: bool) -> bool {
         use crate::simulation::{Cut, SimulatedDisk, Survival};
@@ -389,11 +403,14 @@ mod tests {
 
     #[test]
     #[cfg(feature = "simulation")]
-    fn a_jump_is_known_after_a_power_cut() {
+    fn detected_jump_survives_a_power_cut() {
         use crate::sys::SyncPoint;
 
         assert!(survives_a_cut(None, false) && survives_a_cut(None, true));
-        assert!(!survives_a_cut(Some(SyncPoint::Clocks), false), "nobody misses the sync of the content");
-        assert!(!survives_a_cut(Some(SyncPoint::ClocksName), false), "nobody misses the sync of the name");
+        assert!(!survives_a_cut(Some(SyncPoint::Clocks), false), "omitting the file sync should lose the jump");
+        assert!(
+            !survives_a_cut(Some(SyncPoint::ClocksName), false),
+            "omitting the directory sync should lose the jump"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Compaction of all logs: which one comes next, and what came of it.
+//! Scheduling of compaction across all logs, with retries and statistics.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,22 +12,24 @@ use crate::topic::partition::Partition;
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
 
-/// Longest time until a log is tried again that could not be compacted.
+/// Maximum backoff before a failed compaction is retried.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
-/// How long one look at all logs says which of them come next: they may be many, and take less time than a look.
+/// How long the ranking of logs by dirty ratio is reused. With many small logs, ranking them can take longer than
+/// compacting one.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
 
-/// What is known of the compactions of a broker. One is under way at a time, since they share one piece of memory.
+/// The broker-wide state of compaction. Only one compaction runs at a time, because they share one memory budget.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     memory: CleaningMemory,
-    /// `log.cleaner.backoff.ms`.
+    /// `log.cleaner.backoff.ms`, which is the base of the retry backoff.
     backoff: Duration,
-    /// Held for the length of a compaction.
+    /// Held for the duration of a compaction.
     busy: Mutex<()>,
     state: Mutex<CompactionState>,
-    /// Bytes that the present one has read and written. Raised by whoever compacts; for people who look at the numbers.
+    /// Bytes that the current compaction has read and written. The compacting thread updates it, and only statistics
+    /// read it.
     bytes_done: AtomicU64,
 }
 
@@ -43,32 +45,32 @@ struct CompactionState {
 #[derive(Debug)]
 struct Failure {
     error: Error,
-    /// Bytes that wait for it.
+    /// Bytes of the log that still need compaction.
     dirty_bytes: u64,
     tries: u32,
     next_try: Instant,
 }
 
-/// What compaction has done since the broker was opened, and what keeps it from more.
+/// Statistics of compaction since the broker was opened, including the partitions where it fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CompactionStats {
-    /// Compactions of a partition that have ended well.
+    /// Number of partition compactions that succeeded.
     pub runs: u64,
-    /// Time since the last one ended; `None` before the first.
+    /// Time since the last successful compaction ended, or `None` if there has been none.
     pub last_run: Option<Duration>,
     /// Bytes of record batches that were read.
     pub bytes_read: u64,
     /// Bytes of record batches that were written.
     pub bytes_written: u64,
-    /// Bytes by which logs have become smaller.
+    /// Bytes by which the logs shrank.
     pub bytes_removed: u64,
-    /// Records that are gone: superseded ones, tombstones that were due, and those of aborted transactions.
+    /// Number of records removed: superseded records, expired tombstones, and records of aborted transactions.
     pub records_removed: u64,
-    /// The partition that is being compacted, and the bytes that were read and written for it by now.
+    /// The partition that is being compacted, and the bytes read and written for it so far.
     pub current: Option<(TopicPartition, u64)>,
-    /// Partitions that could not be compacted, and grow until they can. Each is tried again, after a longer time after each
-    /// failure, an hour at most.
+    /// Partitions whose last compaction failed. They keep growing until it succeeds. Each is retried with an increasing
+    /// backoff of at most one hour.
     pub failed: Vec<FailedCompaction>,
 }
 
@@ -76,13 +78,13 @@ pub struct CompactionStats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FailedCompaction {
-    /// The partition.
+    /// The partition whose compaction failed.
     pub partition: TopicPartition,
-    /// What went wrong the last time, with the file and the place in it.
+    /// The most recent error, including the file and position.
     pub reason: String,
-    /// Bytes of record batches that wait for compaction.
+    /// Bytes of record batches that still need compaction.
     pub uncleanable_bytes: u64,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     pub tries: u32,
 }
 
@@ -96,7 +98,7 @@ impl Compaction {
         Compaction { memory, backoff: config.get_log_cleaner_backoff(), busy, state, bytes_done }
     }
 
-    /// The caller holds `busy`.
+    /// Compacts one partition and records the outcome. The caller must hold `running`.
     fn run(&self, partition: &Partition, clock: &dyn Clock, pace: &Pace<'_>) -> Result<Cleaned> {
         self.bytes_done.store(0, Ordering::Relaxed);
         self.state.lock().current = Some(partition.name().clone());
@@ -111,9 +113,10 @@ impl Compaction {
                 pace(bytes)
             })
         });
-        // A topic that is deleted meanwhile needs none.
+        // An error caused by a concurrent deletion of the topic is not a failure.
         let cleaned = if partition.check_exists().is_err() { Ok(Cleaned::default()) } else { cleaned };
-        // Before, what was rolled over last may not have counted; a log that has failed for good tells nothing afterwards.
+        // Take the larger value: the first may miss the most recently rolled segment, and a failed log no longer
+        // reports the second.
         let dirty_bytes = if cleaned.is_err() { before.max(waiting()).unwrap_or(0) } else { 0 };
         self.note(partition.name(), dirty_bytes, &cleaned, clock.instant());
         cleaned
@@ -133,7 +136,8 @@ impl Compaction {
                 let tries = state.failed.get(partition).map_or(1, |failure| failure.tries.saturating_add(1));
                 let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(RETRY_AFTER_MAX);
                 tracing::error!(
-                    "{partition} could not be compacted and grows by what is sent to it; it is tried again in {} s: {error}",
+                    "could not compact {partition}, which keeps growing until compaction succeeds; retrying in \
+                     {} s: {error}",
                     wait.as_secs()
                 );
                 let failure = Failure { error: error.clone(), dirty_bytes, tries, next_try: now + wait };
@@ -142,18 +146,19 @@ impl Compaction {
         }
     }
 
-    /// Forgets the failures of a topic that is deleted.
+    /// Discards the recorded failures of a deleted topic.
     pub(in crate::topic) fn forget(&self, topic: &str) {
         self.state.lock().failed.retain(|partition, _| partition.topic() != topic);
     }
 
-    /// Forgets the failures of partitions that are not among those that are compacted now.
+    /// Discards the recorded failures of all partitions except `partitions`, which are those that are still configured
+    /// for compaction.
     fn keep_failures_of(&self, partitions: &[Arc<Partition>]) {
         let is_compacted = |name: &TopicPartition| partitions.iter().any(|partition| partition.name() == name);
         self.state.lock().failed.retain(|name, _| is_compacted(name));
     }
 
-    /// Whether a log has failed and is not to be tried yet.
+    /// Returns whether the partition's last compaction failed and its retry is not yet due.
     fn is_waiting(&self, partition: &TopicPartition, now: Instant) -> bool {
         self.state.lock().failed.get(partition).is_some_and(|failure| now < failure.next_try)
     }
@@ -180,10 +185,11 @@ impl Compaction {
 }
 
 impl Topics {
-    /// Compacts the log that needs it most, and the next ones as long as that takes no time. Returns whether there was one.
-    /// Waits for nobody who compacts by [call](Topics::compact_all).
+    /// Compacts logs in order of decreasing dirty ratio, and stops starting new ones after [`LOOK_AFTER`]. Returns
+    /// whether any log needed compaction. Returns false without waiting while [`compact_all`](Topics::compact_all) is
+    /// compacting.
     ///
-    /// Rule: Kafka's `LogCleanerManager.grabFilthiestCompactedLog`.
+    /// The selection follows Kafka's `LogCleanerManager.grabFilthiestCompactedLog`.
     pub(crate) fn compact_next(&self, pace: &Pace<'_>) -> bool {
         let Some(_busy) = self.compaction.busy.try_lock() else { return false };
         let now = self.place.clock.instant();
@@ -191,14 +197,14 @@ impl Topics {
         self.compaction.keep_failures_of(&compacted);
         let candidates = compacted.into_iter().filter(|partition| !self.compaction.is_waiting(partition.name(), now));
         let needy = candidates.filter_map(|partition| {
-            let cleanable = self.cleanable(&partition).ok()??; // a failure is noted
+            let cleanable = self.cleanable(&partition).ok()??; // `cleanable` records its own failures
             let ratio_min = partition.log().ok()?.config().get_min_cleanable_dirty_ratio();
             (cleanable.is_overdue || ratio_min < cleanable.dirty_ratio()).then_some((partition, cleanable))
         });
         let mut needy: Vec<_> = needy.collect();
         needy.sort_by(|(_, a), (_, b)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
         for (partition, _) in &needy {
-            let _ = self.compact(partition, pace); // noted, and tried again
+            let _ = self.compact(partition, pace); // a failure is recorded and retried later
             if LOOK_AFTER < self.place.clock.instant().saturating_duration_since(now) || !pace(0) {
                 break;
             }
@@ -206,25 +212,26 @@ impl Topics {
         !needy.is_empty()
     }
 
-    /// Compacts all that may be compacted now, however little that is. A partition that fails does not keep the others from
-    /// it; the first error is returned.
+    /// Compacts every compacted log, regardless of its dirty ratio. Continues after a failure, and returns the totals
+    /// with the first error.
     pub(crate) fn compact_all(&self) -> (Cleaned, Result<()>) {
         let (mut total, mut outcome) = (Cleaned::default(), Ok(()));
         for partition in self.compacted() {
             outcome = outcome.and(self.compact_to_end(&partition, &mut total));
         }
-        self.flusher().alarm.note_sealed(); // the background has left alone what came meanwhile
+        self.flusher().alarm.note_sealed(); // wake the cleaner, which skipped any segments sealed during this call
         (total, outcome)
     }
 
-    /// Compacts up to where that is possible now, in as many goes as the memory for keys asks for.
+    /// Compacts a partition up to its current cleanable end, in several passes if its keys do not fit into memory.
     fn compact_to_end(&self, partition: &Partition, total: &mut Cleaned) -> Result<()> {
         let Some(Cleanable { end, .. }) = self.cleanable(partition)? else { return Ok(()) };
         loop {
             let busy = self.compaction.busy.lock();
             *total += self.compact(partition, &|_| true)?;
             drop(busy);
-            // What is finished meanwhile is for the next call, and retention can take the rest.
+            // Segments sealed in the meantime are left for the next call. Retention may also have removed the remaining
+            // range.
             let left = self.cleanable(partition)?.filter(|next| next.first_dirty < end.min(next.end));
             if left.is_none() {
                 return Ok(());
@@ -237,11 +244,11 @@ impl Topics {
         topics.flat_map(|topic| topic.partitions().to_vec()).filter(|partition| partition.is_made())
     }
 
-    /// What may be compacted of a partition. Why that cannot be found out is noted like a compaction that failed.
+    /// Returns the range of a partition that can be compacted. An error is recorded as a failed compaction.
     fn cleanable(&self, partition: &Partition) -> Result<Option<Cleanable>> {
-        self.expiry_time(); // publishes it to the logs
+        self.expiry_time(); // passes the current expiry time to the logs
         let clock = &self.place.clock;
-        let Ok(log) = partition.log() else { return Ok(None) }; // whoever uses it is told
+        let Ok(log) = partition.log() else { return Ok(None) }; // the partition's own users get this error
         log.cleanable(clock.now()).inspect_err(|error| {
             self.compaction.note(partition.name(), 0, &Err(error.clone()), clock.instant());
         })
@@ -252,7 +259,7 @@ impl Topics {
         self.guarded(partition, || self.compaction.run(partition, &*self.place.clock, pace))
     }
 
-    /// What compaction has done.
+    /// Returns the current compaction statistics.
     pub(crate) fn compaction_stats(&self) -> CompactionStats {
         self.compaction.stats(self.place.clock.instant())
     }

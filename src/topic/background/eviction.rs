@@ -1,7 +1,8 @@
-//! Making room in a store or on a disk that is full: the finished jobs of queues go, or the oldest segments.
+//! Freeing space when `store.max.bytes` or the disk is exhausted, by removing completed queue jobs or evicting the
+//! oldest segments.
 //!
-//! The limit counts active segments, too. What may go is what retention may remove, in the
-//! order of age over all topics instead of within each.
+//! The limit includes active segments. Eviction may remove the same segments as retention, but it takes the oldest
+//! across all topics.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -16,34 +17,34 @@ use crate::topic::topic_name::is_internal;
 use crate::topic::topics::Topics;
 
 impl Topics {
-    /// What all logs hold together.
+    /// Returns the space accounting for all logs.
     pub(crate) fn usage(&self) -> &Usage {
         &self.place.usage
     }
 
-    /// Returns the space that is kept for a full disk.
+    /// Returns the space that is reserved for use on a full disk.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.place.reserve
     }
 
-    /// Returns the partitions whose space is freed by finishing their records.
+    /// Returns the partitions of queues, whose space is freed when their records are completed.
     pub(crate) fn queue_partitions(&self) -> Vec<Arc<Partition>> {
         let topics = self.all().into_iter().filter(|topic| topic.config.get_retention_share_hold());
         let partitions = topics.flat_map(|topic| topic.partitions.to_vec());
         partitions.filter(|partition| partition.log().is_ok_and(Log::is_queue)).collect()
     }
 
-    /// Frees the space of the finished records of a queue's partition, and returns its size. The caller wakes the waiters of the
-    /// partition when it holds no lock.
+    /// Frees the space of a queue partition's completed records, and returns the bytes freed. The caller must wake the
+    /// partition's waiters after releasing its locks.
     pub(crate) fn free_finished(
         &self,
         partition: &Partition,
         unfinished: &UnfinishedOffsets,
         urgency: Urgency,
     ) -> Result<u64> {
-        self.expiry_time(); // publishes it to the logs
+        self.expiry_time(); // passes the current expiry time to the logs
         match self.guarded(partition, || partition.free_finished(unfinished, urgency)) {
-            Err(_) if partition.log().is_err() => Ok(0), // it was deleted
+            Err(_) if partition.log().is_err() => Ok(0), // the topic was deleted
             freed => freed,
         }
     }
@@ -55,12 +56,13 @@ impl Topics {
         self.place.reserve.shrink_workspace(needed.unwrap_or(0));
     }
 
-    /// Removes the oldest segments until there is room for `size` bytes, with some to spare. One caller at a time; those
-    /// who come meanwhile mostly find room. What cannot be removed is passed over. The caller holds no lock.
+    /// Evicts the oldest segments until `size` more bytes fit, with some headroom. Segments that cannot be removed are
+    /// skipped. Calls are serialized, and a call that had to wait usually finds enough space. The caller must hold no
+    /// lock.
     ///
     /// # Errors
     ///
-    /// `StoreFull` if there is no room for `size` bytes all the same, with what kept a segment from being removed.
+    /// `StoreFull` if `size` bytes still do not fit. Its source is the first error from removing a segment, if any.
     pub(crate) fn drop_oldest(&self, size: u64) -> Result<()> {
         let usage = self.usage();
         let (dropping, has_room) = {
@@ -70,10 +72,10 @@ impl Topics {
             }
             let mut dropping = Dropping::new(usage, self.that_may_lose_records());
             dropping.run(size);
-            let has_room = usage.has_room(size); // asked here: later, others have taken it again
+            let has_room = usage.has_room(size); // check under the lock, before other writers use the freed space
             (dropping, has_room)
         };
-        dropping.wake(); // tasks may run in there, which may send
+        dropping.wake(); // after unlocking: woken tasks may run inline and send records
         if has_room {
             return Ok(());
         }
@@ -84,7 +86,7 @@ impl Topics {
         })
     }
 
-    /// The partitions of the topics whose settings let old segments go.
+    /// Returns the partitions of the non-internal topics whose `cleanup.policy` allows deletion.
     fn that_may_lose_records(&self) -> Vec<Arc<Partition>> {
         let topics = self.all();
         let may = |topic: &&Arc<Topic>| !is_internal(&topic.name) && topic.config.get_cleanup_policy().deletes();
@@ -92,13 +94,14 @@ impl Topics {
     }
 }
 
-/// A removal of the oldest segments that is under way.
+/// One run of evicting the oldest segments.
 struct Dropping<'a> {
     usage: &'a Usage,
     partitions: Vec<Arc<Partition>>,
-    /// Numbers of the partitions that moved, in `partitions`: somebody may wait for them.
+    /// Indexes into `partitions` of those whose log start or high watermark may have moved, so that their waiters need
+    /// waking.
     moved: BTreeSet<usize>,
-    /// The first reason why something did not go.
+    /// The first error from removing or syncing a segment.
     refused: Option<Error>,
 }
 
@@ -107,8 +110,8 @@ impl<'a> Dropping<'a> {
         Dropping { usage, partitions, moved: BTreeSet::new(), refused: None }
     }
 
-    /// Segments that are finished first; then those which become visible by a sync; and those that are appended to only
-    /// where there is no room otherwise.
+    /// Evicts until `size` bytes fit: first sealed segments, then those that become evictable after a sync, and active
+    /// segments only as a last resort.
     fn run(&mut self, size: u64) {
         let bytes_to_keep = self.usage.bytes_to_keep(size);
         self.drop_segments(false, bytes_to_keep);
@@ -121,7 +124,7 @@ impl<'a> Dropping<'a> {
         }
     }
 
-    /// Removes segments, the oldest first, until all logs together have `bytes_to_keep` or nothing more may go.
+    /// Removes segments, oldest first, until all logs total at most `bytes_to_keep` or no segment is evictable.
     fn drop_segments(&mut self, is_active: bool, bytes_to_keep: u64) {
         let Dropping { usage, partitions, moved, refused } = self;
         let look = |number: usize| {
@@ -134,7 +137,7 @@ impl<'a> Dropping<'a> {
             let Some(partition) = partitions.get(number) else { return };
             moved.insert(number);
             match partition.remove_oldest(oldest) {
-                // A segment that took the place of the active one is the newest of all.
+                // Do not requeue the partition, because its new active segment is the newest of all.
                 Ok(_) if is_active => {}
                 Ok(_) => by_age.extend(look(number)),
                 Err(error) => _ = refused.get_or_insert(error),
@@ -142,8 +145,8 @@ impl<'a> Dropping<'a> {
         }
     }
 
-    /// Makes durable, and with that visible, what waits for a sync: whoever sends faster than the background thread syncs
-    /// would find nothing that may go.
+    /// Syncs all records that are waiting for a sync, which makes them visible and evictable. Otherwise a producer that
+    /// outpaces the background sync would find nothing to evict.
     fn show_all(&mut self) {
         let Dropping { partitions, moved, refused, .. } = self;
         for (number, partition) in partitions.iter().enumerate() {
@@ -161,7 +164,7 @@ impl<'a> Dropping<'a> {
         }
     }
 
-    /// Has those look again who wait for what has moved.
+    /// Wakes the waiters of all changed partitions.
     fn wake(&self) {
         self.moved.iter().filter_map(|number| self.partitions.get(*number)).for_each(|partition| {
             partition.wake_all();

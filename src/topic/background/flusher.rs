@@ -1,4 +1,4 @@
-//! Which partitions have something to be made durable in the background, and by when.
+//! The queue of partitions that need a background flush, ordered by deadline.
 
 use std::time::Instant;
 
@@ -8,13 +8,13 @@ use crate::sync::{Arc, Condvar, Mutex};
 use crate::topic::partition::Partition;
 use crate::wait::Agenda;
 
-/// The queue of the thread that syncs. Partitions put themselves in; the thread takes out what is due.
+/// The work queue of the flush thread. Partitions add themselves, and the thread takes them when they are due.
 #[derive(Debug)]
 pub(crate) struct Flusher {
     state: Mutex<FlusherState>,
     changed: Condvar,
     pub(crate) committer: Committer,
-    /// For who compacts what has been sealed.
+    /// Wakes the cleaner thread when a flush seals a segment of a compacted log.
     pub(crate) alarm: Alarm,
 }
 
@@ -24,24 +24,24 @@ struct FlusherState {
     stopped: bool,
 }
 
-/// Something that is due.
+/// A queued request to flush one partition.
 #[derive(Debug)]
 pub(crate) struct Due {
     pub(in crate::topic) partition: Arc<Partition>,
     pub(in crate::topic) flush: Flush,
 }
 
-/// Which of a partition's requests it is: there is one of each at a time.
+/// The urgency of a flush request. A partition has at most one pending request of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) enum Flush {
-    /// At once.
+    /// Flush as soon as possible.
     Now,
-    /// At the end of the flush interval.
+    /// Flush after a delay, such as the flush interval.
     Later,
 }
 
 impl Flusher {
-    /// For a broker that has so many files open.
+    /// Creates the queue for a broker that may have up to `handles_max` files open.
     pub(crate) fn new(handles_max: usize) -> Self {
         Flusher {
             state: Mutex::default(),
@@ -51,11 +51,11 @@ impl Flusher {
         }
     }
 
-    /// Has the thread see to `partition` at `at`. The partition keeps itself from asking twice.
+    /// Schedules a flush of `partition` at `deadline`. The partition is responsible for avoiding duplicate requests.
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, flush: Flush, at: Instant) {
         let mut state = self.state.lock();
         if state.stopped {
-            return; // nobody would take it out again
+            return; // the thread has stopped, so the entry would never be removed
         }
         let is_next = state.due.add(at, Due { partition: Arc::clone(partition), flush });
         drop(state);
@@ -64,12 +64,12 @@ impl Flusher {
         }
     }
 
-    /// Takes back what partitions have asked for that are deleted by now: nobody is to hold them any longer.
+    /// Drops the requests of deleted partitions, so that the queue does not keep them alive.
     pub(in crate::topic) fn forget_deleted(&self) {
         self.state.lock().due.retain(|due| due.partition.check_exists().is_ok());
     }
 
-    /// Waits until partitions are due and takes them; `None` after [`stop`](Flusher::stop).
+    /// Blocks until requests are due, and returns them. Returns `None` after [`stop`](Flusher::stop).
     pub(crate) fn next(&self, now: impl Fn() -> Instant) -> Option<Vec<Due>> {
         let mut state = self.state.lock();
         while !state.stopped {
@@ -88,7 +88,7 @@ impl Flusher {
         None
     }
 
-    /// Takes all partitions, whenever they are due.
+    /// Takes all requests, regardless of their deadlines.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_all(&self) -> Vec<Due> {
         let mut due: Vec<_> = self.state.lock().due.take_all().collect();
@@ -96,21 +96,21 @@ impl Flusher {
         due
     }
 
-    /// Sees to what is due: one sync for all, then what each has to do besides.
+    /// Syncs the partitions of these requests together, and then does the follow-up work of each, such as sealing.
     pub(crate) fn flush(&self, due: &[Due]) {
         let begin = |due: &Due| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.flush)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
         let synced = self.committer.panics.catch("a sync", || self.committer.sync_to(&targets));
-        // What panicked is poisoned, and each of the others finds out how it stands.
+        // After a panic, the logs involved are already failed. Each of the others checks its own state in `end_flush`.
         let synced = synced.unwrap_or_else(|| targets.iter().map(|(partition, _)| partition.log().map(drop)).collect());
         for ((partition, _), synced) in targets.iter().zip(synced) {
-            if self.committer.panics.catch("the end of a sync", || partition.end_flush(synced)).is_none() {
-                partition.fail("the background sync panicked: nothing more is accepted; open the broker again");
+            if self.committer.panics.catch("the completion of a flush", || partition.end_flush(synced)).is_none() {
+                partition.fail("the background sync panicked, so the partition rejects appends; reopen the broker");
             }
         }
     }
 
-    /// Lets [`next`](Flusher::next) return `None` from now on, and forgets what was due.
+    /// Discards all requests, makes [`next`](Flusher::next) return `None`, and stops the sync thread.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;

@@ -1,4 +1,4 @@
-//! Syncs of several partitions at once, and the thread that goes on where sync follows sync.
+//! Syncing of several partitions together, and the thread that takes over group commits under sustained load.
 
 use crate::error::Result;
 use crate::log::{Log, Turn};
@@ -8,36 +8,37 @@ use crate::topic::partition::Partition;
 use crate::types::Offset;
 use crate::wait::Panics;
 
-/// Most partitions that are synced at once.
+/// Maximum number of partitions that are synced together.
 const TOGETHER_MAX: usize = 64;
 
-/// The queue of the thread that syncs for those who wait. While groups of them follow each other without a pause, it has
-/// the turn: between two syncs nobody has to be woken first.
+/// The work queue of the thread that syncs on behalf of waiting callers. While commit groups follow each other without
+/// a pause, this thread stays the sync leader, so no caller has to be woken between two syncs.
 #[derive(Debug)]
 pub(crate) struct Committer {
     state: Mutex<CommitterState>,
     changed: Condvar,
-    /// Partitions that are synced at once: each needs its file open for as long as that takes.
+    /// Maximum number of partitions per combined sync. Each needs an open file for the duration of the sync.
     together: usize,
-    /// Panics of this thread and the others.
+    /// Catches and counts the panics of this thread and of other background threads.
     pub(crate) panics: Panics,
 }
 
 #[derive(Debug, Default)]
 struct CommitterState {
     due: Vec<Arc<Partition>>,
-    /// Whether there is a thread.
+    /// Whether the thread is running and accepts requests.
     is_running: bool,
 }
 
 impl Committer {
-    /// For a broker that has so many files open.
+    /// Creates the queue for a broker that may have up to `handles_max` files open.
     pub(in crate::topic) fn new(handles_max: usize) -> Self {
-        let together = (handles_max / 2).clamp(1, TOGETHER_MAX); // the other half is for those who write meanwhile
+        let together = (handles_max / 2).clamp(1, TOGETHER_MAX); // leaves half of the handles for concurrent writers
         Committer { state: Mutex::default(), changed: Condvar::new(), together, panics: Panics::default() }
     }
 
-    /// Has the thread take over the group that has formed in `partition`. False if there is no thread.
+    /// Asks the thread to lead the next sync for the commit group that waits in `partition`. Returns false if the
+    /// thread is not running.
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>) -> bool {
         let mut state = self.state.lock();
         if state.is_running {
@@ -47,17 +48,17 @@ impl Committer {
         state.is_running
     }
 
-    /// From here on there is a thread that calls [`run`](Committer::run).
+    /// Starts accepting requests. The caller must ensure that a thread calls [`run`](Committer::run).
     pub(crate) fn start(&self) {
         self.state.lock().is_running = true;
     }
 
-    /// Finds out how files can be synced together, then does what is asked for until [`stop`](Committer::stop), and what was
-    /// asked for before that.
+    /// Runs the thread: selects the method for combined syncs, then serves requests until [`stop`](Committer::stop).
+    /// Requests accepted before the stop are still served.
     pub(crate) fn run(&self, disk: &dyn Disk) {
-        self.panics.catch("the choice of a way to sync", || {
+        self.panics.catch("the selection of a sync method", || {
             if let Some((method, Some(refusal))) = disk.sync_method() {
-                tracing::warn!("files are synced together by {method}, not by io_uring: {refusal}");
+                tracing::warn!("io_uring is unavailable, so files are synced together with {method}: {refusal}");
             }
         });
         let mut state = self.state.lock();
@@ -68,25 +69,26 @@ impl Committer {
             }
             let due = std::mem::take(&mut state.due);
             drop(state);
-            // Others may have been promised that this thread takes them over: it must not run what can wait for them.
+            // Wake waiters on another thread. A woken task could run inline and wait for a sync that only this thread
+            // will perform.
             due.chunks(self.together).for_each(|due| self.sync(due, Log::take_over, Partition::wake_in_background));
             state = self.state.lock();
         }
     }
 
-    /// Lets [`request`](Committer::request) refuse from now on.
+    /// Makes [`request`](Committer::request) return false, and lets the thread exit once its queue is empty.
     pub(crate) fn stop(&self) {
         self.state.lock().is_running = false;
         self.changed.notify_all();
     }
 
-    /// Makes durable what is written in each partition now, below the offset beside it at least. One result each, in their
-    /// order. The caller holds no lock.
+    /// Syncs each partition at least up to its target offset, and returns the results in the same order. The caller
+    /// must hold no lock.
     pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> Vec<Result<()>> {
         self.sync_to_then(targets, Partition::after_sync)
     }
 
-    /// As [`sync_to`](Committer::sync_to), where `after` is what follows each sync.
+    /// Like [`sync_to`](Committer::sync_to), but calls `after` instead of the default handler after each sync.
     pub(crate) fn sync_to_then(
         &self,
         targets: &[(Arc<Partition>, Offset)],
@@ -96,14 +98,15 @@ impl Committer {
             let is_behind = |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable() < target);
             let behind = targets.iter().filter(|(partition, target)| is_behind(partition, *target));
             let behind: Vec<_> = behind.map(|(partition, _)| Arc::clone(partition)).collect();
-            self.sync(&behind, Log::try_turn, |partition, synced| _ = after(partition, synced)); // they look at the log
+            self.sync(&behind, Log::try_turn, |partition, synced| _ = after(partition, synced)); // the loop below reports errors from the logs
         }
-        // Those whose turn somebody else had, and the errors of the others.
+        // Wait for the partitions where another thread was the sync leader, and collect the errors of the others.
         targets.iter().map(|(partition, target)| partition.sync_to_then(*target, &after)).collect()
     }
 
-    /// Syncs for those whose turn can be had, and calls `end` for each when none of the turns is held any more: who is woken
-    /// then may wait for any of them. A panic fails the logs that it was about.
+    /// Syncs together all partitions for which `try_lead` acquires sync leadership. Calls `on_done` for each only after
+    /// all leaderships are released, because a woken task may wait for any of these partitions. A panic fails the logs
+    /// involved.
     fn sync(
         &self,
         partitions: &[Arc<Partition>],
@@ -113,9 +116,9 @@ impl Committer {
         let (mut begun, mut panicked) = (Vec::with_capacity(partitions.len()), Vec::new());
         for partition in partitions {
             let Some(turn) = partition.opened().and_then(&turn) else { continue };
-            match self.panics.catch("the writing of batches", || partition.write_queued()) {
+            match self.panics.catch("the writing of queued batches", || partition.write_queued()) {
                 Some(()) => begun.push((partition, turn)),
-                None => panicked.push(partition), // and its turn is dropped, which fails the log
+                None => panicked.push(partition), // dropping its leadership fails the log
             }
         }
         let (partitions, turns): (Vec<_>, Vec<_>) = begun.into_iter().unzip();

@@ -1,4 +1,4 @@
-//! Copying all topics while they are in use.
+//! Online backup of all topics.
 
 use std::io;
 use std::path::Path;
@@ -18,30 +18,37 @@ use crate::topic::topic_name::{
 use crate::topic::topics::Topics;
 
 impl Topics {
-    /// Copies every topic into `target`, an empty directory. Durable when it returns, but for the name of `target`.
+    /// Copies every topic into the empty directory `target`. The contents are durable when this returns, but the caller
+    /// must sync the parent of `target`.
     ///
-    /// The committed offsets and the state of share groups go first: each was written for records that could be read by then,
-    /// and what can be read only grows, so none lies behind the end of a partition that is copied later. Schemas go last: each
-    /// was there before the records that name it. So does the state of transactions, for the epochs of their producers.
+    /// Committed offsets and share group state are copied first. They refer only to records that were already visible,
+    /// and the visible range only grows, so none points past the end of a partition that is copied later. Schemas are
+    /// copied last, because each exists before the records that refer to it. Transaction state is also copied last, so
+    /// that it covers the producer epochs in the logs.
     ///
-    /// Scheduled records are copied before the topics that they are for: one that moves meanwhile is in both, and the other way
-    /// round it would be in none. How far they have been sent is committed, and so copied before them. A later commit could say
-    /// that an hour is over whose records the copy still has where they were: those for later would be passed over. With an
-    /// earlier one, what was sent while it was being copied is sent again.
+    /// Scheduled records are copied before their destination topics. A record that is delivered in between is then in
+    /// both copies, whereas the opposite order would lose it. The delivery progress is a committed offset, so it is
+    /// copied before them. Later progress could mark an hour as complete while the copy still has undelivered records
+    /// in it, which would then be skipped. With earlier progress, records delivered during the backup are delivered
+    /// again.
     ///
-    /// No topic is created, changed or deleted meanwhile: whoever wants to waits. Otherwise the copy could
-    /// have the commits of a topic that was deleted and created again, with the new one's records.
+    /// Topic creation, alteration and deletion block during the copy. Otherwise it could combine the committed offsets
+    /// of a deleted topic with the records of its recreated successor.
     ///
     /// # Errors
     ///
-    /// What the disk answers, and why a topic or partition is not open: a copy without it would look whole. `IllegalState`
-    /// while something is left of a deleted topic: its commits would be in the copy, and nothing that says that they mean
-    /// nothing. `Closed`.
+    /// - A disk error, or the error of a topic or partition that failed to open, because the copy would be silently
+    ///   incomplete.
+    /// - `IllegalState` while a topic deletion is unfinished, because the copy would contain that topic's committed
+    ///   offsets without the topic file that marks them as deleted.
+    /// - `Closed` after shutdown.
     pub(crate) fn copy_to(&self, target: &Path) -> Result<CheckpointReport> {
         let changing = self.begin_change()?;
         if let Some(name) = changing.deletions.keys().min() {
-            let reason =
-                format!("something is left of the deleted topic {name}: delete it again, or open the broker again");
+            let reason = format!(
+                "cannot create a checkpoint while files of the deleted topic {name} remain: delete it again, or \
+                 reopen the broker"
+            );
             return Err(Error::illegal_state(reason));
         }
         if let Some(error) = self.unreadable.values().next() {
@@ -55,7 +62,8 @@ impl Topics {
             _ => 2,
         };
         for at in 0..4 {
-            // Looked for again: the engine may have made one meanwhile, say for dead letters that the copied state speaks of.
+            // List the topics again in each phase: the broker may have created one, such as a dead-letter topic that
+            // the copied state refers to.
             for topic in self.all().iter().filter(|topic| turn(topic) == at) {
                 self.copy_topic(topic, target, &mut report)?;
             }
@@ -64,7 +72,7 @@ impl Topics {
     }
 
     fn copy_topic(&self, topic: &Topic, target: &Path, report: &mut CheckpointReport) -> Result<()> {
-        let file = topic.file(); // a partition that is made from here on is not in the copy
+        let file = topic.file(); // partitions that are materialized after this point are not copied
         for partition in topic.partitions().iter().filter(|partition| file.is_made(partition.name().partition())) {
             self.copy_partition(topic, partition, target, report)?;
         }
@@ -96,7 +104,7 @@ impl Topics {
             Ok(())
         };
         prepare().map_err(|error| Error::io("copy the partition", &dir, error).in_partition(partition.name()))?;
-        let copied = log.copy_to(&dir)?; // syncs the directory
+        let copied = log.copy_to(&dir)?; // also syncs the directory
         report.partitions += 1;
         report.linked_segments += copied.linked;
         report.copied_segments += copied.copied;
@@ -105,7 +113,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Writes a new file; durable with its directory.
+    /// Writes and syncs a new file. The caller must sync its directory.
     fn write(&self, path: &Path, content: &str) -> io::Result<()> {
         let file = self.place.disk.open(path, OpenMode::Create)?;
         file.write_at(content.as_bytes(), 0)?;
@@ -122,7 +130,7 @@ mod tests {
     use crate::sys::FaultyDisk;
 
     #[test]
-    fn no_topic_changes_while_all_are_copied() {
+    fn backup_blocks_topic_changes() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();
@@ -138,20 +146,21 @@ mod tests {
             }
             let is_held = topics.changing.try_lock().is_none();
             faults.release();
-            assert!(is_held, "a topic could be deleted in the middle");
+            assert!(is_held, "the backup does not hold the lock, so a topic could be deleted during it");
             assert_eq!(copying.join().unwrap().topics, 1);
         });
         assert!(topics.changing.try_lock().is_some());
     }
 
-    /// A record that a share group gives up is in its state as done, which is copied first, and in the other topic.
+    /// A dead-lettered record is marked as done in the share state, which is copied first, so the backup must also
+    /// contain its dead-letter topic.
     #[test]
-    fn a_topic_that_the_engine_makes_meanwhile_is_copied_behind_the_state_that_speaks_of_it() {
+    fn backup_includes_dead_letter_topic_created_during_the_copy() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
-        drop(broker.queue("mails").unwrap()); // there is state
+        drop(broker.queue("mails").unwrap()); // creates share group state
         let topics = &broker.engine().topics;
         let letters = topics.get_or_create_on_demand("dlq.mails", 1, Some(0), TopicConfig::new()).unwrap();
         topics.publish("dlq.mails", None);
@@ -164,7 +173,11 @@ mod tests {
             }
             topics.publish("dlq.mails", Some(&letters));
             faults.release();
-            assert_eq!(copying.join().unwrap().topics, 5, "the queue, its letters, and three internal topics");
+            assert_eq!(
+                copying.join().unwrap().topics,
+                5,
+                "expected the queue, its dead-letter topic and three internal topics"
+            );
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Topics without a file: logs that somebody put into the data directory, as Kafka's are.
+//! Import of partition directories that have no topic file, such as those of a Kafka broker.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
 
 impl TopicPlace {
-    /// What the file of a topic would say that has none. `there` are the numbers of its directories; `None` if none of them is
-    /// a log, or a Kafka broker keeps them for itself.
+    /// Derives the topic file for a topic that has none, from the partition directories with the numbers `existing`.
+    /// Returns `None` if none of them contains a log, or if they are internal to a Kafka broker.
     pub(super) fn file_of_logs(&self, name: &str, there: &[i32]) -> Result<Option<TopicFile>> {
         let mut is_log = false;
         let is_ours = |number: &i32| {
@@ -47,14 +47,14 @@ impl TopicPlace {
             id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA)).ok()?)
         };
         let id = there.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
-        let config = settings_of_unknown(name); // Kafka keeps them elsewhere
+        let config = settings_of_unknown(name); // Kafka does not store topic settings in the log directory
         Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, made, config }))
     }
 
-    /// Frees the name of a topic that a Kafka broker has kept for itself. Its directories stay, under the names that Kafka gives to
-    /// those that it has no use for.
+    /// Frees the name of one of Kafka's internal topics by renaming its directories with Kafka's `-stray` suffix. No
+    /// data is deleted.
     pub(in crate::topic) fn set_kafkas_aside(&self, name: &str) -> Result<()> {
-        let refused = |error| Error::io("set Kafka's own logs aside in", &self.dir, error);
+        let refused = |error| Error::io("rename Kafka's internal logs in", &self.dir, error);
         let entries = self.disk.list(&self.dir).map_err(refused)?;
         let Some(there) = partition_directories(&entries).remove(name) else { return Ok(()) };
         for partition in there.into_iter().map(|number| TopicPartition::new(name, number)) {
@@ -64,8 +64,8 @@ impl TopicPlace {
         self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(refused)
     }
 
-    /// Returns whether the directories `there` of a topic without a file are the empty remains of an interrupted
-    /// [on-demand](super::on_demand) creation.
+    /// Returns whether the `existing` partition directories of a topic without a topic file are the empty remains of an
+    /// interrupted [on-demand](crate::topic::internal) creation.
     pub(super) fn is_unfinished_creation(&self, name: &str, there: &[i32]) -> bool {
         let dirs = || there.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
         let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
@@ -85,7 +85,7 @@ pub(in crate::topic) fn is_created_before_its_file(name: &str) -> bool {
     [OFFSETS_TOPIC, SHARE_STATE_TOPIC, SCHEDULE_TOPIC, TRANSACTION_STATE_TOPIC].contains(&name)
 }
 
-/// Partition numbers that have a directory, by topic.
+/// Returns the numbers of the partition directories in `entries`, grouped by topic.
 pub(in crate::topic) fn partition_directories(entries: &[DiskEntry]) -> BTreeMap<&str, Vec<i32>> {
     let mut directories: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, number) in

@@ -1,13 +1,14 @@
-//! What a Kafka broker has written down about its logs, in files that it keeps for all of them together.
+//! Import of Kafka's offset checkpoint files, each of which covers all logs of a data directory.
 //!
-//! | file | what it says of a partition | taken over as |
+//! | file | content for each partition | imported as |
 //! |---|---|---|
-//! | `log-start-offset-checkpoint` | the log start, where that is not the first offset of a segment | the log start |
-//! | `recovery-point-offset-checkpoint` | up to where it was synced; after a clean stop, to its end | the recovery point: damage below it is not cut off |
-//! | `cleaner-offset-checkpoint` | how far compaction has come | the same |
+//! | `log-start-offset-checkpoint` | the log start, if it is not the base offset of a segment | the log start |
+//! | `recovery-point-offset-checkpoint` | the synced offset, which is the log end after a clean shutdown | the recovery point; corruption below it is not truncated |
+//! | `cleaner-offset-checkpoint` | the offset up to which the log is compacted | the cleaner offset |
 //!
-//! They are read when a log is found that has no checkpoint of its own. It gets one when it opens without damage, and these
-//! files are not asked again. They stay what they are. Rule: Kafka's `OffsetCheckpointFile`.
+//! These files are read for a log that has no thalweg checkpoint. Once the log opens without corruption, it gets its
+//! own checkpoint, and they are no longer used for it. They are never modified. The format is that of Kafka's
+//! `OffsetCheckpointFile`.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,13 +22,13 @@ const LOG_START: &str = "log-start-offset-checkpoint";
 const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const CLEANER: &str = "cleaner-offset-checkpoint";
 
-/// Bytes that are read of a file: more than a million partitions take.
+/// Maximum number of bytes read from a file, which is enough for more than a million partitions.
 const LEN_MAX: u64 = 1 << 28;
 
-/// Offsets by partition.
+/// The entries of one checkpoint file.
 type Offsets = HashMap<TopicPartition, Offset>;
 
-/// What the files say.
+/// The contents of Kafka's three offset checkpoint files.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct KafkaCheckpoints {
     log_start: Offsets,
@@ -36,7 +37,8 @@ pub(in crate::topic) struct KafkaCheckpoints {
 }
 
 impl KafkaCheckpoints {
-    /// Reads the files in `dir` that are there. What is wrong with one is added to `damaged`, and it counts for nothing.
+    /// Reads the checkpoint files that exist in `dir`. A corrupt or unreadable file is added to `damaged` and treated
+    /// as empty.
     pub(in crate::topic) fn load(disk: &dyn Disk, dir: &Path, damaged: &mut Vec<DamagedFile>) -> Self {
         let mut load = |name: &str, instead: &str| {
             let path = dir.join(name);
@@ -51,13 +53,14 @@ impl KafkaCheckpoints {
             })
         };
         KafkaCheckpoints {
-            log_start: load(LOG_START, "logs start with their first segment, and deleted records may be back"),
-            recovery_point: load(RECOVERY_POINT, "the end of each log is where its whole batches end"),
-            cleaner: load(CLEANER, "compaction begins anew"),
+            log_start: load(LOG_START, "logs start at their first segment, so deleted records may reappear"),
+            recovery_point: load(RECOVERY_POINT, "each log ends at its last intact batch"),
+            cleaner: load(CLEANER, "compaction restarts from the log start"),
         }
     }
 
-    /// What they say of a partition, if anything: nothing can be missing from a log of which they say nothing.
+    /// Returns the checkpoint for a partition, or `None` if the files record neither a log start nor a recovery point
+    /// above 0 for it.
     pub(in crate::topic) fn of(&self, partition: &TopicPartition) -> Option<Checkpoint> {
         let [log_start, recovery_point, cleaner] = [&self.log_start, &self.recovery_point, &self.cleaner]
             .map(|offsets| offsets.get(partition).copied().unwrap_or(0));
@@ -73,7 +76,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
-/// Version 0, the number of entries, and `topic partition offset` for each. An empty file has none.
+/// Parses a checkpoint file: the version 0, the number of entries, and one line `topic partition offset` per entry. An
+/// empty file has no entries.
 fn parse(text: &str) -> Result<Offsets, String> {
     let mut lines = text.lines();
     match lines.next() {
@@ -88,9 +92,13 @@ fn parse(text: &str) -> Result<Offsets, String> {
         (0 <= offset && fields.next().is_none()).then(|| (TopicPartition::new(topic, partition), offset))
     };
     let offsets: Offsets = lines
-        .map(|line| entry(line).ok_or_else(|| format!("\"{}\" is no entry", line.escape_default())))
+        .map(|line| entry(line).ok_or_else(|| format!("\"{}\" is not a valid entry", line.escape_default())))
         .collect::<Result<_, _>>()?;
-    if offsets.len() == count { Ok(offsets) } else { Err(format!("it has {} entries but says {count}", offsets.len())) }
+    if offsets.len() == count {
+        Ok(offsets)
+    } else {
+        Err(format!("the file has {} entries, but its header declares {count}", offsets.len()))
+    }
 }
 
 #[cfg(test)]
@@ -98,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_checkpoint_is_refused() {
+    fn malformed_checkpoint_files_are_rejected() {
         assert!(parse("").unwrap().is_empty());
         let whole = "0\n2\norders 0 5\na-b.c 11 7000000000\n";
         let offsets = parse(whole).unwrap();

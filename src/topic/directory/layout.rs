@@ -1,4 +1,4 @@
-//! Where topics live: the names and files of the data directory.
+//! File operations on the topics and partitions of a data directory.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +26,7 @@ use crate::topic::partition::Partition;
 use crate::topic::topic_name::{deleted_dir_name, holds_state};
 use crate::types::{Offset, TopicPartition};
 
-/// Where topics live, and what their partitions need.
+/// The location of a data directory, and the services that all its partitions share.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicPlace {
     pub(crate) dir: Arc<Path>,
@@ -37,7 +37,7 @@ pub(crate) struct TopicPlace {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
-    /// Whether new topics get only names that every system can have.
+    /// Whether new topic names must be valid on every supported operating system.
     pub(crate) portable_names: bool,
 }
 
@@ -50,7 +50,8 @@ impl TopicPlace {
         self.dir.join(format!("{name}{TOPIC_FILE_EXTENSION}"))
     }
 
-    /// Reads the file of a topic, or its second copy if it is damaged, which the other value says.
+    /// Reads a topic file. If it is corrupt, reads its redundant copy instead, and also returns a report of the
+    /// corruption.
     pub(super) fn read_topic_file(&self, name: &str) -> Result<(TopicFile, Option<DamagedFile>)> {
         let path = self.topic_file_path(name);
         let text = self.read_text(&path).map_err(|error| Error::io("read the topic file", &path, error))?;
@@ -61,12 +62,13 @@ impl TopicPlace {
         if TopicFile::foreign_version(&text).is_none()
             && let Some(file) = read_topic_copy(&*self.disk, &self.dir, name)
         {
-            return Ok((file, Some(DamagedFile::new(path, format!("{reason}: its second copy took its place")))));
+            return Ok((file, Some(DamagedFile::new(path, format!("{reason}: its redundant copy is used instead")))));
         }
         Err(Error::storage(format!("the settings of topic {name} cannot be read: {reason}")).at_file(&path))
     }
 
-    /// What the second copy says, if it and the partition agree that the file is another topic's, which somebody has put there.
+    /// Returns the redundant copy if both it and `partition.metadata` have a different topic id than `file`. The topic
+    /// file was then replaced from outside.
     pub(super) fn contradicting_copy(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
         let path = topic_copy_path(&self.dir, name, file)?;
         let copy = TopicFile::from_text(&self.read_text(&path).ok()?).ok().filter(|copy| copy.id != file.id)?;
@@ -74,8 +76,8 @@ impl TopicPlace {
         (id_in_partition_metadata(&metadata) == Some(copy.id)).then_some(copy)
     }
 
-    /// Brings the second copy of a topic's file up to date, without a sync: the first one is whole. While a topic is being
-    /// created there is none, since nothing of it is there that could get lost. Returns the copy, if it was damaged.
+    /// Updates the redundant copy of a topic file. It is not synced, because the original is already durable. A topic
+    /// that is being created gets no copy, since it has no data to lose. Returns a report if the old copy was corrupt.
     pub(super) fn renew_topic_copy(&self, name: &str, file: &TopicFile) -> Option<DamagedFile> {
         let (path, text) = (topic_copy_path(&self.dir, name, file)?, file.to_text());
         let found = self.read_text(&path).ok();
@@ -83,25 +85,26 @@ impl TopicPlace {
             return None;
         }
         if found.is_none() && self.disk.entry(&path.with_file_name(CHECKPOINT_FILE)).is_err() {
-            return None; // a partition that somebody emptied stays empty
+            return None; // do not add files to a partition directory that was emptied from outside
         }
         let is_damaged = found.is_some_and(|found| TopicFile::from_text(&found).is_err());
         let damage = is_damaged.then(|| damage_of(&*self.disk, &path));
         let _ = write_copy(&*self.disk, &path, text.as_bytes());
-        damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
+        damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
     }
 
     pub(in crate::topic) fn read_text(&self, path: &Path) -> io::Result<String> {
         read_text(&*self.disk, path)
     }
 
-    /// Writes the file of a topic, also over one that is there. Durable when it returns; after an error nobody knows which
-    /// of the two is there.
+    /// Atomically and durably creates or replaces a topic file. After an error, either the old or the new version may
+    /// be on disk.
     pub(in crate::topic) fn write_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_by_way_of(TEMPORARY, name, file)
     }
 
-    /// The same, for whoever [makes a partition](super::Topics::make) while others may write the files of other topics.
+    /// Like [`write_topic_file`](TopicPlace::write_topic_file), but with a separate temporary file, so that
+    /// [materializing a partition](crate::topic::Topics::make) can run concurrently with changes of other topics.
     pub(in crate::topic) fn write_topic_file_beside(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_by_way_of(OFFSETS_TOPIC_BESIDE, name, file)
     }
@@ -117,7 +120,7 @@ impl TopicPlace {
         Ok(())
     }
 
-    /// Removes the file of a topic, if it is there. Durable when it returns.
+    /// Durably removes a topic file, if it exists.
     pub(in crate::topic) fn remove_topic_file(&self, name: &str) -> Result<()> {
         let path = self.topic_file_path(name);
         match self.disk.remove_file(&path) {
@@ -128,19 +131,19 @@ impl TopicPlace {
         }
     }
 
-    /// Makes what was created, renamed and removed here durable.
+    /// Syncs the data directory, which makes the creations, renames and removals in it durable.
     fn sync(&self, point: SyncPoint) -> Result<()> {
         self.disk.sync_dir(&self.dir, point).map_err(|error| Error::io("sync", &self.dir, error))
     }
 
-    /// Makes the partitions `numbers` of a topic, whose directories are not there. Durable when it returns.
+    /// Durably creates the partitions `numbers` of a topic. Their directories must not exist yet.
     pub(in crate::topic) fn create_partitions(
         &self,
         name: &Arc<str>,
         file: &TopicFile,
         numbers: Range<i32>,
     ) -> Result<Vec<Arc<Partition>>> {
-        let _ = self.reserve.take_back(); // new files come after those that others may need
+        let _ = self.reserve.take_back(); // refill the reserve first, so that new partitions cannot use up its inodes
         let partitions = numbers
             .map(|number| self.create_partition(&TopicPartition::new(Arc::clone(name), number), file))
             .collect::<Result<Vec<_>>>()?;
@@ -154,20 +157,20 @@ impl TopicPlace {
         Ok(partition)
     }
 
-    /// Makes the directory of a partition that is there without one. Durable when it returns.
+    /// Durably creates the directory of an on-demand partition that so far exists only in memory.
     pub(in crate::topic) fn make_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<()> {
         self.create_log(name, file)?;
         self.sync(SyncPoint::PartitionName)
     }
 
-    /// Makes the directory of a partition as a close leaves one that has had no record. Its files are durable when it returns;
-    /// until the topic's file counts it, whatever a crash leaves of it is removed.
+    /// Creates a partition directory with an empty, cleanly closed log. Its files are durable when this returns. Until
+    /// the topic file lists the partition, recovery removes the directory after a crash.
     fn create_log(&self, name: &TopicPartition, file: &TopicFile) -> Result<Log> {
         let dir = self.partition_dir(name);
         let make = || -> io::Result<()> {
             self.disk.create_dir(&dir)?;
             for file in [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-                self.disk.open(&segment_path(&dir, 0, file), OpenMode::Create)?; // without content there is nothing to sync
+                self.disk.open(&segment_path(&dir, 0, file), OpenMode::Create)?; // empty, so there is no data to sync
             }
             let write = |(name, content): (&str, String)| {
                 let file = self.disk.open(&dir.join(name), OpenMode::Create)?;
@@ -177,15 +180,17 @@ impl TopicPlace {
             let epochs = write((LEADER_EPOCHS, "0\n1\n0 0\n".to_owned()))?;
             let synced = self.disk.sync_together(&[&*metadata, &*epochs], SyncPoint::PartitionFile);
             synced.into_iter().collect::<io::Result<()>>()?;
-            // Last: where there is one but no segment, segments were lost. It makes all names durable.
+            // Write the checkpoint last, because a checkpoint without a segment means that segments were lost. This
+            // also syncs the directory.
             Checkpoint::of_an_empty_log().store(&*self.disk, &dir)
         };
         make().map_err(|error| Error::io("create the partition", &dir, error).in_partition(name))?;
         Ok(Log::open(self.log_place(name, &file.config), LeftBy::Close)?.0)
     }
 
-    /// The directories of partitions `numbers` of topic `name` that are there. They are what an attempt to create them
-    /// left: with `id`, one to create them for the topic of this id. Anything else is an error, and nothing is changed.
+    /// Returns the existing directories of the partitions `numbers` of topic `name`, which must be leftovers of an
+    /// interrupted creation. If `id` is given, they must belong to that topic id. Fails for any other existing entry,
+    /// and changes nothing.
     pub(in crate::topic) fn leftovers(
         &self,
         name: &str,
@@ -205,7 +210,7 @@ impl TopicPlace {
         Ok(leftovers)
     }
 
-    /// What has this name, if anything has.
+    /// Returns the directory entry at `path`, or `None` if it does not exist.
     fn find(&self, path: &Path) -> io::Result<Option<DiskEntry>> {
         match self.disk.entry(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -213,28 +218,30 @@ impl TopicPlace {
         }
     }
 
-    /// The directory of a partition, if there is one.
+    /// Returns the path of a partition's directory, or `None` if it does not exist.
     fn find_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
-        let found = self.find(&dir).map_err(|error| Error::io("look for", &dir, error))?;
+        let found = self.find(&dir).map_err(|error| Error::io("check for", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 
-    /// Whether a directory holds nothing but what [`create_partition`](TopicPlace::create_partition) can leave when it is
-    /// cut short, for the topic of this id, if it is given.
+    /// Returns whether a directory contains only files that an interrupted
+    /// [`create_partition`](TopicPlace::create_partition) can leave. If `id` is given, it must not have a different
+    /// topic id.
     pub(in crate::topic) fn is_leftover(&self, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
         is_leftover(&*self.disk, dir, id)
     }
 
-    /// Removes directories with all that is in them.
+    /// Removes directories recursively.
     pub(in crate::topic) fn remove(&self, dirs: &[PathBuf]) -> Result<()> {
         dirs.iter().try_for_each(|dir| self.disk.remove_dir(dir).map_err(|error| Error::io("remove", dir, error)))
     }
 
-    /// Takes back what a failed creation of a topic left. `file` says that it is being created.
+    /// Rolls back a failed topic creation. `file` is the topic file with state `creating`.
     ///
-    /// The file last: without it, directories count as a topic that somebody put there. If anything fails, the next
-    /// attempt or the next open does the rest; or the topic is there as a whole, if that was all that could be written.
+    /// The topic file is removed last, because directories without one would be imported as a topic. If a step fails,
+    /// the next attempt or the next open completes the rollback. If the file was already committed and cannot be
+    /// rewritten, the topic exists in full.
     pub(in crate::topic) fn take_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file(name, file)?;
         self.remove(&self.leftovers(name, 0..file.partitions, None)?)?;
@@ -242,16 +249,18 @@ impl TopicPlace {
         self.remove_topic_file(name)
     }
 
-    /// Takes back what a failed attempt to add partitions left. `file` is that of the topic without them.
+    /// Rolls back a failed attempt to grow a topic to `count` partitions. `file` is the topic file from before the
+    /// attempt.
     pub(in crate::topic) fn take_back_growth(&self, name: &str, file: &TopicFile, count: i32) -> Result<()> {
-        self.write_topic_file(name, file)?; // no file may speak of partitions that are not there
+        self.write_topic_file(name, file)?; // first, because the file must never list missing partitions
         self.remove(&self.leftovers(name, file.partitions..count, Some(file.id))?)
     }
 
-    /// Moves the directories of a topic that is being deleted out of the way of a new one of its name. `strays` are the
-    /// numbers of others that may be there: they go if an attempt to add partitions left them. Durable when it returns.
-    /// Returns the former name of each, and the path that it has now, if it is not gone yet. Those that have been renamed
-    /// before are not among them.
+    /// Durably renames the partition directories of a deleted topic, so that its name can be reused. `strays` are the
+    /// numbers of further directories that may exist. They are included if they are leftovers of adding partitions.
+    ///
+    /// Returns each directory's old name and its new path, or `None` if it was removed instead. Directories that an
+    /// earlier call renamed are omitted.
     pub(in crate::topic) fn clear_partitions(
         &self,
         name: &str,
@@ -265,9 +274,9 @@ impl TopicPlace {
                 let partition = TopicPartition::new(name, number);
                 let to = self.dir.join(deleted_dir_name(&partition, Uuid::new_v4()));
                 let to = match self.reserve.with_io(|| self.disk.rename(&from, &to)) {
-                    // overlayfs moves no directory of a lower layer, such as that of a container image, and Windows none in
-                    // which a file is open. Then the name is free when all of it is gone, and a crash before that leaves the topic's file, by which the next open
-                    // goes on.
+                    // overlayfs cannot rename a directory of a lower layer, such as a container image, and Windows
+                    // cannot rename one with an open file. Remove it in place instead. A crash during the removal
+                    // leaves the topic file, so the next open resumes the deletion.
                     Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                         self.remove(&[from])?;
                         None
@@ -284,8 +293,8 @@ impl TopicPlace {
         Ok(cleared)
     }
 
-    /// Adds to `strays` the numbers behind the partitions of a topic for which somebody has put directories there since the
-    /// open, as far as they follow the last one without a gap.
+    /// Adds to `strays` the numbers of directories that directly and consecutively follow the topic's last partition.
+    /// They may have been added from outside since the open.
     pub(in crate::topic) fn find_strays(&self, name: &str, file: &TopicFile, strays: &mut BTreeSet<i32>) -> Result<()> {
         for number in file.partitions.. {
             if self.find_dir(name, number)?.is_none() {
@@ -296,8 +305,8 @@ impl TopicPlace {
         Ok(())
     }
 
-    /// Those of `strays` behind the partitions of a topic that hold a log, and are not what an attempt to add partitions
-    /// left.
+    /// Returns the names of the `strays` beyond the topic's partition count that contain a log and are not leftovers of
+    /// adding partitions.
     pub(in crate::topic) fn foreign_logs(
         &self,
         name: &str,
@@ -307,7 +316,7 @@ impl TopicPlace {
         let mut logs = Vec::new();
         for number in strays.range(file.partitions..) {
             let Some(dir) = self.find_dir(name, *number)? else { continue };
-            let refused = |error| Error::io("look for other logs in", &dir, error);
+            let refused = |error| Error::io("check for other logs in", &dir, error);
             let names = self.disk.names(&dir).map_err(refused)?;
             let is_log = names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
             if is_log && !self.is_leftover(&dir, Some(file.id)).map_err(refused)? {
@@ -331,12 +340,12 @@ impl TopicPlace {
         }
     }
 
-    /// A partition of the topic with this id.
+    /// Creates the in-memory partition for a log of the topic with this id.
     pub(in crate::topic) fn partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Arc<Partition> {
         Arc::new(self.new_partition(name, id, log))
     }
 
-    /// One that has not been made.
+    /// Creates an empty in-memory partition whose directory is not materialized yet.
     pub(in crate::topic) fn partition_not_made(&self, name: &TopicPartition, file: &TopicFile) -> Arc<Partition> {
         let log = Log::without_files(self.log_place(name, &file.config));
         Arc::new(self.new_partition(name, file.id, Ok(log)).not_made())
@@ -348,8 +357,8 @@ impl TopicPlace {
     }
 }
 
-/// Whether a directory holds nothing but what an attempt to create a partition can leave when it is cut short, for the
-/// topic of this id, if it is given.
+/// Returns whether a directory contains only files that an interrupted partition creation can leave. If `id` is given,
+/// it must not have a different topic id.
 pub(crate) fn is_leftover(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
     if !disk.list(dir)?.iter().all(is_part_of_a_creation) {
         return Ok(false);
@@ -359,7 +368,7 @@ pub(crate) fn is_leftover(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::
     Ok(id.is_none() || found.is_none() || found == id)
 }
 
-/// What [`TopicPlace::create_partition`] can leave behind when it is cut short.
+/// Returns whether an interrupted [`TopicPlace::create_partition`] can have left this entry.
 pub(super) fn is_part_of_a_creation(entry: &DiskEntry) -> bool {
     const OWN_NAMES: [&str; 6] =
         [PARTITION_METADATA, LEADER_EPOCHS, CHECKPOINT_FILE, CHECKPOINT_COPY, TOPIC_COPY, TEMPORARY];

@@ -1,4 +1,4 @@
-//! Opening a data directory: what is found in it becomes topics, and what was cut short is finished or taken back.
+//! Loading of the topics in a data directory, which also completes or rolls back interrupted topic changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -23,31 +23,32 @@ use crate::topic::topic_name::{deleted_partition, is_deleted_dir, is_kafkas_own_
 use crate::topic::topics::Deletion;
 use crate::types::TopicPartition;
 
-/// An open that is under way, and what it found.
+/// The state and the results of loading a data directory's topics.
 pub(in crate::topic) struct Opening<'a> {
     place: &'a TopicPlace,
     left_by: LeftBy,
     pub(in crate::topic) topics: TopicMap,
     pub(in crate::topic) unreadable: HashMap<String, Error>,
     pub(in crate::topic) deletions: HashMap<String, Deletion>,
-    /// See [`Changing`](super::topics::Changing).
+    /// Directories that have a topic's name but are not its partitions. See
+    /// [`Changing`](crate::topic::topics::Changing).
     pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
-    /// What Kafka knew of its logs, once there is one without a checkpoint of ours.
+    /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
     kafkas: Option<KafkaCheckpoints>,
 }
 
-/// Where a topic comes from.
+/// Whether a topic was created by thalweg or imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// We made it: each of its partitions has had a segment from the beginning.
+    /// The topic has a topic file, so each of its partitions must have a segment.
     Ours,
-    /// Somebody put its directories here, some of which may be empty.
+    /// The topic's directories were added from outside, and some may be empty.
     Elsewhere,
 }
 
 impl<'a> Opening<'a> {
-    /// Opens everything in `place`.
+    /// Loads all topics of the data directory.
     pub(in crate::topic) fn run(place: &'a TopicPlace, left_by: LeftBy) -> Result<Self> {
         let mut opening = Opening {
             place,
@@ -88,13 +89,13 @@ impl<'a> Opening<'a> {
         }
     }
 
-    /// Directories that are not partitions any more: what is left of deleted topics goes, what only a Kafka broker knows
-    /// the meaning of stays.
+    /// Handles directories that are no longer partitions. Removes those of deleted topics, and ignores Kafka's
+    /// `-future` and `-stray` directories.
     fn set_aside(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
             if self.is_only_copy(name, entries) {
-                let what = "it is marked as deleted, but its topic still exists and has no other copy of the partition: \
-                            kept; rename it to the partition's directory to restore the records";
+                let what = "the directory is marked as deleted, but its topic still exists and has no other copy of the \
+                 partition, so it was kept; rename it to the partition's directory to restore the records";
                 self.report.damaged_files.push(DamagedFile::new(self.place.dir.join(name), what));
                 self.report.ignored.push(name.clone());
             } else if is_deleted_dir(name) && self.place.disk.remove_dir(&self.place.dir.join(name)).is_ok() {
@@ -129,7 +130,7 @@ impl<'a> Opening<'a> {
         id_in_partition_metadata(&self.place.read_text(&dir.join(PARTITION_METADATA)).ok()?)
     }
 
-    /// Fails if finishing the deletion that `file` announces would remove the records of a different topic with the same name.
+    /// Fails if completing the deletion in `file` would remove the records of a different topic with the same name.
     fn check_deletion(&self, name: &str, file: &TopicFile, there: &[i32]) -> Result<()> {
         for number in there.iter().filter(|number| **number < file.partitions) {
             let dir = self.place.partition_dir(&TopicPartition::new(name, *number));
@@ -146,20 +147,20 @@ impl<'a> Opening<'a> {
         Ok(())
     }
 
-    /// Reads the file of a topic, and mends it, or its second copy, which a power cut may have taken, and which versions that do
-    /// not know it leave as it was.
+    /// Reads a topic file, and repairs either it or its redundant copy from the other. The copy may be lost in a power
+    /// cut, or outdated because older releases do not update it.
     fn read_file(&mut self, name: &str) -> Result<TopicFile> {
         let (mut file, mut damaged) = self.place.read_topic_file(name)?;
         if damaged.is_none()
             && let Some(own) = self.place.contradicting_copy(name, &file)
         {
-            let what = "it is another topic's: its second copy took its place";
+            let what = "the file belongs to a different topic: restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.place.topic_file_path(name), what));
             file = own;
         }
         if let Some(damaged) = damaged {
             self.report.damaged_files.push(damaged);
-            let _ = self.place.write_topic_file(name, &file); // or the next open does it
+            let _ = self.place.write_topic_file(name, &file); // on failure, the next open retries
         } else {
             let damaged_copy = self.place.renew_topic_copy(name, &file);
             self.report.damaged_files.extend(damaged_copy.filter(|_| self.left_by == LeftBy::Close));
@@ -176,7 +177,7 @@ impl<'a> Opening<'a> {
                 let topic = self.open_topic(name, &file, there, Origin::Ours);
                 let found = topic.file();
                 if found.made != file.made {
-                    self.place.write_topic_file(name, &found)?; // before anything is appended to what was not known
+                    self.place.write_topic_file(name, &found)?; // list newly found partitions before anything is appended to them
                 }
                 return Ok(Some(topic));
             }
@@ -187,7 +188,7 @@ impl<'a> Opening<'a> {
             TopicState::Creating => {
                 let numbers = there.iter().filter(|number| **number < file.partitions);
                 let names = numbers.map(|number| TopicPartition::new(name, *number).to_string());
-                // What cannot be taken back does not keep another attempt from beginning with it.
+                // A failed rollback does not reserve the name, because another creation can replace the leftovers.
                 match self.place.take_back_creation(name, &file) {
                     Ok(()) => self.report.removed.extend(names),
                     Err(error) => self.report.failed.push(error),
@@ -220,8 +221,9 @@ impl<'a> Opening<'a> {
         Topic::new(name, file.id, file.config.clone(), partitions)
     }
 
-    /// Whether somebody has put a log where a partition has not been made: then it counts. What an attempt to make it left
-    /// goes; anything else stays, and keeps it from being made.
+    /// Returns whether the directory of an unmaterialized partition contains a log that was added from outside, which
+    /// is then used. Leftovers of an interrupted materialization are removed. Any other content stays, and makes
+    /// materialization fail.
     fn was_put_there(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.place.partition_dir(partition);
         if self.place.is_leftover(&dir, None).unwrap_or(false) {
@@ -230,29 +232,31 @@ impl<'a> Opening<'a> {
             }
             return false;
         }
-        let is_log = self.has_segment(partition).unwrap_or(true); // opening tells why it cannot be looked at
+        let is_log = self.has_segment(partition).unwrap_or(true); // on a listing error, opening the log reports it
         if !is_log {
             self.report.ignored.push(partition.to_string());
         }
         is_log
     }
 
-    /// Kafka's file with the topic id, which only Kafka needs. A log that somebody put here may come without.
+    /// Rewrites `partition.metadata` if it has the wrong topic id. A missing file is accepted, because only Kafka needs
+    /// it and an imported log may lack it.
     fn see_to_metadata(&mut self, partition: &TopicPartition, id: Uuid) {
         let path = self.place.partition_dir(partition).join(PARTITION_METADATA);
         let Ok(text) = self.place.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
-            // The checkpoint first: once the old id is gone, a checkpoint that carries it counts as another partition's.
+            // Update the checkpoint first. Once the old id is overwritten, a checkpoint with that id would count as
+            // another partition's.
             let (disk, dir) = (&*self.place.disk, self.place.partition_dir(partition));
             if Checkpoint::reassign(disk, &dir, &id_text(id)).is_ok() {
-                let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // or the next open does it
+                let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
             }
-            self.report.damaged_files.push(DamagedFile::new(path, "it does not have the topic's id: written anew"));
+            self.report.damaged_files.push(DamagedFile::new(path, "the file does not have the topic's id: rewritten"));
         }
     }
 
-    /// A directory of a partition that the topic does not have: an attempt to add partitions that was cut short, or
-    /// something that somebody put there.
+    /// Handles a directory beyond the topic's partition count. It is removed if an interrupted attempt to add
+    /// partitions left it, and ignored otherwise.
     fn see_to_stray(&mut self, partition: &TopicPartition, id: Uuid) {
         let dir = self.place.partition_dir(partition);
         let is_leftover = self.place.is_leftover(&dir, Some(id)).unwrap_or(false);
@@ -294,8 +298,8 @@ impl<'a> Opening<'a> {
         }
     }
 
-    /// Whether a log has lost its segments, and the checkpoint from which opening would see it. What cannot be looked at
-    /// opening tells.
+    /// Returns whether a log has lost both its segments and its checkpoint, so that opening it would not detect the
+    /// loss. Returns false on I/O errors, which opening the log reports.
     fn is_emptied(&self, partition: &TopicPartition) -> bool {
         let has_checkpoint = || {
             let loaded = Checkpoint::load(&*self.place.disk, &self.place.partition_dir(partition));
@@ -304,7 +308,8 @@ impl<'a> Opening<'a> {
         !self.has_segment(partition).unwrap_or(true) && !has_checkpoint()
     }
 
-    /// Whether there is a segment in the directory of a partition, or what will be one. In most logs it is the first one.
+    /// Returns whether a partition directory contains a segment or a `.swap` file that will become one. Checks for
+    /// segment 0 first, which usually avoids a listing.
     fn has_segment(&self, partition: &TopicPartition) -> Result<bool> {
         let (dir, disk) = (self.place.partition_dir(partition), &*self.place.disk);
         if disk.entry(&segment_path(&dir, 0, SegmentFile::Log)).is_ok() {
@@ -318,12 +323,12 @@ impl<'a> Opening<'a> {
         Ok(names.iter().any(is_segment))
     }
 
-    /// Directories without a topic file: logs that somebody put here, with or without records, or something else. Ours are
-    /// never without, from before the first is made until after the last is gone.
+    /// Handles partition directories without a topic file: imports them if they contain logs, and otherwise ignores
+    /// them. They are not from `create`, whose topic file exists from before the first directory until after the last.
     fn open_without_file(&mut self, name: &str, there: &[i32]) -> Result<Option<Topic>> {
         if self.place.is_unfinished_creation(name, there) {
             for partition in there.iter().map(|number| TopicPartition::new(name, *number)) {
-                // A directory that cannot be removed is not adopted either: the next creation replaces it.
+                // A directory that cannot be removed is not imported either. The next creation replaces it.
                 let is_gone = self.place.disk.remove_dir(&self.place.partition_dir(&partition)).is_ok();
                 let names = if is_gone { &mut self.report.removed } else { &mut self.report.ignored };
                 names.push(partition.to_string());
@@ -341,7 +346,8 @@ impl<'a> Opening<'a> {
     fn adopt(&mut self, name: &str, file: &TopicFile, there: &[i32]) -> Result<Topic> {
         let topic = self.open_topic(name, file, there, Origin::Elsewhere);
         for number in there {
-            // With the file, it would be taken for one that lost its segments.
+            // Fail if an empty partition could not be initialized. With a topic file, it would look as if its segments
+            // were lost.
             let partition = TopicPartition::new(name, *number);
             if !self.has_segment(&partition)? {
                 topic.partition(*number)?.log()?;

@@ -1,4 +1,4 @@
-//! Taking a data directory, and keeping others out of it.
+//! Exclusive locking of a data directory.
 
 use std::io;
 use std::path::Path;
@@ -8,22 +8,24 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, HeldDirectory, LockFailure, LockFiles};
 
-/// A data directory that is held, whatever its path leads to later, until this is dropped.
+/// A handle to a data directory, and its lock once taken. It refers to the same directory until it is dropped, even if
+/// the path is later changed.
 #[derive(Debug)]
 pub(crate) struct DirectoryHold(Arc<HeldDirectory>);
 
 impl DirectoryHold {
-    /// Has `disk` find in the directory at `path` what lies in it. Changes nothing there.
+    /// Opens the directory at `path`, and makes `disk` resolve paths inside it through this handle. Changes nothing on
+    /// disk.
     pub(crate) fn open(path: &Path, disk: &dyn Disk) -> Result<Self> {
-        // `meta.properties` is written once, and every data directory has it.
+        // `meta.properties` serves as a second lock file, because every data directory has it and it is never replaced.
         let held = HeldDirectory::open(path, LockFiles { lock: LOCK, mark: META_PROPERTIES });
         let held = Arc::new(held.map_err(|error| Error::io("open the data directory", path, error))?);
         disk.hold(&held);
         Ok(DirectoryHold(held))
     }
 
-    /// Takes the lock, which leaves the lock file behind in a directory that has none. `refused` is told what the system does
-    /// not allow, and where.
+    /// Locks the directory, and creates the lock file if it is missing. `map_error` converts an I/O error, given the
+    /// operation and the path.
     pub(crate) fn lock(&self, refused: impl FnOnce(&'static str, &Path, io::Error) -> Error) -> Result<()> {
         let path = self.0.path();
         self.0.lock().map_err(|failure| match failure {
@@ -32,12 +34,12 @@ impl DirectoryHold {
         })
     }
 
-    /// To be called when `meta.properties` was written after the lock was taken.
+    /// Also locks `meta.properties`. Call this if that file was created after the directory was locked.
     pub(crate) fn lock_mark(&self) {
         self.0.lock_mark();
     }
 
-    /// Lets others have it, as dropping does.
+    /// Releases the lock early. Dropping the handle also releases it.
     pub(crate) fn release(&self) {
         self.0.release();
     }

@@ -1,4 +1,23 @@
-//! TODO
+//! The files of topics in a data directory: their formats, and how they are created, loaded, imported and copied.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`file_names`], [`topic_file`], [`topic_file_copy`], [`small_file`] | names and formats |
+//! | [`layout`] | the file operations of topic changes |
+//! | [`lock`], [`load`], [`report`] | opening a directory |
+//! | [`import`], [`kafka_checkpoints`] | logs without a topic file, such as Kafka's |
+//! | [`read_only`], [`backup`] | reading and copying a directory that is in use |
+//!
+//! # Invariants
+//!
+//! - A topic file is replaced atomically. Its redundant copy is not synced.
+//! - A partition's directory is durable before the topic file lists it, so a listed partition without one is data loss.
+//! - A partition receives records only after the topic file lists it.
+//!
+//! # After a crash
+//!
+//! A topic file can be in the state `creating` or `deleting`, and empty directories can exist that no topic file lists.
+//! [`load`] rolls back the creation, schedules the rest of the deletion, and removes those directories.
 
 mod backup;
 pub(super) mod file_names;

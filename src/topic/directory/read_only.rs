@@ -1,7 +1,7 @@
-//! Topics of a directory that another process has open.
+//! Read-only access to the topics of a directory that another process may have open.
 //!
-//! Logs without a topic file are those of a Kafka broker, or somebody else put them there: they count as they do for an open,
-//! which writes the file.
+//! Logs without a topic file, such as those of a Kafka broker, are treated as the topics that an open would import. No
+//! file is written.
 
 use std::collections::HashMap;
 
@@ -20,26 +20,26 @@ use crate::topic::topic::TopicDescription;
 use crate::types::TopicPartition;
 
 impl TopicPlace {
-    /// Describes the topics that are there now, by name. What is being created or deleted is not there.
+    /// Describes the current topics, sorted by name. Topics that are being created or deleted are omitted.
     pub(crate) fn describe_all(&self) -> Result<Vec<TopicDescription>> {
         let found = self.find_all()?.into_iter();
         let described = found.map(|(name, found)| Ok(found?.map(|found| found.describe(&name))));
         described.filter_map(Result::transpose).collect()
     }
 
-    /// The names of the topics that are there now, sorted.
+    /// Returns the sorted names of the current topics.
     pub(crate) fn names(&self) -> Result<Vec<String>> {
         let found = self.find_all()?.into_iter().filter(|(_, found)| !matches!(found, Ok(None)));
         Ok(found.map(|(name, _)| name).collect())
     }
 
-    /// The names of the topics that are there now, by their ids. Those whose file cannot be read are not among them.
+    /// Returns the names of the current topics, keyed by topic id. Topics with an unreadable topic file are omitted.
     pub(crate) fn names_by_id(&self) -> Result<HashMap<Uuid, Arc<str>>> {
         let found = self.find_all()?.into_iter();
         Ok(found.filter_map(|(name, found)| Some((found.ok()??.file.id, name.into()))).collect())
     }
 
-    /// Describes a topic as its file has it now.
+    /// Describes a topic from the current content of its topic file.
     pub(crate) fn describe(&self, name: &str) -> Result<TopicDescription> {
         Ok(self.find_topic(name)?.describe(name))
     }
@@ -64,7 +64,7 @@ impl TopicPlace {
     fn find_topic(&self, name: &str) -> Result<Found> {
         let unknown = || Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
         if topic_of_file(&format!("{name}.topic")) != Some(name) {
-            return Err(unknown()); // not a name that could be part of a path
+            return Err(unknown()); // an invalid topic name must not be used in a path
         }
         if self.finds_another_case(name)? {
             return Err(unknown());
@@ -76,17 +76,18 @@ impl TopicPlace {
         self.look_for(name, there)?.ok_or_else(unknown)
     }
 
-    /// Whether the file system ignores case, and would open the file of `Orders` for `orders`.
+    /// Returns whether `name` would match a different topic's file on a case-insensitive file system, such as `orders`
+    /// for `Orders`.
     fn finds_another_case(&self, name: &str) -> Result<bool> {
         if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
-            return Ok(false); // spares the listing
+            return Ok(false); // no case-insensitive match, so skip the directory listing
         }
         let names = self.disk.names(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
         let topics = || names.iter().filter_map(|name| topic_of_file(name));
         Ok(topics().all(|topic| topic != name) && topics().any(|topic| topic.eq_ignore_ascii_case(name)))
     }
 
-    /// What there is now, by name.
+    /// Returns each candidate topic name in the directory with the result of looking it up, sorted by name.
     fn find_all(&self) -> Result<Vec<(String, Result<Option<Found>>)>> {
         let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
         let mut names = partition_directories(&entries);
@@ -96,7 +97,7 @@ impl TopicPlace {
         Ok(names.into_iter().map(|(name, there)| (name.to_owned(), self.look_for(name, || Ok(there)))).collect())
     }
 
-    /// The topic of this name, by its file, or else by its directories, whose numbers `there` tells.
+    /// Looks up a live topic by its topic file, or else by its partition directories, whose numbers `existing` returns.
     fn look_for(&self, name: &str, there: impl FnOnce() -> Result<Vec<i32>>) -> Result<Option<Found>> {
         let by_file = || match self.read_topic_file(name) {
             Ok((file, _)) => Ok(Some(file)),
@@ -112,19 +113,20 @@ impl TopicPlace {
             return Ok(None);
         }
         let file = self.file_of_logs(name, &there);
-        // Whoever creates a topic writes its file first: now it is there, or the directories are somebody else's.
+        // Read the topic file again. A concurrent creation writes it before the directories, so if it is still missing,
+        // they were imported.
         match (by_file()?, file) {
             (Some(file), _) => Ok(live(file)),
-            (None, Err(error)) if error.is_not_found() => Ok(None), // just deleted
+            (None, Err(error)) if error.is_not_found() => Ok(None), // deleted concurrently
             (None, file) => Ok(file?.map(|file| Found { file, has_file: false })),
         }
     }
 }
 
-/// A topic that is there.
+/// A live topic that was found in the directory.
 struct Found {
     file: TopicFile,
-    /// Whether that is on the disk.
+    /// Whether `file` was read from disk, as opposed to inferred from the partition directories.
     has_file: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What opening a data directory found, and what copying it did.
+//! The reports of opening a data directory and of copying it.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,46 +6,48 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::log::{DamagedFile, PartitionRecovery};
 
-/// What opening a data directory found and did. `Display` gives a few lines for a person.
+/// The result of opening and recovering a data directory. `Display` prints a short summary.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
-    /// Whether the directory is new.
+    /// Whether this open created the directory.
     pub created: bool,
-    /// Whether the directory was closed in order the last time. If not, the end of every log was walked.
+    /// Whether the directory was last closed cleanly. If not, the end of every log was scanned.
     pub clean: bool,
     /// How long opening took.
     pub elapsed: Duration,
-    /// Every partition that was opened.
+    /// The recovery result of every partition that was opened.
     pub partitions: Vec<PartitionRecovery>,
-    /// Why partitions or topics were not opened. The others work; asking for these gives the same error.
+    /// The errors of partitions or topics that could not be opened. Accessing them returns the same error, and all
+    /// others work normally.
     pub failed: Vec<Error>,
-    /// Directories that were removed, because the creation or deletion of their topic had been cut short.
+    /// Directories that were removed because the creation or deletion of their topic had been interrupted.
     pub removed: Vec<String>,
-    /// Topics whose directories were found without settings, as they come from a Kafka broker, and got the
-    /// defaults, but for `retention.ms`, which has no limit.
+    /// Topics that were imported from directories without a topic file, such as those of a Kafka broker. They have the
+    /// default settings, except that `retention.ms` is unlimited.
     pub adopted: Vec<String>,
-    /// Names that were left alone.
+    /// Directories that were neither opened nor removed.
     pub ignored: Vec<String>,
-    /// Small files of the directory that were damaged, and what took their place. Those of partitions are in
+    /// Corrupt metadata files, and how each was handled. Corrupt files of a log are listed in
     /// [`partitions`](RecoveryReport::partitions).
     pub damaged_files: Vec<DamagedFile>,
-    /// Committed offsets that lay behind the end of their partition, whose tail was lost, and were set to that end.
+    /// Number of committed offsets that were past the end of a log that had lost records, and were lowered to that end.
     pub clamped_offsets: usize,
 }
 
 impl RecoveryReport {
-    /// Bytes that were read and checked.
+    /// Returns the number of bytes that recovery read and validated.
     pub fn scanned_bytes(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.scanned_bytes).sum()
     }
 
-    /// Whether every partition was opened and nothing in them is damaged. What was cut off does not count.
+    /// Returns whether every partition was opened and none is corrupt. Data that recovery truncated does not count as
+    /// corruption.
     pub fn is_whole(&self) -> bool {
         self.failed.is_empty() && self.partitions.iter().all(|partition| partition.damage.is_none())
     }
 
-    /// Bytes that were cut off the ends of logs.
+    /// Returns the number of bytes that recovery truncated from the ends of logs.
     pub fn cut_bytes(&self) -> u64 {
         self.partitions.iter().filter_map(|partition| partition.cut.as_ref()).map(|cut| cut.bytes).sum()
     }
@@ -56,11 +58,11 @@ impl fmt::Display for RecoveryReport {
         let how = match (self.created, self.clean) {
             (true, _) => "new directory",
             (false, true) => "after a clean close",
-            (false, false) => "after an unclean end",
+            (false, false) => "after an unclean shutdown",
         };
         write!(
             f,
-            "opened {how} in {:.1} ms: {} partitions, {} bytes scanned, {} bytes cut",
+            "opened {how} in {:.1} ms: {} partitions, {} bytes scanned, {} bytes truncated",
             self.elapsed.as_secs_f64() * 1e3,
             self.partitions.len(),
             self.scanned_bytes(),
@@ -75,7 +77,7 @@ impl fmt::Display for RecoveryReport {
                 write!(f, "\n  {}: {cut}", partition.partition)?;
             }
             if let Some((from, to)) = partition.moved_start {
-                write!(f, "\n  {}: the segments from {from} to {to} are gone; log start {to}", partition.partition)?;
+                write!(f, "\n  {}: the segments from {from} to {to} are missing; log start {to}", partition.partition)?;
             }
             if let Some(damage) = &partition.damage {
                 write!(f, "\n  read-only: {damage}")?;
@@ -83,7 +85,7 @@ impl fmt::Display for RecoveryReport {
             if partition.leftovers > 0 {
                 write!(
                     f,
-                    "\n  {}: {} files of a replacement that was cut short",
+                    "\n  {}: {} files of an interrupted segment replacement",
                     partition.partition, partition.leftovers
                 )?;
             }
@@ -91,29 +93,29 @@ impl fmt::Display for RecoveryReport {
         for error in &self.failed {
             write!(f, "\n  not opened: {error}")?;
         }
-        for (what, names) in [("removed", &self.removed), ("adopted", &self.adopted), ("left alone", &self.ignored)] {
+        for (what, names) in [("removed", &self.removed), ("adopted", &self.adopted), ("ignored", &self.ignored)] {
             if !names.is_empty() {
                 write!(f, "\n  {what}: {}", names.join(" "))?;
             }
         }
         if self.clamped_offsets > 0 {
-            write!(f, "\n  {} committed offsets set back to the end of their partitions", self.clamped_offsets)?;
+            write!(f, "\n  {} committed offsets lowered to the end of their partitions", self.clamped_offsets)?;
         }
         Ok(())
     }
 }
 
-/// What [`Broker::checkpoint`](crate::Broker::checkpoint) copied. `Display` gives a line for a person.
+/// The result of [`Broker::checkpoint`](crate::Broker::checkpoint). `Display` prints a one-line summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CheckpointReport {
-    /// Topics, internal ones included.
+    /// Number of topics, including internal ones.
     pub topics: usize,
-    /// Partitions of all topics.
+    /// Number of partitions in all topics.
     pub partitions: usize,
-    /// Segments that share their bytes with the original.
+    /// Number of segments that were hard-linked to the originals.
     pub linked_segments: usize,
-    /// Segments that were copied.
+    /// Number of segments that were copied.
     pub copied_segments: usize,
     /// Bytes of record batches in the segments that were linked.
     pub linked_bytes: u64,

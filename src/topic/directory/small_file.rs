@@ -5,10 +5,10 @@ use std::path::Path;
 
 use crate::sys::{Disk, OpenMode};
 
-/// Longest small file that is read, in bytes: longer than any that the engine writes.
+/// Maximum number of bytes read from a metadata file. This exceeds the size of any that the broker writes.
 const LEN_MAX: u64 = 1 << 20;
 
-/// A small file's content; what is not UTF-8 is replaced and does not pass the checks that follow.
+/// Reads a small text file. Invalid UTF-8 becomes replacement characters, so that the caller's validation rejects it.
 pub(crate) fn read_text(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut content = vec![0; usize::try_from(file.len()?.min(LEN_MAX)).unwrap_or_default()];

@@ -1,7 +1,7 @@
-//! The file that makes a topic exist: its id, its number of partitions, and every setting.
+//! The topic file, which defines a topic: its id, its partition count, and all its settings.
 //!
-//! Lines `key=value` in the manner of Java's properties, settings by Kafka's keys, and a last line with the CRC-32 of
-//! all before it:
+//! It consists of `key=value` lines like a Java properties file, with Kafka's keys for the settings. The last line
+//! holds the CRC-32 of everything before it:
 //!
 //! ```text
 //! version=1
@@ -12,15 +12,15 @@
 //! crc32=b1e3e9f2
 //! ```
 //!
-//! A topic that is being created or deleted has a line `state=creating` or `state=deleting` behind the version: the next
-//! open finishes what it says. Without the line the topic is there.
+//! A topic that is being created or deleted has a line `state=creating` or `state=deleting` after the version. The next
+//! open rolls back such a creation, and completes such a deletion. Without that line, the topic is live.
 //!
-//! The partitions of the offsets topic are made when a group first needs them: see [`on_demand`](super::on_demand). As long
-//! as one is not, a line `made: 3 12` names those that are. It has no `=`, since the first release takes a line with one
-//! for a setting.
+//! Some topics, such as the offsets topic, *materialize* their partitions [on demand](crate::topic::internal): a
+//! partition gets its directory when it is first needed. Until all have one, a line such as `made: 3 12` lists those
+//! that do. It has no `=`, because the first release would parse such a line as a setting.
 //!
-//! All settings are written, also those that were left at their defaults: a topic keeps what it was created with when
-//! a later version has other defaults.
+//! All settings are written, including defaults, so that a topic keeps its settings when a later release changes a
+//! default.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -30,35 +30,36 @@ use uuid::Uuid;
 use crate::config::TopicConfig;
 use crate::topic::topics::MAX_PARTITIONS;
 
-/// What the file says.
+/// The parsed content of a topic file.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicFile {
     pub(crate) state: TopicState,
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
-    /// The partitions that have been made; `None`: all. One that is not here has never had a record.
+    /// The partitions that have a directory, or `None` if all do. An unlisted partition has never had a record.
     pub(crate) made: Option<BTreeSet<i32>>,
     pub(crate) config: TopicConfig,
 }
 
-/// How far a topic has come.
+/// The lifecycle state of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TopicState {
-    /// Its directories are being made; nobody uses them yet.
+    /// The partition directories are being created, and are not yet in use.
     Creating,
-    /// It is there.
+    /// The topic exists and can be used.
     Live,
-    /// Nobody uses its directories any more; they are being removed.
+    /// The topic is deleted, and its directories are being removed.
     Deleting,
 }
 
 impl TopicFile {
-    /// Whether the topic has the partition, and it has been made: then its directory is there, or its records are lost.
+    /// Returns whether the partition is in range and materialized. If so, a missing directory means that its records
+    /// are lost.
     pub(crate) fn is_made(&self, partition: i32) -> bool {
         (0..self.partitions).contains(&partition) && self.made.as_ref().is_none_or(|made| made.contains(&partition))
     }
 
-    /// The same, with one more partition made.
+    /// Returns this file with `partition` added to the materialized partitions.
     pub(in crate::topic) fn with_made(mut self, partition: i32) -> Self {
         if let Some(made) = &mut self.made {
             made.insert(partition);
@@ -68,7 +69,7 @@ impl TopicFile {
         self
     }
 
-    /// The content of the file.
+    /// Serializes the file, including its checksum.
     pub(crate) fn to_text(&self) -> String {
         let state = match self.state {
             TopicState::Creating => "state=creating\n",
@@ -83,33 +84,33 @@ impl TopicFile {
             text.push('\n');
         }
         for (key, value) in self.config.to_properties() {
-            let _ = writeln!(text, "{key}={value}"); // a String takes everything
+            let _ = writeln!(text, "{key}={value}"); // writing to a String cannot fail
         }
         let crc = crc32fast::hash(text.as_bytes());
         let _ = writeln!(text, "crc32={crc:08x}");
         text
     }
 
-    /// Reads the content of the file, or says what is wrong with it.
+    /// Parses a topic file. The error describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
         let body = whole_body(text)?;
         let properties: Vec<_> = body.lines().filter_map(|line| line.split_once('=')).collect();
         let value = |key: &str| properties.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         match value("version") {
             Some("1") => {}
-            version => return Err(format!("version {} is not known here", version.unwrap_or("(none)"))),
+            version => return Err(format!("version {} is not supported by this release", version.unwrap_or("(none)"))),
         }
         let settings = properties.iter().copied().filter(|(key, _)| !OWN_KEYS.contains(key));
         let state = match value("state") {
             None => TopicState::Live,
             Some("creating") => TopicState::Creating,
             Some("deleting") => TopicState::Deleting,
-            Some(state) => return Err(format!("state {state} is not known here")),
+            Some(state) => return Err(format!("state {state} is not supported by this release")),
         };
         let partitions = value("partitions")
             .and_then(|count| count.parse().ok())
             .filter(|count| (1..=MAX_PARTITIONS).contains(count))
-            .ok_or("the number of partitions is missing or impossible")?;
+            .ok_or("the number of partitions is missing or out of range")?;
         let made = body.lines().find_map(|line| line.strip_prefix(MADE)).map(|made| {
             let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
             made.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
@@ -118,19 +119,19 @@ impl TopicFile {
             state,
             id: value("topic.id").and_then(parse_id).ok_or("the topic id is missing")?,
             partitions,
-            made: made.map(|made| made.ok_or("it is not known which partitions have been made")).transpose()?,
+            made: made.map(|made| made.ok_or("the list of materialized partitions is invalid")).transpose()?,
             config: TopicConfig::from_properties(settings).map_err(|error| error.to_string())?,
         })
     }
 
-    /// The version of a file that is whole, if it is not the one that is known here: nothing is wrong with such a file.
+    /// Returns the version of a file that has a valid checksum but an unsupported version. Such a file is not corrupt.
     pub(crate) fn foreign_version(text: &str) -> Option<&str> {
         let mut lines = whole_body(text).ok()?.lines();
         lines.find_map(|line| line.strip_prefix("version=")).filter(|version| *version != "1")
     }
 }
 
-/// What lies before the checksum, if that is right.
+/// Verifies the checksum line, and returns the text before it.
 fn whole_body(text: &str) -> Result<&str, String> {
     let (body, crc) = text.rsplit_once("crc32=").ok_or("the checksum is missing")?;
     let crc = crc.strip_suffix('\n').filter(|crc| crc.len() == 8).and_then(|crc| u32::from_str_radix(crc, 16).ok());
@@ -140,22 +141,22 @@ fn whole_body(text: &str) -> Result<&str, String> {
     Ok(body)
 }
 
-/// Begins the line that names the partitions that have been made.
+/// The prefix of the line that lists the materialized partitions.
 const MADE: &str = "made:";
 
 const OWN_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// A topic id as Kafka writes it: 22 characters of URL-safe base64 without padding (Kafka's `Uuid.toString`).
+/// Encodes a topic id as 22 characters of URL-safe base64 without padding, like Kafka's `Uuid.toString`.
 pub(crate) fn id_text(id: Uuid) -> String {
-    // 22 characters of 6 bits are 4 more than the id has: they follow it as zeros.
+    // 22 characters hold 132 bits, so the 128 bits of the id are followed by four zero bits.
     let bits = id.as_u128();
     let sextet = |at: u32| if at == 21 { bits << 4 } else { bits >> (122 - 6 * at) } & 63;
     (0..22).filter_map(|at| ALPHABET.get(sextet(at) as usize)).map(|byte| char::from(*byte)).collect()
 }
 
-/// The inverse of [`id_text`]. The id of zeros is not one.
+/// Parses the output of [`id_text`]. The nil UUID is rejected.
 pub(crate) fn parse_id(text: &str) -> Option<Uuid> {
     let sextets = text.bytes().map(|byte| ALPHABET.iter().position(|letter| *letter == byte).map(|at| at as u128));
     let bits = sextets.enumerate().try_fold(0u128, |bits, (at, sextet)| match at {
@@ -166,12 +167,12 @@ pub(crate) fn parse_id(text: &str) -> Option<Uuid> {
     (text.len() == 22 && bits != 0).then(|| Uuid::from_u128(bits))
 }
 
-/// Kafka's `partition.metadata`.
+/// Returns the content of Kafka's `partition.metadata` for this topic id.
 pub(crate) fn partition_metadata(id: Uuid) -> String {
     format!("version: 0\ntopic_id: {}", id_text(id))
 }
 
-/// The topic id in a `partition.metadata`.
+/// Parses the topic id from the content of a `partition.metadata` file.
 pub(crate) fn id_in_partition_metadata(text: &str) -> Option<Uuid> {
     text.lines().find_map(|line| parse_id(line.strip_prefix("topic_id:")?.trim()))
 }
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip() {
+    fn topic_file_round_trips_in_every_state() {
         for state in [TopicState::Creating, TopicState::Live, TopicState::Deleting] {
             let text = TopicFile { state, ..sample() }.to_text();
             assert_eq!(text.contains("state="), state != TopicState::Live);
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_that_were_not_made_are_known() {
+    fn materialized_partition_list_round_trips_and_is_validated() {
         let mut file = TopicFile { made: Some(BTreeSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
             assert!(!file.is_made(1));
@@ -211,13 +212,17 @@ mod tests {
         for (former, other) in [("made: 0", "made: -1"), ("2 3", "2 4"), ("2 3", "2 x")] {
             let body = text.rsplit_once("crc32=").unwrap().0.replace(former, other);
             let text = format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
-            assert!(TopicFile::from_text(&text).unwrap_err().contains("have been made"), "{other}");
+            assert!(TopicFile::from_text(&text).unwrap_err().contains("materialized partitions"), "{other}");
         }
-        assert_eq!(file.with_made(1).to_text(), sample().to_text(), "as the first release writes it");
+        assert_eq!(
+            file.with_made(1).to_text(),
+            sample().to_text(),
+            "a fully materialized topic should use the first release's format"
+        );
     }
 
     #[test]
-    fn impossible_numbers_and_other_versions_are_refused() {
+    fn invalid_partition_count_and_unknown_version_are_rejected() {
         let with_sum = |body: &str| format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
         let text = sample().to_text();
         let body = text.rsplit_once("crc32=").unwrap().0;
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damage_goes_unnoticed() {
+    fn bit_flips_and_truncations_are_detected() {
         let text = sample().to_text();
         for len in 0..text.len() {
             TopicFile::from_text(&text[..len]).unwrap_err();
@@ -247,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_kafkas_base64() {
+    fn topic_id_encoding_matches_kafka() {
         // Computed with Java: new Uuid(0x0011223344556677L, 0x8899aabbccddeeffL).toString()
         assert_eq!(id_text(sample().id), "ABEiM0RVZneImaq7zN3u_w");
         assert_eq!(parse_id("ABEiM0RVZneImaq7zN3u_w"), Some(sample().id));

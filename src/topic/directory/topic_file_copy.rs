@@ -1,4 +1,4 @@
-//! The second copy of a topic's file, in the directory of the first of its partitions that has been made.
+//! The redundant copy of a topic file, which is stored in the topic's first materialized partition.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use crate::topic::topic_name::{SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, is_internal,
 use crate::topic::topics::MAX_PARTITIONS;
 use crate::types::TopicPartition;
 
-/// Where the copy of `file` belongs in a data directory; `None` while the topic has no partition.
+/// Returns the path of the redundant copy of `file`, or `None` if no partition is materialized.
 pub(crate) fn topic_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
     let first = (0..file.partitions).find(|number| file.is_made(*number))?;
     Some(path(directory, topic, first))
 }
 
-/// What the copy says, for whoever cannot read the file itself. Versions that do not know it may have added partitions since:
-/// those with records count.
+/// Reads the redundant copy, for use when the topic file is unreadable. Older releases add partitions without updating
+/// the copy, so partitions of this topic that contain records are added to the result.
 pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
@@ -37,8 +37,9 @@ pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) ->
     Some(file)
 }
 
-/// How many partitions a topic has whose file is gone, by those that are `there`, and which of them have been made. The offsets
-/// topic has its groups placed by their number, and mostly few of them.
+/// Infers the partition count and the materialized partitions of a topic without a topic file, from its `existing`
+/// directories. An internal topic can have more partitions than directories. Its exact count matters, because groups
+/// are assigned to partitions by it.
 pub(crate) fn count_partitions(
     disk: &dyn Disk,
     directory: &Path,
@@ -58,7 +59,7 @@ pub(crate) fn count_partitions(
     (count.max(known), Some(there.iter().copied().collect()))
 }
 
-/// Kafka's number, and ours unless a setting says otherwise.
+/// The default partition count of the offsets topic, as in Kafka.
 const OFFSETS_PARTITIONS: i32 = 50;
 
 fn path(directory: &Path, topic: &str, partition: i32) -> PathBuf {

@@ -1,4 +1,4 @@
-//! Fetches of one partition or several: what they may take, when it is enough, and how they wait.
+//! The size limits of a fetch, and its wait for `min_bytes`, like Kafka's `DelayedFetch`.
 
 use std::borrow::Borrow;
 use std::time::Instant;
@@ -12,38 +12,39 @@ use crate::topic::partition::Partition;
 use crate::types::Offset;
 use crate::wait::{Deadlines, Waiter};
 
-/// What the fetches of a broker have in common.
+/// The settings and services that all fetches of a broker share.
 #[derive(Debug)]
 pub(crate) struct FetchLimits {
-    /// Most bytes that any fetch returns.
+    /// Maximum number of bytes that any fetch returns.
     pub(crate) bytes_max: usize,
-    /// Whether an answer goes on in the next segment.
+    /// Whether a fetch result may span several segments.
     pub(crate) crosses_segments: bool,
-    /// Ends the wait of futures; `None` where there is no thread for it.
+    /// Wakes async fetches at their deadlines. It is `None` in a read-only broker, which has no timer thread.
     pub(crate) deadlines: Option<Arc<Deadlines>>,
-    /// Positions above a log end that were reset. Raised by consumers; for people who look at the numbers.
+    /// Number of consumer positions that were reset because they were past the log end. Consumers increment it, and
+    /// only statistics read it.
     pub(crate) positions_above_end: AtomicU64,
 }
 
 impl FetchLimits {
-    /// A position that was above the log end is another one now.
+    /// Counts a consumer position that was reset because it was past the log end.
     pub(crate) fn note_position_above_end(&self) {
         self.positions_above_end.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// One look at the partitions of a fetch, in their order.
+/// One pass over the partitions of a fetch, which tracks the remaining size budget and the bytes still needed.
 ///
-/// Rules: Kafka's `ReplicaManager.readFromLog`.
+/// The rules follow Kafka's `ReplicaManager.readFromLog`.
 #[derive(Debug)]
 pub(crate) struct Look {
-    /// Bytes that may still be returned.
+    /// The remaining budget in bytes.
     left: usize,
-    /// Whether the next batch is returned however large it is.
+    /// Whether the next batch is returned even if it exceeds the budget. This holds until the pass has returned data.
     at_least_one: bool,
-    /// Bytes that are still missing.
+    /// Bytes still needed to reach `min_bytes`.
     missing: usize,
-    /// Whether the answer is to be given now, however little it is.
+    /// Whether the fetch must complete without waiting, because of an error or corrupt data.
     is_final: bool,
 }
 
@@ -53,13 +54,13 @@ impl Look {
         Look { left, at_least_one: true, missing: options.min_bytes.min(left), is_final: false }
     }
 
-    /// Reads one partition.
+    /// Reads one partition, and charges the result to the budget.
     #[inline]
     pub(crate) fn read(&mut self, partition: &Partition, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
         self.read_within(options.max_partition_bytes, partition, offset, options.isolation_level)
     }
 
-    /// As [`read`](Look::read), at most `bytes_max` bytes.
+    /// Like [`read`](Look::read), but with `bytes_max` as the limit for this partition.
     #[inline]
     pub(super) fn read_within(
         &mut self,
@@ -77,7 +78,7 @@ impl Look {
                 let len = fetched.len();
                 self.at_least_one &= len == 0;
                 self.left = self.left.saturating_sub(len);
-                // What does not fit was not missing: waiting would not make the answer larger.
+                // Count the whole limit if the read stopped at it, because waiting would not make the result larger.
                 let counts = if fetched.stop() == Stop::Budget { len.max(limit) } else { len };
                 self.missing = self.missing.saturating_sub(counts);
                 self.is_final |= fetched.stop() == Stop::Damage;
@@ -87,14 +88,14 @@ impl Look {
         fetched
     }
 
-    /// Bytes to wait for; `None` if the answer is to be given now.
+    /// Returns the number of bytes to wait for, or `None` if the fetch should complete now.
     #[inline]
     pub(crate) fn missing(&self) -> Option<usize> {
         (0 < self.missing && !self.is_final).then_some(self.missing)
     }
 }
 
-/// A fetch that waits: a waiter, and the partitions that have it in their lists. Dropping it takes it out again.
+/// A waiting fetch, whose waiter is registered with each of its partitions. Dropping it unregisters the waiter.
 #[derive(Debug)]
 pub(crate) struct Parked<P: Borrow<Partition>> {
     waiter: Arc<Waiter>,
@@ -102,10 +103,11 @@ pub(crate) struct Parked<P: Borrow<Partition>> {
 }
 
 impl<P: Borrow<Partition>> Parked<P> {
-    /// Has `waiter` woken when `missing` bytes have come behind what a look found, and when anything else happens to one
-    /// of the partitions that makes another look worth while. It may have happened already: then the waiter is woken at
-    /// once.
-    /// The caller has looked, this registers and looks again, so that nothing that comes in between is missed.
+    /// Registers `waiter` to be woken when `missing` more bytes are visible after the results in `found`, or when a
+    /// partition fails, closes, or deletes the fetch offset.
+    ///
+    /// The conditions are checked again after registering, and the waiter is woken immediately if one already holds. No
+    /// event between the caller's read and the registration is missed.
     pub(crate) fn new<'a>(
         waiter: &Arc<Waiter>,
         found: impl IntoIterator<Item = (P, Option<&'a Fetched>)>,
@@ -118,15 +120,15 @@ impl<P: Borrow<Partition>> Parked<P> {
         for place in &places {
             let waiters = place.partition.borrow().fetches();
             match place.from {
-                // A marker of a few bytes can bring any number.
+                // Wake on any progress, because a small transaction marker can make any amount of data readable.
                 Some(from) if place.is_held => waiters.add(from.saturating_add(1), waiter),
                 Some(from) if is_alone => waiters.add(from.saturating_add(missing), waiter),
                 Some(from) => waiters.add_part(from, waiter),
                 None => waiters.add_for_all(waiter),
             }
         }
-        // What came meanwhile is taken note of as if it came now, not only compared with what is missing: it has to count
-        // with what comes later elsewhere.
+        // Report bytes that arrived since the read as an append would. Comparing them with `missing` is not enough,
+        // because they must add up with later appends to other partitions.
         places.iter().for_each(Place::take_note);
         if places.iter().any(Place::has_news) {
             waiter.wake();
@@ -147,13 +149,14 @@ impl<P: Borrow<Partition>> Drop for Parked<P> {
     }
 }
 
-/// Where a fetch waits in one partition.
+/// The condition that a fetch waits for in one partition.
 struct Place<P> {
     partition: P,
     offset: Offset,
-    /// The end of what was found, in bytes: what comes behind it is waited for. `None` where more would not be returned.
+    /// The byte position after the data already read, from which new bytes count. `None` if new data would not be
+    /// returned.
     from: Option<i64>,
-    /// Whether it waits for the end of a transaction.
+    /// Whether the read stopped at an open transaction.
     is_held: bool,
 }
 
@@ -165,7 +168,7 @@ impl<P: Borrow<Partition>> Place<P> {
         Place { partition, offset: found.offset(), from, is_held }
     }
 
-    /// Does what an append would do now.
+    /// Reports the partition's current visible end to its waiting fetches, as an append does.
     fn take_note(&self) {
         let partition = self.partition.borrow();
         if let Some(log) = partition.opened().filter(|_| self.from.is_some()) {
@@ -173,7 +176,8 @@ impl<P: Borrow<Partition>> Place<P> {
         }
     }
 
-    /// Whether something else happened than that bytes came.
+    /// Returns whether the wait must end regardless of new data: the partition has failed or closed, or the offset is
+    /// below the log start.
     fn has_news(&self) -> bool {
         let partition = self.partition.borrow();
         let is_below_start = |log: &crate::log::Log| self.offset < log.log_start();
@@ -217,9 +221,9 @@ impl Partition {
     /// This covers both finding the records and accessing them. The check does not wait for the device. For pages that this
     /// process has not accessed yet, it costs about as much as copying them.
     ///
-    /// The result is false if the answer is unknown. That is the case if a segment is not open, if
-    /// [nothing is mapped](crate::ReadMode::Pread), or if the operating system does not tell. It does not tell for files that
-    /// belong to another user and that this user cannot write. The operating system can evict cached pages at any time if it
+    /// The result is false if residency is unknown. That is the case if a segment is not open, if [nothing is
+    /// mapped](crate::ReadMode::Pread), or if the operating system does not report it, as for files that belong to
+    /// another user and that this user cannot write. The operating system can evict cached pages at any time if it
     /// needs the memory.
     ///
     /// # Errors
@@ -270,7 +274,8 @@ impl Partition {
         }
     }
 
-    /// When to look again if nobody says so before: where another process appends, nobody does.
+    /// Returns the latest time at which a waiting fetch must read again. That is `deadline`, or earlier for a log that
+    /// another process writes, which has to be polled.
     pub(crate) fn next_look(&self, deadline: Option<Instant>) -> Option<Instant> {
         match self.opened() {
             Some(log) if log.is_followed() => {
@@ -282,7 +287,7 @@ impl Partition {
     }
 }
 
-/// Time between two looks at a log that another process writes.
+/// The polling interval for a log that another process writes.
 const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 #[cfg(test)]
@@ -293,7 +298,7 @@ mod tests {
     use crate::record::BatchBuilder;
     use crate::types::{Compression, Durability, TopicPartition};
 
-    /// Bytes of one batch of [`append`].
+    /// Size in bytes of the batch that [`append`] writes.
     const BATCH: usize = 100;
 
     fn partitions() -> (tempfile::TempDir, Broker, [Arc<Partition>; 2]) {
@@ -314,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_between_the_look_and_the_registration_counts_with_what_comes_later() {
+    fn bytes_appended_before_registration_count_toward_min_bytes() {
         let (_dir, _broker, partitions) = partitions();
         let look = partitions.each_ref().map(|partition| partition.fetch(0, &FetchOptions::new()).unwrap());
         append(&partitions[0]);
@@ -322,16 +327,16 @@ mod tests {
         let found = partitions.each_ref().into_iter().map(|partition| partition.as_ref()).zip(look.iter().map(Some));
         let parked = Parked::new(&waiter, found, 2 * BATCH);
         let is_woken = || waiter.wait_until(Some(partitions[0].clock().instant()));
-        assert!(!is_woken(), "half of it is there");
+        assert!(!is_woken(), "woken with only half of the required bytes");
         append(&partitions[1]);
-        assert!(is_woken(), "all of it is there");
+        assert!(is_woken(), "not woken although all required bytes are visible");
         append(&partitions[1]);
         assert!(!is_woken(), "once");
         drop(parked);
     }
 
     #[test]
-    fn who_waits_for_no_bytes_of_a_partition_is_told_that_it_failed() {
+    fn fetch_is_woken_by_failure_of_a_partition_at_its_size_limit() {
         let (_dir, _broker, partitions) = partitions();
         let [full, empty] = &partitions;
         append(full);
@@ -341,8 +346,8 @@ mod tests {
         assert_eq!(look[0].stop(), Stop::Budget);
         let waiter = Arc::new(Waiter::default());
         let parked = Parked::new(&waiter, [(&**full, Some(&look[0])), (&**empty, Some(&look[1]))], BATCH);
-        full.log().unwrap().fail(crate::error::Error::storage("the disk of this test"));
-        full.wake_waiters(); // as after an append that fails
+        full.log().unwrap().fail(crate::error::Error::storage("injected disk failure"));
+        full.wake_waiters(); // as a failed append does
         assert!(waiter.wait_until(Some(full.clock().instant())));
         drop(parked);
     }

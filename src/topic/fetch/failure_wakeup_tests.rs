@@ -1,4 +1,4 @@
-//! What happens to a partition while something fails: those who wait there have to be told of it all the same.
+//! Tests that waiting fetches are woken even if the operation that changed their partition fails.
 
 use std::io;
 use std::pin::Pin;
@@ -17,8 +17,8 @@ use crate::sys::{Faults, FaultyDisk};
 use crate::topic::partition::Partition;
 use crate::types::{Compression, Durability, TopicPartition};
 
-/// A partition of three segments of one batch, if they are as small as that, and a task that waits there for more than
-/// there is.
+/// Creates a partition with three batches, each in its own segment if `segment_bytes` is small, and a pending fetch
+/// that waits for more data.
 fn parked(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Partition>, FetchFuture) {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
@@ -30,7 +30,7 @@ fn parked(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Pa
     (0..3).for_each(|_| append(&partition, 100));
     partition.sync_to(3).unwrap();
     while partition.log().unwrap().has_unsealed() {
-        std::thread::yield_now(); // the background is at it
+        std::thread::yield_now(); // the background thread is still sealing
     }
     let options = FetchOptions::new().min_bytes(usize::MAX).max_partition_bytes(usize::MAX).max_wait(Duration::MAX);
     let mut future = partition.fetch_async(0, &options);
@@ -48,34 +48,33 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
     Pin::new(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// The log start has moved, durably, and the segments are out of the view, when their files cannot be removed.
+/// The removal of the files fails after the log start has durably moved and the segments have left the log.
 #[test]
-fn who_waits_below_a_log_start_that_moved_is_told_although_a_file_stays() {
+fn fetch_below_new_log_start_is_woken_when_file_removal_fails() {
     let (_dir, _broker, faults, partition, mut future) = parked(256);
     *faults.next_remove.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
     assert_eq!(partition.log_start().unwrap(), 3);
-    let Poll::Ready(outcome) = poll(&mut future) else { panic!("nobody told who waits at offset 0") };
+    let Poll::Ready(outcome) = poll(&mut future) else { panic!("the fetch at offset 0 was not woken") };
     assert!(matches!(outcome.unwrap_err().kind(), ErrorKind::OffsetOutOfRange { .. }));
 }
 
-/// A checkpoint that cannot be written fails the log: nothing more will come.
+/// A failed checkpoint write fails the log, so no more records can arrive.
 #[test]
-fn who_waits_is_told_of_a_log_that_failed_over_retention() {
+fn fetch_is_woken_when_retention_fails_the_log() {
     let (_dir, _broker, faults, partition, mut future) = parked(256);
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
     partition.log().unwrap().check_failure().unwrap_err();
-    assert!(poll(&mut future).is_ready(), "nobody told who waits that the log has failed");
+    assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }
 
-/// The same, by the background's look at the partition.
 #[test]
-fn who_waits_is_told_of_a_log_that_failed_over_a_checkpoint() {
+fn fetch_is_woken_when_periodic_checkpoint_fails_the_log() {
     let (_dir, broker, faults, partition, mut future) = parked(1 << 30);
     (0..40).for_each(|_| append(&partition, 1_000_000));
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
     broker.engine().topics.tick();
     partition.log().unwrap().check_failure().unwrap_err();
-    assert!(poll(&mut future).is_ready(), "nobody told who waits that the log has failed");
+    assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }

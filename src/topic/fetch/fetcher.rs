@@ -14,15 +14,17 @@ use crate::topic::partition::Partition;
 use crate::types::{Offset, TopicPartition};
 use crate::wait::{Waiter, Waker};
 
-/// Reads several partitions together, within common limits and with one wait.
+/// Reads several partitions together, with shared size limits and a single wait.
 ///
-/// Each partition has an offset, which moves by [`seek`](Fetcher::seek) only: what was fetched comes again until the caller
-/// says that it is done with it. Partitions are served in an order, and the limits make the first of them win: the first
-/// that has a batch gets it however large it is, later ones get what is left, which can be nothing. So a partition that
-/// gave records or an error goes to the end of the order, and each gets its turn: with `n` partitions, one that has
-/// records gives some within `n` fetches.
+/// Each partition has an offset that only [`seek`](Fetcher::seek) changes, so the same records are returned until you
+/// advance it.
 ///
-/// Rules: Kafka's `ReplicaManager.readFromLog`, `FetchSession`.
+/// Partitions are read in order, and the limits favor the earlier ones. The first partition with data returns at least
+/// one batch, however large. Later ones share the remaining budget, which can be zero. For fairness, a partition that
+/// returned records or an error moves to the end of the order. With `n` partitions, each one that has records returns
+/// some within `n` fetches.
+///
+/// These rules follow Kafka's `ReplicaManager.readFromLog` and `FetchSession`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -48,57 +50,57 @@ use crate::wait::{Waiter, Waker};
 #[derive(Debug)]
 pub struct Fetcher {
     options: FetchOptions,
-    /// In the order of the next fetch.
+    /// The partitions, in the order in which the next fetch reads them.
     places: Vec<Place>,
     waiter: Arc<Waiter>,
 }
 
-/// A partition, and where to go on in it.
+/// A partition of a fetcher, and its fetch offset.
 #[derive(Debug)]
 struct Place {
     partition: Arc<Partition>,
     offset: Offset,
-    /// Most bytes of its batches in one answer, where they are not those of all.
+    /// A size limit for this partition that overrides `max_partition_bytes`.
     bytes_max: Option<usize>,
     read_ahead: ReadAhead,
 }
 
 impl Fetcher {
-    /// No partitions yet.
+    /// Creates a fetcher without partitions.
     pub fn new(options: FetchOptions) -> Self {
         Fetcher { options, places: Vec::new(), waiter: Arc::default() }
     }
 
-    /// Adds a partition, last in the order, to be read from `offset` on. Whether there is such an offset shows when it is
-    /// fetched.
+    /// Adds a partition at the end of the order, to be read from `offset`. The offset is validated by the next fetch.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a partition that is there already.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the partition was already added.
     pub fn add(&mut self, partition: Arc<Partition>, offset: Offset) -> Result<()> {
         if self.find(partition.name()).is_some() {
-            let reason = "the fetcher has this partition already";
+            let reason = "the partition was already added to this fetcher";
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
         self.places.push(Place { partition, offset, bytes_max: None, read_ahead: ReadAhead::default() });
         Ok(())
     }
 
-    /// As [`add`](Fetcher::add), for a partition that the fetcher has not, with its own limit in the place of
-    /// [`max_partition_bytes`](FetchOptions::max_partition_bytes).
+    /// Like [`add`](Fetcher::add), but `bytes_max` overrides
+    /// [`max_partition_bytes`](FetchOptions::max_partition_bytes). The caller must ensure that the partition was not
+    /// already added.
     #[cfg(feature = "server")]
     pub(crate) fn add_with_limit(&mut self, partition: Arc<Partition>, offset: Offset, bytes_max: usize) {
         let (bytes_max, read_ahead) = (Some(bytes_max), ReadAhead::default());
         self.places.push(Place { partition, offset, bytes_max, read_ahead });
     }
 
-    /// Removes a partition. Returns whether it was there.
+    /// Removes a partition. Returns whether the fetcher had it.
     pub fn remove(&mut self, partition: &TopicPartition) -> bool {
         let found = self.find(partition);
         found.is_some_and(|index| self.places.remove(index).partition.name() == partition)
     }
 
-    /// Has the next fetch read `partition` from `offset` on.
+    /// Sets the offset from which the next fetch reads `partition`.
     ///
     /// # Errors
     ///
@@ -113,24 +115,25 @@ impl Fetcher {
         Ok(())
     }
 
-    /// The partitions and their offsets, in the order of the next fetch.
+    /// Returns the partitions and their offsets, in the order in which the next fetch reads them.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Offset)> {
         self.places.iter().map(|place| (place.partition.name(), place.offset))
     }
 
-    /// What ends a wait.
+    /// Returns a handle with which another thread can interrupt a waiting fetch.
     pub fn waker(&self) -> Waker {
         Waker::new(&self.waiter)
     }
 
-    /// Fetches from all partitions, and returns one answer for each, in the order in which they were served. Waits for
-    /// [`min_bytes`](FetchOptions::min_bytes), at most for [`max_wait`](FetchOptions::max_wait); an error of any
-    /// partition, or a [wake-up](Waker::wake), ends the wait. Without partitions it returns at once.
+    /// Fetches from all partitions, and returns one result for each, in the order in which they were read.
+    ///
+    /// The call waits up to [`max_wait`](FetchOptions::max_wait) for [`min_bytes`](FetchOptions::min_bytes). An error
+    /// in any partition, or a [wake-up](Waker::wake), ends the wait. Without partitions, it returns immediately.
     ///
     /// # Errors
     ///
-    /// Each answer can be one of the errors of [`Partition::fetch`]; its [`partition`](Error::partition) tells whose it is.
-    /// It takes nothing from the others.
+    /// Each result can be one of the errors of [`Partition::fetch`], and [`Error::partition`] identifies its partition.
+    /// An error does not affect the other results.
     pub fn fetch(&mut self) -> Vec<Result<Fetched>> {
         let mut is_last = self.options.max_wait.is_zero();
         let mut deadline = None;
@@ -149,8 +152,9 @@ impl Fetcher {
         }
     }
 
-    /// As [`fetch`](Fetcher::fetch), for asynchronous code: the task is not blocked while it waits. Dropping the future ends
-    /// the wait and changes nothing. What [`Partition::fetch_async`] says of cold data and read-only brokers holds here.
+    /// Fetches like [`fetch`](Fetcher::fetch), but waits without blocking the task. Dropping the future cancels the
+    /// wait and changes nothing. The notes in [`Partition::fetch_async`] on uncached data and read-only brokers also
+    /// apply.
     pub fn fetch_async(&mut self) -> FetcherFuture<'_> {
         FetcherFuture { fetcher: self, wait: Wait::default() }
     }
@@ -159,7 +163,7 @@ impl Fetcher {
         self.places.iter().position(|place| place.partition.name() == partition)
     }
 
-    /// Reads every partition, and says how many bytes to wait for.
+    /// Reads every partition once. Returns the results, and the number of bytes to wait for, if any.
     fn look(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
         let Some(limits) = self.limits() else { return (Vec::new(), None) };
         let mut look = Look::new(&self.options, limits);
@@ -172,7 +176,7 @@ impl Fetcher {
         if missing.is_some() && !self.options.max_wait.is_zero() {
             for (place, answer) in self.places.iter().zip(&mut answers) {
                 if let Err(error) = place.partition.check_goes_on() {
-                    missing = None; // nothing more will come from there, and it has to be told
+                    missing = None; // no more data can arrive, so report the error instead of waiting
                     if answer.as_ref().is_ok_and(Fetched::is_empty) {
                         *answer = Err(error);
                     }
@@ -192,7 +196,8 @@ impl Fetcher {
         Parked::new(&self.waiter, found, missing)
     }
 
-    /// Those that gave something go to the end of the order, and what comes next in them is read ahead.
+    /// Starts read-ahead, moves the partitions that returned records or an error to the end of the order, and returns
+    /// `results`.
     fn served(&mut self, answers: Vec<Result<Fetched>>) -> Vec<Result<Fetched>> {
         for (place, answer) in self.places.iter_mut().zip(&answers) {
             if let Ok(fetched) = answer {
@@ -207,7 +212,7 @@ impl Fetcher {
     }
 }
 
-/// A fetch of several partitions, to be awaited: made by [`Fetcher::fetch_async`].
+/// The future of [`Fetcher::fetch_async`].
 #[derive(Debug)]
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct FetcherFuture<'a> {
@@ -228,7 +233,8 @@ impl Future for FetcherFuture<'_> {
             if wait.goes_on(context, &first) {
                 return Poll::Pending;
             }
-            // A wake-up ends the wait that it met, whatever else ended it: it is not for the next one as well.
+            // Consume the wake-up even if the wait also ended for another reason, so that it does not interrupt the
+            // next fetch.
             let is_woken = has_waited && fetcher.waiter.take_interruption();
             let is_over = is_woken || wait.is_over(&first) || fetcher.options.max_wait.is_zero();
             let (mut answers, missing) = fetcher.look();
@@ -236,7 +242,7 @@ impl Future for FetcherFuture<'_> {
                 return Poll::Ready(fetcher.served(answers));
             };
             let parked = fetcher.park(&answers, missing);
-            // Each partition has to tell when records come: one that cannot is enough.
+            // An async wait needs notifications from every partition, so one read-only partition makes it fail.
             let silent = fetcher.places.iter().position(|place| place.partition.fetch_limits().deadlines.is_none());
             let silent = silent.unwrap_or(0);
             let partition = fetcher.places.get(silent).map_or(&first, |place| &place.partition);
@@ -251,7 +257,7 @@ impl Future for FetcherFuture<'_> {
 }
 
 impl Drop for FetcherFuture<'_> {
-    /// The fetcher lives on, and is not to keep the task.
+    /// Drops the task's waker, because the fetcher outlives this future.
     fn drop(&mut self) {
         self.fetcher.waiter.forget_task();
     }

@@ -1,4 +1,4 @@
-//! Fetches that an asynchronous task waits for.
+//! Async fetches of one partition.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,24 +24,25 @@ pub struct FetchFuture {
     wait: Wait,
 }
 
-/// The wait of a future.
+/// The state of an async fetch's wait for more data.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Wait {
-    /// When it ends, once it has begun; `None` in it is never.
+    /// The deadline, set when the first wait starts. The inner `None` means no deadline.
     deadline: Option<Option<Instant>>,
-    /// While it waits.
+    /// The registration with the partitions, while the fetch is waiting.
     parked: Option<Parked<Arc<Partition>>>,
-    /// What has it woken in time, while it waits.
+    /// The registration that wakes the task at the deadline, while the fetch is waiting.
     ticket: Option<Arc<Ticket>>,
 }
 
 impl Wait {
-    /// Whether it waits, or was woken and has not looked again.
+    /// Returns whether the fetch is registered. This stays true after a wake-up, until the next poll.
     pub(super) fn is_parked(&self) -> bool {
         self.parked.is_some()
     }
 
-    /// Whether there is no reason yet to look (again). The task of `context` is woken when there is.
+    /// Returns whether the fetch must keep waiting, in which case the task of `context` is woken later. Otherwise,
+    /// drops the registrations so that the caller can read again.
     pub(super) fn goes_on(&mut self, context: &Context<'_>, partition: &Partition) -> bool {
         let Some(parked) = &self.parked else { return false };
         let is_woken = parked.waiter().poll(context.waker());
@@ -52,16 +53,16 @@ impl Wait {
         false
     }
 
-    /// Whether the time is up.
+    /// Returns whether the deadline has passed.
     pub(super) fn is_over(&self, partition: &Partition) -> bool {
         self.deadline.flatten().is_some_and(|deadline| deadline <= partition.clock().instant())
     }
 
-    /// Waits, with what `parked` is woken for and until the time is up.
+    /// Starts a wait that ends when the waiter of `parked` is woken or `max_wait` expires.
     ///
     /// # Errors
     ///
-    /// `IllegalState` where nobody tells that records have come.
+    /// `IllegalState` for a partition of a read-only broker, which is not notified of new records.
     pub(super) fn park(
         &mut self,
         partition: &Partition,
@@ -69,7 +70,8 @@ impl Wait {
         parked: Parked<Arc<Partition>>,
     ) -> Result<()> {
         let Some(deadlines) = &partition.fetch_limits().deadlines else {
-            let reason = "nobody here knows when records come: fetch without waiting, or on a thread that may block";
+            let reason = "an async fetch cannot wait for records that another process writes: fetch without waiting, or use \
+             a blocking fetch";
             return Err(Error::illegal_state(reason).in_partition(partition.name()));
         };
         let begin = || partition.clock().instant().checked_add(options.max_wait);

@@ -1,4 +1,4 @@
-//! Fetches that find enough wait for nobody.
+//! Tests that a fetch with enough available data takes no lock.
 
 use std::sync::mpsc;
 use std::task::{Context, Poll, Waker};
@@ -15,7 +15,7 @@ use crate::sys::{Faults, FaultyDisk};
 use crate::topic::partition::Partition;
 use crate::types::{Compression, Durability, TopicPartition};
 
-/// A partition with a record that can be seen, on a disk that can be held up.
+/// A partition with one visible record, on a disk whose operations can be blocked.
 struct Store {
     _dir: tempfile::TempDir,
     _broker: Broker,
@@ -35,7 +35,7 @@ impl Store {
         Store { _dir: dir, _broker: broker, partition, faults }
     }
 
-    /// A fetch of what is there has to end.
+    /// Asserts that blocking and async fetches of the existing record complete.
     fn assert_fetches(&self) {
         let (ended, has_ended) = mpsc::channel();
         let partition = Arc::clone(&self.partition);
@@ -49,7 +49,7 @@ impl Store {
             }
             ended.send(()).unwrap();
         });
-        has_ended.recv_timeout(Duration::from_secs(20)).expect("a fetch that finds enough waits for nobody");
+        has_ended.recv_timeout(Duration::from_secs(20)).expect("a fetch of available data should not block");
     }
 }
 
@@ -66,12 +66,12 @@ fn until(holds: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_fetch_does_not_wait_for_a_write_that_hangs() {
+fn fetch_is_not_blocked_by_a_stalled_write() {
     let store = Store::new(Durability::Os);
     let begun = store.faults.writes.load(Ordering::SeqCst);
     store.faults.hold_writes();
     let partition = Arc::clone(&store.partition);
-    let appends = thread::spawn(move || append(&partition)); // holds the writer's lock for as long as it writes
+    let appends = thread::spawn(move || append(&partition)); // holds the writer lock during the stalled write
     until(|| store.faults.writes.load(Ordering::SeqCst) > begun);
     store.assert_fetches();
     assert!(!appends.is_finished());
@@ -80,7 +80,7 @@ fn a_fetch_does_not_wait_for_a_write_that_hangs() {
 }
 
 #[test]
-fn a_fetch_does_not_wait_for_a_sync_that_hangs() {
+fn fetch_is_not_blocked_by_a_stalled_sync() {
     let store = Store::new(Durability::Fsync);
     let begun = store.faults.syncs.load(Ordering::SeqCst);
     store.faults.hold_syncs();
@@ -95,7 +95,7 @@ fn a_fetch_does_not_wait_for_a_sync_that_hangs() {
 }
 
 #[test]
-fn a_fetch_does_not_wait_for_those_who_wait() {
+fn fetch_does_not_lock_the_waiter_lists() {
     let store = Store::new(Durability::Os);
     let _held = (store.partition.waiters().hold(), store.partition.fetches().hold());
     store.assert_fetches();

@@ -1,4 +1,15 @@
-//! TODO
+//! Fetches from one or several partitions, blocking or async.
+//!
+//! [`delayed_fetch`] holds the size limits and the wait that all of them share. [`future`] adds the async wait, and
+//! [`fetcher`] the fair order among several partitions.
+//!
+//! # Invariants
+//!
+//! - A fetch that finds enough data takes no lock and registers no waiter.
+//! - A waiting fetch reads, registers, and checks again, so it misses no wake-up.
+//! - A fetch is registered only while it waits. Dropping it unregisters it.
+//!
+//! Fetches write nothing, so a crash leaves nothing of them.
 
 pub(super) mod delayed_fetch;
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! What a fetch may return, and how long it may take.
+//! The size limits and the wait time of a fetch.
 
 use std::time::Duration;
 
 use crate::config::IsolationLevel;
 
-/// What a fetch may return, and how long it waits for it: Kafka's settings of the same names.
+/// The size limits and the wait time of a fetch. They correspond to Kafka's settings of the same names.
 ///
-/// Sizes are numbers of bytes of whole batches; any value is legal, and 0 has the meaning that each setter gives. What the
-/// defaults of Kafka are, these are, but for the wait: a fetch looks once unless it is asked to wait.
+/// Sizes count the bytes of whole batches. Every value is valid, and each setter documents the meaning of 0. The
+/// defaults are Kafka's, except that a fetch does not wait.
 ///
 /// ```
 /// use std::time::Duration;
@@ -25,7 +25,8 @@ pub struct FetchOptions {
 }
 
 impl FetchOptions {
-    /// 1 byte at least, 50 MiB at most, 1 MiB at most of each partition, no wait, `read_uncommitted`.
+    /// Creates the default options: at least 1 byte, at most 50 MiB in total and 1 MiB per partition, no wait, and
+    /// `read_uncommitted`.
     pub fn new() -> Self {
         FetchOptions {
             min_bytes: 1,
@@ -36,45 +37,46 @@ impl FetchOptions {
         }
     }
 
-    /// `fetch.min.bytes`: the fetch waits until so many bytes can be read, in all its partitions together. Default 1; 0
-    /// never waits. More than [`max_bytes`](FetchOptions::max_bytes) counts as that.
+    /// `fetch.min.bytes`: the fetch waits until this many bytes are readable in all its partitions together. The
+    /// default is 1, and 0 never waits. The value is capped at [`max_bytes`](FetchOptions::max_bytes).
     ///
-    /// The count is of what can be read, whole batches and over the ends of segments, but no more than the limit of a
-    /// partition counts for it. An answer can have less: where a batch did not fit within a limit, after
-    /// [`max_wait`](FetchOptions::max_wait), beside an error, and before damage.
+    /// Whole readable batches count, across segment boundaries, up to the size limit of each partition. A result can
+    /// still be smaller: if a batch does not fit within a limit, if [`max_wait`](FetchOptions::max_wait) expires, if a
+    /// partition has an error, or if corrupt data follows.
     ///
-    /// Larger: fewer and larger answers, records come later.
+    /// A larger value gives fewer and larger results, with higher latency.
     pub fn min_bytes(mut self, bytes: usize) -> Self {
         self.min_bytes = bytes;
         self
     }
 
-    /// `fetch.max.bytes`: at most this many bytes of batches are returned, from all partitions together. Default 52428800
-    /// (50 MiB). [`BrokerConfig::fetch_max_bytes`](crate::BrokerConfig::fetch_max_bytes) is the limit of the limit.
+    /// `fetch.max.bytes`: the maximum size of the batches returned from all partitions together. The default is
+    /// 52428800 (50 MiB). The value is capped at
+    /// [`BrokerConfig::fetch_max_bytes`](crate::BrokerConfig::fetch_max_bytes).
     ///
-    /// The first batch of the first partition that has one is returned in any case, so that no batch is too large to be
-    /// read: 0 returns exactly that one.
+    /// The first batch of the first partition with data is always returned, so that no batch is too large to read. With
+    /// 0, only that batch is returned.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = bytes;
         self
     }
 
-    /// `max.partition.fetch.bytes`: at most this many bytes of batches are returned from one partition, with the same
-    /// exception. Default 1048576 (1 MiB).
+    /// `max.partition.fetch.bytes`: the maximum size of the batches returned from one partition. The first batch of a
+    /// fetch may exceed it. The default is 1048576 (1 MiB).
     pub fn max_partition_bytes(mut self, bytes: usize) -> Self {
         self.max_partition_bytes = bytes;
         self
     }
 
-    /// `fetch.max.wait.ms`: how long the fetch waits at most for [`min_bytes`](FetchOptions::min_bytes); then it returns
-    /// what there is. Default 0: it looks once. A time beyond the range of the clock is for ever.
+    /// `fetch.max.wait.ms`: how long the fetch waits for [`min_bytes`](FetchOptions::min_bytes) before it returns the
+    /// available data. The default is 0, which never waits. A duration that overflows the clock means no timeout.
     pub fn max_wait(mut self, time: Duration) -> Self {
         self.max_wait = time;
         self
     }
 
-    /// `isolation.level`: which records of transactions [`decode`](crate::Fetched::decode) shows. At `read_committed` the
-    /// batches end at the last stable offset. Default `read_uncommitted`.
+    /// `isolation.level`: which transactional records [`decode`](crate::Fetched::decode) returns. With
+    /// `read_committed`, the batches end at the last stable offset. The default is `read_uncommitted`.
     pub fn isolation_level(mut self, level: IsolationLevel) -> Self {
         self.isolation_level = level;
         self

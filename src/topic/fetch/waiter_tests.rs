@@ -1,4 +1,4 @@
-//! Who waits is in the lists for as long as the wait, and misses nothing.
+//! Tests that a fetch is registered as a waiter only while it waits, and misses no wake-up.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,9 +43,9 @@ fn counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
     partitions.iter().map(|partition| partition.fetches().count()).collect()
 }
 
-/// However a wait ends, nobody has it in a list afterwards.
+/// Covers cancellation, timeout, new data and shutdown.
 #[test]
-fn a_fetch_that_is_over_is_in_no_list() {
+fn finished_fetch_is_unregistered() {
     let (_dir, broker, partitions) = with_partitions(1);
     let partition = &partitions[0];
     let mut dropped = partition.fetch_async(0, &waiting());
@@ -69,9 +69,9 @@ fn a_fetch_that_is_over_is_in_no_list() {
     assert_eq!(counts(&partitions), [0]);
 }
 
-/// With enough at entry it does not touch the registry: it could not, while somebody else holds it.
+/// Registering would take the waiter list's lock, which a fetch with enough data must not need.
 #[test]
-fn a_fetch_with_enough_at_once_is_never_in_a_list() {
+fn fetch_with_enough_data_never_registers() {
     let (_dir, _broker, partitions) = with_partitions(2);
     partitions.iter().for_each(append);
     let options = waiting().min_bytes(1);
@@ -83,12 +83,11 @@ fn a_fetch_with_enough_at_once_is_never_in_a_list() {
     assert_eq!(fetcher.fetch().len(), 2);
     let mut all = fetcher.fetch_async();
     assert!(poll(&mut all).is_ready());
-    assert_eq!(counts(&partitions), [0, 0], "while the futures are still there");
+    assert_eq!(counts(&partitions), [0, 0], "no fetch should be registered, although the futures still exist");
 }
 
-/// The same of several partitions.
 #[test]
-fn a_fetch_of_several_partitions_is_in_the_lists_of_all_until_it_is_over() {
+fn multi_partition_fetch_is_registered_everywhere_until_it_finishes() {
     let (_dir, _broker, partitions) = with_partitions(3);
     let mut fetcher = Fetcher::new(waiting());
     partitions.iter().for_each(|partition| fetcher.add(Arc::clone(partition), 0).unwrap());
@@ -109,12 +108,12 @@ fn a_fetch_of_several_partitions_is_in_the_lists_of_all_until_it_is_over() {
     assert_eq!(counts(&partitions), [0, 0, 0]);
 }
 
-/// Something that happens to a partition.
+/// An event that happens to a partition between a fetch's read and its registration.
 type Way = fn(&Arc<Partition>);
 
-/// What comes between the look and the place in the list is seen by the second check.
+/// The check after registration must detect an event that happened after the read.
 #[test]
-fn what_comes_before_the_place_in_the_list_wakes_at_once() {
+fn event_before_registration_wakes_immediately() {
     let (_dir, _broker, partitions) = with_partitions(2);
     let limits = partitions[0].fetch_limits();
     let now = Some(partitions[0].clock().instant());
@@ -131,9 +130,9 @@ fn what_comes_before_the_place_in_the_list_wakes_at_once() {
     }
 }
 
-/// A device that fails once while a fetch begins to wait: the fetch fails, or it waits for what is missing and no more.
+/// If one read fails while a fetch starts to wait, the fetch must either fail or wait only for the missing bytes.
 #[test]
-fn a_read_that_fails_while_a_fetch_begins_to_wait_makes_it_wait_for_no_more_than_it_needs() {
+fn read_error_during_registration_does_not_extend_the_wait() {
     use crate::broker::Background;
     use crate::clock::SystemClock;
     use crate::config::BrokerConfig;
@@ -166,10 +165,10 @@ fn a_read_that_fails_while_a_fetch_begins_to_wait_makes_it_wait_for_no_more_than
         if first.is_ready() {
             continue;
         }
-        append(&partition); // one byte was missing
+        append(&partition); // supplies the one missing byte
         let left = counts(std::slice::from_ref(&partition))[0];
         if left != 0 {
-            wrong.push(format!("read {reads} (hit: {was_hit}, {len} of {there} bytes): nobody was woken"));
+            wrong.push(format!("read {reads} (hit: {was_hit}, {len} of {there} bytes): the fetch was not woken"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

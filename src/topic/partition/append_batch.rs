@@ -1,4 +1,4 @@
-//! Appending batches that somebody else has finished.
+//! Appending of batches that were encoded by a client or read from another log.
 
 use super::Partition;
 use crate::config::Acks;
@@ -9,7 +9,7 @@ use crate::sync::Arc;
 use crate::topic::topic_name::is_internal;
 use crate::types::{Durability, Offset, Timestamp};
 
-/// The offsets of a batch that was appended as a whole.
+/// The result of [`Partition::append_batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AppendedBatch {
@@ -73,7 +73,7 @@ impl Partition {
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.promises_syncs(Durability::Os)?;
-        self.log_for_batch(batch.len())?; // before it is copied
+        self.log_for_batch(batch.len())?; // reject it before paying for the copy
         let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
         let appended = self.take_batch(&mut batch.to_vec(), false, usize::MAX, append)?;
         let end = appended.last_offset + 1;
@@ -83,9 +83,11 @@ impl Partition {
         Ok(appended)
     }
 
-    /// As [`append_batch`](Partition::append_batch), without the wait and without a copy: the header is changed in its place.
-    /// `append` appends what was checked; with `takes_transactional` it sees to it that the batch's transaction is open. The records
-    /// may take `inflated_max` bytes, if the topic allows as many.
+    /// Validates `batch` and passes it to `append`. Unlike [`append_batch`](Partition::append_batch), this modifies the
+    /// header in place and does not wait for a sync.
+    ///
+    /// If `takes_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
+    /// `decompressed_max` limits the decompressed size of the records, in addition to the topic's limit.
     pub(crate) fn take_batch(
         &self,
         batch: &mut [u8],
@@ -113,10 +115,11 @@ impl Partition {
         })
     }
 
-    /// The log, if it takes somebody else's batch of `size` bytes.
+    /// Returns the log if it can accept an external batch of `size` bytes.
     fn log_for_batch(&self, size: usize) -> Result<&Log> {
         if is_internal(self.name().topic()) {
-            let (topic, reason) = (self.name().topic().to_owned(), "only the engine writes to it");
+            let (topic, reason) =
+                (self.name().topic().to_owned(), "it is an internal topic, which only the broker can write to");
             return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
         }
         let log = self.log()?;
@@ -131,7 +134,7 @@ impl Partition {
         let error = match rejection {
             Rejection::Corrupt(malformed) => Error::new(ErrorKind::CorruptMessage { reason: malformed.to_string() }),
             Rejection::Malformed(malformed) => {
-                let reason = "it is not a batch that the format allows";
+                let reason = "the batch does not conform to the record batch format";
                 Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed)
             }
             Rejection::Refused(reason) => Error::new(ErrorKind::InvalidRecord { reason }),
@@ -144,7 +147,7 @@ impl Partition {
                     Some(record) => {
                         ErrorKind::InvalidTimestamp { timestamp: record.timestamp, reason: record.fault.reason() }
                     }
-                    None => ErrorKind::InvalidRecord { reason: "not every record is one that it takes" },
+                    None => ErrorKind::InvalidRecord { reason: "at least one record of the batch was rejected" },
                 };
                 Error::new(kind).of_records(bad.iter().map(|record| (record.index, record.fault.reason())))
             }

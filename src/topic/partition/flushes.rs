@@ -1,4 +1,4 @@
-//! What a partition leaves to the flusher: syncs that nobody waits for, and the sealing of rolled segments.
+//! A partition's background flushes: syncs that no caller waits for, and the sealing of rolled segments.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ impl Partition {
         }
     }
 
-    /// Has the background sync what lies below `end`, unless somebody who waits does so before.
+    /// Schedules a delayed background sync of the records below `end`, which is skipped if a waiting caller syncs them
+    /// first.
     pub(super) fn request_unawaited(self: &Arc<Self>, end: Offset) {
         if !self.flush_later.swap(true, Ordering::AcqRel) {
             self.unawaited.store(end, Ordering::Release);
@@ -30,8 +31,8 @@ impl Partition {
         }
     }
 
-    /// Has the background sync at once, for somebody who waits for a record and does not sync, if that is what the record waits
-    /// for.
+    /// Requests an immediate background sync if the topic or `requested` requires fsync and unsynced records exist.
+    /// This is for callers that wait for a record without syncing it themselves.
     pub(crate) fn hurry_sync(self: &Arc<Self>, wanted: Durability) {
         let is_behind = self.log().is_ok_and(|log| log.durable() < log.log_end());
         if is_behind && self.promises_syncs(wanted).is_ok_and(|promises| promises) {
@@ -39,26 +40,27 @@ impl Partition {
         }
     }
 
-    /// As [`after_sync`](Partition::after_sync), for a thread that must not be kept: another one wakes those who wait.
+    /// Like [`after_sync`](Partition::after_sync), but leaves waking the waiters to the flush thread, for callers that
+    /// must not run application code.
     pub(in crate::topic) fn wake_in_background(self: &Arc<Self>, outcome: Result<()>) {
         if outcome.is_err() || !self.is_idle() || self.has_untold.load(Ordering::Acquire) {
             self.request_flush(Flush::Now, Duration::ZERO);
         }
     }
 
-    /// The background thread's turn begins: what has been appended by now, and by those who find their request still
-    /// standing, is to be durable below the offset that is returned. `None` if there is nothing to do now.
+    /// Starts a background flush, and returns the offset up to which the flusher must sync, or `None` if it has nothing
+    /// to do now. The flush also covers appends that found this request already pending.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: Flush) -> Option<Offset> {
-        // Swapped, not stored: who finds the flag still set has to be seen with the end that it raised before.
         self.requested(flush).swap(false, Ordering::AcqRel);
         let log = self.log.as_ref().ok()?;
         if log.is_settling() {
-            self.request_flush(flush, RETRY_AFTER); // other partitions do not wait for that
+            self.request_flush(flush, RETRY_AFTER); // retry later, so that other partitions' flushes are not delayed
             return None;
         }
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.sync_wanted.load(Ordering::Acquire),
-            // Somebody else has done it: what came since then is younger, and may be synced by who sent it.
+            // Another thread has synced the requested records. Newer ones get their own delay, in which their senders
+            // may sync them.
             (Durability::Fsync, Flush::Later) if self.unawaited.load(Ordering::Acquire) <= log.durable() => {
                 log.durable()
             }
@@ -66,8 +68,8 @@ impl Partition {
         })
     }
 
-    /// The background thread's turn ends: seals what was rolled over. An error is not lost: it is what the next append or
-    /// acknowledgement of this partition gets. What can be tried again is.
+    /// Completes a background flush: seals rolled segments, schedules retries and wakes waiters. A permanent error is
+    /// reported by the partition's next append or acknowledgement.
     pub(in crate::topic) fn end_flush(self: &Arc<Self>, synced: Result<()>) {
         let Ok(log) = &self.log else { return };
         let has_rolled = self.seal_requested.swap(false, Ordering::AcqRel);
@@ -83,7 +85,7 @@ impl Partition {
         if log.check_failure().is_ok() {
             if self.promises_syncs(Durability::Os).is_ok_and(|promises| promises) && log.durable() < log.log_end() {
                 match synced {
-                    Ok(()) => self.request_unawaited(log.log_end()), // those who came meanwhile found a request
+                    Ok(()) => self.request_unawaited(log.log_end()), // appends during this flush did not schedule their own
                     Err(_) => self.request_flush(Flush::Now, RETRY_AFTER),
                 }
             }
@@ -93,8 +95,8 @@ impl Partition {
         }
     }
 
-    /// Does what is to be done every now and then whatever is appended: keeps short what the next open has to read after a
-    /// crash, and rolls the segment of a topic whose segments roll by the clock.
+    /// Runs the partition's periodic maintenance. It rolls the active segment if that is due by time, and updates the
+    /// checkpoint to shorten recovery after a crash.
     pub(crate) fn tick(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
         let rolled = log.roll_by_clock(self.clock.now());
@@ -104,13 +106,13 @@ impl Partition {
         }
         let outcome = rolled.and_then(|_| log.checkpoint());
         if outcome.is_err() {
-            self.wake_all(); // it may have failed for good
+            self.wake_all(); // the log may have failed permanently
         }
         outcome
     }
 
-    /// Has the device get what a killed process had written, and the checkpoint say so. What could not be done now and can be
-    /// tried again, the background thread tries.
+    /// Syncs the data that a killed process left in the page cache, and records that in the checkpoint. A retriable
+    /// failure is retried by the flush thread.
     pub(in crate::topic) fn settle_inherited(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
         let settled = self.sync_to(log.log_end()).and_then(|()| log.seal_rolled()).and_then(|()| log.checkpoint());

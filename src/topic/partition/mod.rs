@@ -1,4 +1,15 @@
-//! A partition: its log, and everybody who waits for it.
+//! A partition: its log, its waiters, and its pending flushes.
+//!
+//! [`Partition`] adds to a [`Log`] the parts that need threads or other clients: it schedules the syncs that an append
+//! requires, and wakes waiting producers and fetches when the high watermark moves.
+//!
+//! # Invariants
+//!
+//! - Waking may run application tasks inline, so callers wake waiters only after releasing their locks.
+//! - Every append that needs a sync is either synced by its caller or has a flush request pending.
+//! - After the topic is deleted, calls fail even if a new topic has the same name.
+//!
+//! The state here is in memory only. [`crate::log`] describes what a crash leaves on disk.
 
 pub(super) mod append_batch;
 mod flushes;
@@ -34,15 +45,15 @@ pub(crate) use pending_write::PendingWrite;
 #[derive(Debug)]
 pub struct Partition {
     name: TopicPartition,
-    /// That of its topic, which an earlier or later one of the same name has not.
+    /// The topic id, which distinguishes this topic from earlier or later ones with the same name.
     topic_id: Uuid,
-    /// The log, or why it could not be opened: damage in one partition does not keep the others from working.
+    /// The log, or the error from opening it. A corrupt partition does not prevent the others from working.
     log: std::result::Result<Log, Error>,
-    /// Those who wait for the high watermark, as an offset.
+    /// Waiters for the high watermark to reach an offset.
     waiters: Waiters,
-    /// Those who wait for records: for the high watermark as a place in bytes.
+    /// Waiting fetches, whose targets are byte positions of the high watermark.
     fetches: Waiters,
-    /// Of those who read for a group.
+    /// The read progress of group consumers, for detecting records that are deleted unread.
     read_marks: ReadMarks,
     fetch_limits: Arc<FetchLimits>,
     flusher: Arc<Flusher>,
@@ -63,18 +74,18 @@ pub struct Partition {
     has_untold: AtomicBool,
     /// End of the records that were sent with the wish to be synced, whatever the topic promises. Raised by appends.
     sync_wanted: AtomicI64,
-    /// Whether its directory has been made. Set once, after the topic's file says so; until then the log is empty, and
-    /// nobody appends. A stale `false` costs who needs it a lock.
+    /// Whether the partition's directory exists. It is set once, after the topic file lists the partition. Until then,
+    /// the log is empty and gets no appends. A stale `false` only makes the reader take a lock and check again.
     made: AtomicBool,
-    /// The version of the broker's topics with which it came; 0 if it was there when the broker opened, [`u64::MAX`] until
-    /// everybody can see it.
+    /// The version of the topic map that first included this partition. It is 0 if the partition existed at open, and
+    /// [`u64::MAX`] until the partition is published.
     came_with: AtomicU64,
-    /// Whether the topic was deleted. Set once, before the directory goes: what was read while it was not set was read
-    /// from this partition's files, whatever has their names later.
+    /// Whether the topic was deleted. It is set once, before the directory is removed. If it is still unset after a
+    /// read, the data came from this partition's files, and not from a recreated topic.
     deleted: AtomicBool,
-    /// The one whose threads work for it, if it needs any.
+    /// The process whose background threads serve this partition, or `None` for a read-only partition.
     process: Option<Process>,
-    /// Whether the broker was closed: nothing will come any more. Set once, before those who wait are woken.
+    /// Whether the broker was closed, so that no more records can arrive. It is set once, before the waiters are woken.
     closed: AtomicBool,
 }
 
@@ -113,38 +124,39 @@ impl Partition {
         }
     }
 
-    /// One whose directory has not been made: see [`Log::without_files`].
+    /// Marks a new partition as having no directory yet. See [`Log::without_files`].
     pub(super) fn not_made(mut self) -> Self {
         self.made = AtomicBool::new(false);
         self
     }
 
-    /// Whether its directory has been made.
+    /// Returns whether the partition's directory has been created.
     pub(crate) fn is_made(&self) -> bool {
         self.made.load(Ordering::Acquire)
     }
 
-    /// Its directory has been made, and its topic's file says so.
+    /// Records that the directory exists. The topic file must already list the partition.
     pub(super) fn note_made(&self) {
         self.made.store(true, Ordering::Release);
     }
 
-    /// It is being created.
+    /// Marks a newly created partition as not yet published in the topic map.
     pub(super) fn note_coming(&self) {
         self.came_with.store(u64::MAX, Ordering::Release);
     }
 
-    /// Everybody can see it since this version of the broker's topics, unless it was there before.
+    /// Records the version of the topic map that published this partition. Does nothing if it was already published.
     pub(super) fn note_there(&self, version: u64) {
         let _ = self.came_with.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// The version of the broker's topics with which it came. Who has looked at an earlier one was there before.
+    /// Returns the version of the topic map that first included this partition. A client that has seen an earlier
+    /// version predates the partition.
     pub(crate) fn came_with(&self) -> u64 {
         self.came_with.load(Ordering::Acquire)
     }
 
-    /// What tells its topic from others of the same name.
+    /// Returns the topic id, which distinguishes topics with the same name.
     pub(crate) fn topic_id(&self) -> Uuid {
         self.topic_id
     }
@@ -154,19 +166,19 @@ impl Partition {
         &self.name
     }
 
-    /// The numbers of the log, if there is one.
+    /// Returns the log's statistics, or `None` if the log is unavailable.
     pub(crate) fn counts(&self) -> Option<LogCounts> {
         self.log().ok().map(Log::counts)
     }
 
-    /// Reads what is there, within `budget`.
+    /// Reads the available batches from `offset` within `budget`, without waiting.
     #[inline]
     pub(super) fn fetch_now(&self, offset: Offset, level: IsolationLevel, budget: FetchBudget) -> Result<Fetched> {
         let log = self.log()?;
         self.unless_deleted(log.fetch_isolated(level, offset, budget))
     }
 
-    /// Why nothing will be appended any more, if that is so.
+    /// Fails if no more records can arrive, because the partition is deleted, closed or failed.
     pub(crate) fn check_goes_on(&self) -> Result<()> {
         let log = self.log()?;
         if self.closed.load(Ordering::Acquire) {
@@ -183,31 +195,31 @@ impl Partition {
         &*self.clock
     }
 
-    /// The log, or the error with which it could not be opened, or that it is not there any more.
+    /// Returns the log. Fails if it could not be opened, if the topic was deleted, or in a forked child process.
     pub(crate) fn log(&self) -> Result<&Log> {
         self.check_process()?;
         self.check_exists()?;
         self.log.as_ref().map_err(Error::clone)
     }
 
-    /// Refuses work in a process that was forked off the one whose threads work for it.
+    /// Fails in a forked child process, where the broker's background threads do not exist.
     #[inline]
     pub(crate) fn check_process(&self) -> Result<()> {
         self.process.map_or(Ok(()), |process| process.check().map_err(Error::illegal_state))
     }
 
-    /// The log, if it could be opened, also of a topic that was deleted: those who wait there have to be told.
+    /// Returns the log if it was opened, even after the topic is deleted, so that its waiters can still be woken.
     pub(super) fn opened(&self) -> Option<&Log> {
         self.log.as_ref().ok()
     }
 
-    /// Refuses a partition whose topic was deleted.
+    /// Fails if the topic was deleted.
     pub(crate) fn check_exists(&self) -> Result<()> {
         if self.deleted.load(Ordering::Acquire) { Err(self.unknown()) } else { Ok(()) }
     }
 
-    /// What came of a call, or that the partition went meanwhile: then an error is only a consequence, and what was read
-    /// may be another's.
+    /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. In that case, an error in
+    /// `outcome` is only a side effect, and data in it may come from a recreated topic.
     fn unless_deleted<T>(&self, outcome: Result<T>) -> Result<T> {
         self.check_exists().and(outcome)
     }
@@ -218,26 +230,27 @@ impl Partition {
         Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition })
     }
 
-    /// Those who wait for the high watermark to reach an offset, or for the partition to fail or be closed.
+    /// Returns the waiters for the high watermark to reach an offset. They are also woken when the partition fails or
+    /// closes.
     pub(crate) fn waiters(&self) -> &Waiters {
         &self.waiters
     }
 
-    /// Those who wait for the high watermark to reach a place in bytes, or for something else that a fetch has to know.
+    /// Returns the waiting fetches, whose targets are byte positions of the high watermark.
     pub(super) fn fetches(&self) -> &Waiters {
         &self.fetches
     }
 
-    /// Has everybody who waits look again. Their tasks may run inside this call: no lock may be held.
+    /// Wakes all waiters, regardless of their targets. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_all(&self) {
         self.tell_written();
         self.waiters.wake_all();
         self.fetches.wake_all();
     }
 
-    /// Appends a finished batch and sees to it that it keeps its promise in time: that of the topic, or `wanted`, if that is
-    /// more. `synced_by_caller` says that a sync follows at once. Those who wait are told by
-    /// [`wake_waiters`](Partition::wake_waiters), which the caller calls when it holds no lock any more.
+    /// Appends an encoded batch, and schedules the flush for the stronger of the topic's durability and `requested`.
+    /// `synced_by_caller` means that the caller will sync immediately. The caller must call
+    /// [`wake_waiters`](Partition::wake_waiters) after releasing its locks.
     pub(crate) fn append(
         self: &Arc<Self>,
         batch: &mut [u8],
@@ -255,7 +268,7 @@ impl Partition {
         self.after_append(log, log.append_copy(batch, self.clock.now()), Durability::Os, true)
     }
 
-    /// Requests the syncs that an append needs.
+    /// Schedules the sync and the sealing that an append requires, and returns its result.
     #[inline]
     fn after_append(
         self: &Arc<Self>,
@@ -268,7 +281,7 @@ impl Partition {
             Ok(appended) => appended,
             Err(error) => {
                 if log.has_unsealed() {
-                    // It rolled before it failed.
+                    // The append rolled a segment before it failed, and that segment still needs sealing.
                     self.seal_requested.store(true, Ordering::Release);
                     self.request_flush(Flush::Now, RETRY_AFTER);
                 }
@@ -296,21 +309,21 @@ impl Partition {
         } else if durability == Durability::Fsync && !synced_by_caller {
             match config.get_durability() {
                 Durability::Fsync => self.request_unawaited(appended.end),
-                // What is requested for later is the flush interval's, which may be long.
+                // A pending delayed flush may be a whole flush interval away, so flush now.
                 Durability::Os | Durability::Interval => self.request_flush(Flush::Now, Duration::ZERO),
             }
         }
         Ok(appended)
     }
 
-    /// Appends a finished batch if that takes no time and it needs no sync: see [`Log::try_store`]. As after
-    /// [`append`](Partition::append), those who wait are to be told.
+    /// Appends an encoded batch if that needs neither blocking nor a sync. See [`Log::try_store`]. As after
+    /// [`append`](Partition::append), the caller must wake the waiters.
     #[inline]
     pub(crate) fn try_store(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         self.log.as_ref().ok()?.try_store(batch, now)
     }
 
-    /// Wakes those who wait for what is visible by now. Their tasks may run inside this call: no lock may be held.
+    /// Wakes the waiters whose targets are now visible. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {
         let Ok(log) = &self.log else { return };
         self.tell_written();
@@ -318,39 +331,40 @@ impl Partition {
             return;
         }
         if log.check_failure().is_err() {
-            return self.wake_all(); // nothing more will come
+            return self.wake_all(); // the log has failed, so no target will be reached
         }
         let end = log.visible_end();
         self.waiters.wake(end.offset);
         self.fetches.wake(end.position);
     }
 
-    /// Whether nobody has to be told that something was appended. Asked after the high watermark has moved.
+    /// Returns whether an append has no waiters or pending notifications to serve. Call it after advancing the high
+    /// watermark.
     #[inline]
     pub(crate) fn has_nobody_waiting(&self) -> bool {
         !self.has_untold.load(Ordering::Acquire) && self.is_idle()
     }
 
-    /// Whether nobody waits for the high watermark to move. Asked after it has moved.
+    /// Returns whether no waiter or fetch is registered. Call it after advancing the high watermark.
     #[inline]
     fn is_idle(&self) -> bool {
         Waiters::are_idle([&self.waiters, &self.fetches])
     }
 
-    /// Goes on with other settings. What they promise of records that are there already, the background thread sees to.
-    /// The caller wakes those who wait when it holds no lock any more.
+    /// Applies new settings, and schedules a background sync if they require one for existing records. The caller must
+    /// wake the waiters after releasing its locks.
     pub(super) fn alter(self: &Arc<Self>, config: &Arc<TopicConfig>) {
         let Ok(log) = &self.log else { return };
         log.alter(config);
-        self.flush_later.store(false, Ordering::Release); // the next append asks for the new interval
+        self.flush_later.store(false, Ordering::Release); // lets the next append schedule a flush with the new interval
         if config.get_durability() != Durability::Os && log.durable() < log.log_end() {
             self.request_flush(Flush::Now, Duration::ZERO);
         }
     }
 
-    /// The topic was deleted: every call is refused from now on, and nothing is done any more in the directory. When it
-    /// returns, what was under way there has ended. The caller has the flusher forget it, and wakes those who wait when it
-    /// holds no lock any more.
+    /// Marks the partition as deleted, so that all further calls fail. When this returns, running operations on its
+    /// directory have ended, and no new ones start. The caller must remove it from the flusher, and wake the waiters
+    /// after releasing its locks.
     pub(super) fn delete(&self) {
         self.deleted.store(true, Ordering::Release);
         self.end_compaction();
@@ -359,7 +373,7 @@ impl Partition {
         }
     }
 
-    /// Ends one that is under way, also in the middle of a pause.
+    /// Cancels a running compaction, even during a throttling pause, and prevents new ones.
     fn end_compaction(&self) {
         if let Ok(log) = &self.log {
             log.forbid_cleaning();
@@ -367,7 +381,7 @@ impl Partition {
         }
     }
 
-    /// The background thread panicked over this partition.
+    /// Fails the log with `reason`, so that it rejects appends, and wakes all waiters.
     pub(crate) fn fail(&self, reason: &str) {
         if let Ok(log) = &self.log {
             log.fail(Error::storage(reason));
@@ -375,12 +389,12 @@ impl Partition {
         self.wake_all();
     }
 
-    /// Makes everything durable and lets no append follow. Reading goes on.
+    /// Syncs and closes the log, and wakes all waiters. Appends then fail, but reads still work.
     pub(crate) fn close(&self) -> Result<()> {
         self.end_compaction();
         let outcome = match &self.log {
             Ok(log) if self.is_made() => log.close(),
-            _ => Ok(()), // there is nothing
+            _ => Ok(()), // no files to close
         };
         self.closed.store(true, Ordering::Release);
         self.wake_all();
@@ -388,11 +402,11 @@ impl Partition {
     }
 }
 
-/// Time until the background thread tries again what a full disk kept it from.
+/// The delay before the flush thread retries an operation that failed temporarily, such as on a full disk.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Time after which the background syncs, in mode `fsync`, what nobody waits for yet. Who sends many records and then waits syncs
-/// them together: one sync takes hardly longer for a mebibyte than for a record.
+/// The delay in `fsync` mode before the flush thread syncs records that no caller waits for yet. It lets a caller send
+/// many records and then sync them together, since syncing a mebibyte takes little longer than syncing one record.
 const UNAWAITED: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
@@ -403,19 +417,19 @@ mod tests {
     use crate::types::Compression;
     use crate::wait::Waiter;
 
-    /// Batches whose compression panics, say.
+    /// Open batches whose write panics, as a faulty compression codec might.
     #[derive(Debug)]
     struct Panicking;
 
     impl OpenBatches for Panicking {
         fn write(&self) -> bool {
-            panic!("the panic of this test");
+            panic!("injected panic");
         }
 
         fn tell(&self) {}
     }
 
-    /// Two durable partitions with a record each that is not synced yet, and somebody who waits for it.
+    /// Creates two `fsync` partitions, each with one unsynced record and a waiter for it.
     fn two(broker: &Broker) -> Waiting {
         let add = |topic: &str| {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
@@ -441,29 +455,33 @@ mod tests {
         partitions[0].0.queued.lock().push(Arc::downgrade(&panicking));
         let committer = &broker.engine().topics.flusher().committer;
         let targets: Vec<_> = partitions.iter().map(|(partition, _)| (Arc::clone(partition), 1)).collect();
-        // What `Flusher::flush` does.
+        // This mirrors `Flusher::flush`.
         let _ = committer.panics.catch("a sync", || committer.sync_to(&targets));
         (dir, broker, partitions)
     }
 
     #[test]
-    fn a_panic_over_one_partition_harms_no_other() {
+    fn panic_during_sync_fails_only_its_own_partition() {
         let (_dir, _broker, partitions) = flush_with_a_panic_in_the_first();
         assert!(partitions[0].0.log().unwrap().check_failure().is_err());
         partitions[1].0.log().unwrap().check_failure().unwrap();
     }
 
     #[test]
-    fn who_waits_for_a_partition_over_which_a_sync_panicked_is_told() {
+    fn panic_during_sync_wakes_waiters_of_the_failed_partition() {
         let (_dir, _broker, partitions) = flush_with_a_panic_in_the_first();
         let now = Some(partitions[0].0.clock.instant());
         for (partition, waiter) in &partitions {
             let is_failed = partition.log().unwrap().check_failure().is_err();
-            assert!(!is_failed || waiter.wait_until(now), "{:?} failed and nobody was told", partition.name());
+            assert!(
+                !is_failed || waiter.wait_until(now),
+                "{:?} failed, but its waiter was not woken",
+                partition.name()
+            );
         }
     }
 
-    /// A task that runs where it is woken, and waits for a record.
+    /// A waker that runs its task inline, and blocks until offset 2 is synced.
     struct Inline(Arc<Partition>);
 
     impl std::task::Wake for Inline {
@@ -479,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_woken_by_the_thread_that_commits_may_wait_for_its_next_sync() {
+    fn inline_waker_can_wait_for_next_sync_without_deadlocking_sync_thread() {
         use crate::clock::SystemClock;
         use crate::sys::FaultyDisk;
         use std::thread;
@@ -521,6 +539,6 @@ mod tests {
             next.join().unwrap();
             ended.send(()).unwrap();
         });
-        has_ended.recv_timeout(Duration::from_secs(20)).expect("the thread that commits goes on");
+        has_ended.recv_timeout(Duration::from_secs(20)).expect("the sync thread deadlocked");
     }
 }

@@ -1,4 +1,4 @@
-//! Where a partition begins and ends, and how large it is.
+//! Queries for a partition's offsets and size.
 
 use super::Partition;
 use crate::config::IsolationLevel;
@@ -38,7 +38,7 @@ impl Partition {
         self.looked_at()?.last_stable_offset()
     }
 
-    /// End (exclusive) of what can be read at `level`.
+    /// Returns the end (exclusive) of the records that are readable at `level`.
     pub(crate) fn end_at(&self, level: IsolationLevel) -> Result<Offset> {
         match level {
             IsolationLevel::ReadUncommitted => self.high_watermark(),
@@ -66,7 +66,7 @@ impl Partition {
         self.looked_at()?.list_offset(spec)
     }
 
-    /// The leader epoch in which the record at `offset` was appended, if that is known.
+    /// Returns the leader epoch in which the record at `offset` was appended, if known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
         self.log().ok()?.leader_epoch_at(offset)
     }
@@ -93,7 +93,7 @@ impl Partition {
         self.log()?.check_end()
     }
 
-    /// The log as it is now, where another process writes it.
+    /// Returns the log, after refreshing it from disk if another process writes it.
     fn looked_at(&self) -> Result<&Log> {
         let log = self.log()?;
         log.refresh()?;

@@ -1,7 +1,7 @@
-//! How far the consumers of groups have read a partition, for those who tell what was deleted unread.
+//! Tracking of how far group consumers have read a partition, to report records that are deleted unread.
 //!
-//! A committed offset lies behind that, by all that was read since, or is not there yet. What a consumer has fetched counts as
-//! read: it returns that, whatever is deleted meanwhile.
+//! Committed offsets cannot be used for this, because they lag behind the read position or do not exist yet. Fetched
+//! records count as read, since the consumer returns them even if they are deleted afterwards.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -9,44 +9,45 @@ use std::ops::Range;
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering, Weak};
 use crate::types::Offset;
 
-/// The marks of all consumers that read a partition for a group.
+/// The read positions of all consumers that read a partition for a group.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct ReadMarks(Mutex<MarksState>);
 
 #[derive(Debug, Default)]
 struct MarksState {
-    /// In the order in which they came: of two for one group the later one counts.
+    /// The marks in order of registration. If a group has several, the latest one counts.
     marks: Vec<Weak<ReadMark>>,
-    /// Below it deletions have been looked at.
+    /// The log start up to which deletions have been compared with the marks.
     seen: Offset,
     unread: Unread,
 }
 
-/// Deleted offsets that were not read, by group: also of those that had read all of them.
+/// The offset ranges that were deleted unread, by group. A group that had read everything has an empty list.
 pub(crate) type Unread = HashMap<Arc<str>, Vec<Range<Offset>>>;
 
-/// How far a consumer has read. Dropping it takes it out of the list.
+/// One consumer's read position in a partition. Dropping it unregisters it.
 #[derive(Debug)]
 pub(crate) struct ReadMark {
     group: Arc<str>,
-    /// The first offset that was not fetched; [`Offset::MIN`] until that is known. Nothing is published by it.
+    /// The first offset that has not been fetched, or [`Offset::MIN`] if unknown. Relaxed ordering suffices, because it
+    /// publishes no other data.
     next: AtomicI64,
 }
 
 impl ReadMark {
-    /// All below `next` was read, or is not wanted.
+    /// Records that all offsets below `next` were read or deliberately skipped.
     pub(crate) fn set(&self, next: Offset) {
         self.next.store(next, Ordering::Relaxed);
     }
 }
 
 impl ReadMarks {
-    /// For a log that starts there.
+    /// Creates an empty set of marks for a log that starts at `log_start`.
     pub(in crate::topic) fn new(log_start: Offset) -> Self {
         ReadMarks(Mutex::new(MarksState { seen: log_start, ..MarksState::default() }))
     }
 
-    /// A consumer begins to read for a group.
+    /// Registers a consumer that starts reading for `group`, and returns its mark.
     pub(in crate::topic) fn add(&self, group: &Arc<str>) -> Arc<ReadMark> {
         let mark = Arc::new(ReadMark { group: Arc::clone(group), next: AtomicI64::new(Offset::MIN) });
         let marks = &mut self.0.lock().marks;
@@ -57,12 +58,14 @@ impl ReadMarks {
         mark
     }
 
-    /// Takes note of what is gone below `log_start`. Who is about to move a mark because of that calls this first.
+    /// Records which offsets below `log_start` were deleted unread. A consumer must call this before moving its mark
+    /// past deleted records.
     pub(in crate::topic) fn look(&self, log_start: Offset) {
         self.0.lock().look(log_start);
     }
 
-    /// The same, and returns what was deleted since this was asked last: for each group with a mark, whatever that is.
+    /// Records deletions up to `log_start`, and returns the ranges deleted unread since the previous call. Every group
+    /// with a known position has an entry, which may be empty.
     pub(super) fn take_unread(&self, log_start: Offset) -> Unread {
         let mut state = self.0.lock();
         state.look(log_start);
@@ -84,7 +87,7 @@ impl MarksState {
         }
     }
 
-    /// How far each group has read, where that is known.
+    /// Returns the read position of each group whose position is known.
     fn known(&self) -> HashMap<Arc<str>, Offset> {
         let marks = self.marks.iter().filter_map(Weak::upgrade);
         let known = marks.map(|mark| (Arc::clone(&mark.group), mark.next.load(Ordering::Relaxed)));
@@ -97,26 +100,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_deleted_is_compared_with_the_marks_of_that_moment() {
+    fn deletions_are_compared_with_read_positions_at_deletion_time() {
         let (marks, [g, h]) = (ReadMarks::new(10), ["g", "h"].map(Arc::<str>::from));
         let [first, second, other, unknown] = [&g, &g, &h, &Arc::from("i")].map(|group| marks.add(group));
         first.set(100);
         second.set(15);
         other.set(30);
         marks.look(20);
-        second.set(20); // where the log starts by now
+        second.set(20); // skips to the new log start
         marks.look(20);
         second.set(28);
         marks.look(25);
         assert_eq!(marks.take_unread(30), HashMap::from([(g.clone(), vec![15..20, 28..30]), (h, vec![])]));
         drop((second, other, unknown));
-        // Nothing was deleted since, as far as this group goes: nobody need look at what it has committed.
+        // The empty entry shows that the group missed nothing, so its committed offsets need not be checked.
         assert_eq!(marks.take_unread(30), HashMap::from([(g.clone(), vec![])]));
         assert_eq!(marks.take_unread(40), HashMap::from([(g, vec![])]));
     }
 
     #[test]
-    fn marks_of_those_who_have_gone_do_not_pile_up() {
+    fn dropped_marks_do_not_accumulate() {
         let (marks, group) = (ReadMarks::default(), Arc::from("g"));
         (0..1000).for_each(|_| drop(marks.add(&group)));
         assert!(marks.0.lock().marks.len() < 10);

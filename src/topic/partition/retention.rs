@@ -1,4 +1,4 @@
-//! Removing old records and producers, and noticing what was removed unread.
+//! Deletion of old records and idle producers from a partition, and detection of records deleted unread.
 
 use std::time::Duration;
 
@@ -25,21 +25,23 @@ impl Partition {
     /// - A disk error.
     pub fn delete_records(&self, before: Offset) -> Result<Offset> {
         let log_start = self.log()?.delete_records(before, self.clock.now());
-        self.wake_all(); // who waits below the new start has to look again
+        self.wake_all(); // fetches below the new log start must now fail
         self.unless_deleted(log_start)
     }
 
-    /// Removes what the topic's settings let go; by its age only if `ages_count`.
+    /// Deletes the segments that the topic's retention settings allow. Time-based retention applies only if `by_age` is
+    /// set.
     pub(in crate::topic) fn enforce_retention(&self, ages_count: bool) -> Result<Removed> {
         let removed = self.log()?.enforce_retention(self.clock.now(), ages_count);
-        // An error can come after the log start has moved, and can be that of a log that fails for good.
+        // Also wake after an error, because the log start may already have moved or the log may have failed
+        // permanently.
         if !matches!(removed, Ok(Removed { segments: 0, .. })) {
             self.wake_all();
         }
         self.unless_deleted(removed)
     }
 
-    /// Frees the space of the finished records of a queue, and returns its size. The caller wakes the waiters.
+    /// Frees the space of a queue's completed records, and returns the bytes freed. The caller must wake the waiters.
     pub(in crate::topic) fn free_finished(&self, unfinished: &UnfinishedOffsets, urgency: Urgency) -> Result<u64> {
         let (log, now) = (self.log()?, self.clock.now());
         log.note_shared(unfinished);
@@ -48,34 +50,37 @@ impl Partition {
         self.unless_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
     }
 
-    /// The first segment, if it may go. With `is_active` the one that is appended to, where there is no other.
+    /// Returns the first segment if it can be evicted. With `is_active`, returns the active segment if it is the only
+    /// one.
     pub(in crate::topic) fn oldest_segment(&self, is_active: bool) -> Option<OldestSegment> {
         self.log().ok()?.oldest_segment(is_active, self.clock.now())
     }
 
-    /// Removes a segment that [`oldest_segment`](Partition::oldest_segment) returned. The caller wakes those who wait when
-    /// it holds no lock any more.
+    /// Removes a segment that [`oldest_segment`](Partition::oldest_segment) returned. The caller must wake the waiters
+    /// after releasing its locks.
     pub(in crate::topic) fn remove_oldest(&self, oldest: OldestSegment) -> Result<Removed> {
         self.unless_deleted(self.log()?.remove_oldest(oldest, self.clock.now()))
     }
 
-    /// Forgets idempotent producers that have been idle for `idle_max` or longer at `now`. Returns how many.
+    /// Removes the state of idempotent producers that have been idle for at least `idle_max` at `now`, and returns
+    /// their number.
     pub(crate) fn expire_producers(&self, now: Timestamp, idle_max: Duration) -> Result<usize> {
         let limit = i64::try_from(idle_max.as_millis()).unwrap_or(i64::MAX);
         Ok(self.log()?.expire_producers(now, limit))
     }
 
-    /// A consumer begins to read it for a group.
+    /// Registers a consumer that starts reading this partition for `group`, and returns its read mark.
     pub(crate) fn mark_for(&self, group: &Arc<str>) -> Arc<ReadMark> {
         self.read_marks.add(group)
     }
 
-    /// Takes note of who has not read what is deleted by now, before a reader goes on behind that.
+    /// Records which groups have not read the records deleted so far. A consumer calls this before it skips past them.
     pub(crate) fn note_unread(&self) {
         self.read_marks.look(self.log.as_ref().map_or(0, Log::log_start));
     }
 
-    /// What was deleted since this was asked last and not read by those groups that have a consumer here.
+    /// Returns the offsets deleted unread since the previous call, for the groups that have a consumer on this
+    /// partition.
     pub(crate) fn take_unread(&self) -> Unread {
         self.read_marks.take_unread(self.log.as_ref().map_or(0, Log::log_start))
     }

@@ -1,4 +1,4 @@
-//! Syncs that a caller waits for, with the open batches that they take along, and what is durable by now.
+//! Syncs that a caller waits for, and checks of how durable a partition's records are.
 
 use super::{Partition, RETRY_AFTER};
 use crate::error::Result;
@@ -7,21 +7,24 @@ use crate::sync::{Arc, Ordering, Weak};
 use crate::topic::background::flusher::Flush;
 use crate::types::{Durability, Offset};
 
-/// Batches that are not written yet, of a producer for a partition.
+/// A producer's unwritten batches for one partition, which the sync leader writes just before it syncs.
 pub(crate) trait OpenBatches: std::fmt::Debug + Send + Sync {
-    /// Writes them. Whoever calls this sees to the sync and wakes those who wait. Returns whether somebody waits who is to be
-    /// [told](OpenBatches::tell) that they were written: not now, while whoever syncs has its turn.
+    /// Writes the batches. The caller is responsible for the sync and for waking the partition's waiters. Returns
+    /// whether the batches have waiters of their own, which need a call to [`tell`](OpenBatches::tell) once the caller
+    /// has released sync leadership.
     fn write(&self) -> bool;
 
-    /// Tells those who wait that they were written. The caller holds no lock: tasks may run inside this call.
+    /// Notifies the batches' waiters that they were written. Their tasks may run inline, so the caller must hold no
+    /// lock.
     fn tell(&self);
 }
 
 impl Partition {
-    /// Has `batches` written, with those of others who wait, and waits for a sync that covers them. What came of it, they
-    /// and the ends of the log tell. The caller holds no lock.
+    /// Queues `batches` to be written before the next sync, and waits for that sync. The outcome for each record must
+    /// be read from its batch and the log's offsets. The caller must hold no lock.
     ///
-    /// While a sync is under way nobody's batches are written: those who wait for it find their records in one batch.
+    /// Queued batches stay open while an earlier sync is running, so the records of all callers that wait for it share
+    /// one batch.
     pub(crate) fn sync_with(self: &Arc<Self>, batches: &Arc<dyn OpenBatches>) -> Result<()> {
         let log = self.log()?;
         {
@@ -33,7 +36,7 @@ impl Partition {
         self.after_sync(log.sync_after(None, || self.write_queued(), || self.flusher.committer.request(self)))
     }
 
-    /// Writes the batches that wait for a sync.
+    /// Writes the batches that are queued for the next sync. The sync leader calls this.
     pub(in crate::topic) fn write_queued(&self) {
         let queued = std::mem::take(&mut *self.queued.lock());
         let mut written: Vec<_> = queued.iter().filter_map(Weak::upgrade).filter(|batches| batches.write()).collect();
@@ -56,20 +59,20 @@ impl Partition {
         }
     }
 
-    /// Returns once every record below `target` is durable and visible. The caller holds no lock. What could not be synced
-    /// and can be tried again, the background thread tries.
+    /// Blocks until every record below `target` is durable and visible. The caller must hold no lock. After a retriable
+    /// error, the flush thread retries the sync.
     pub(crate) fn sync_to(self: &Arc<Self>, target: Offset) -> Result<()> {
         self.sync_to_then(target, Self::after_sync)
     }
 
-    /// As [`sync_to`](Partition::sync_to), where `after` is what follows each sync.
+    /// Like [`sync_to`](Partition::sync_to), but calls `after` instead of the default handler after each sync.
     pub(crate) fn sync_to_then(
         self: &Arc<Self>,
         target: Offset,
         after: impl Fn(&Arc<Self>, Result<()>) -> Result<()>,
     ) -> Result<()> {
         let log = self.log()?;
-        let target = target.min(log.log_end()); // nobody can make more durable than there is
+        let target = target.min(log.log_end()); // a target past the log end could never be reached
         while log.durable() < target {
             let synced = log.sync_after(Some(target), || self.write_queued(), || self.flusher.committer.request(self));
             after(self, synced)?;
@@ -77,13 +80,14 @@ impl Partition {
         Ok(())
     }
 
-    /// As [`after_sync`](Partition::after_sync), for a caller that holds what the application's code may wait for.
+    /// Like [`after_sync`](Partition::after_sync), but wakes waiters on the flush thread, for a caller that holds a
+    /// lock that their tasks may need.
     pub(crate) fn after_sync_under_lock(self: &Arc<Self>, outcome: Result<()>) -> Result<()> {
         self.wake_in_background(outcome.clone());
         self.unless_deleted(outcome)
     }
 
-    /// What follows a sync, whatever came of it.
+    /// Handles the outcome of a sync: wakes the waiters, and schedules a retry after a retriable error.
     pub(in crate::topic) fn after_sync(self: &Arc<Self>, outcome: Result<()>) -> Result<()> {
         let log = self.log()?;
         match outcome {
@@ -99,14 +103,18 @@ impl Partition {
         Ok(())
     }
 
-    /// End (exclusive) of what is known to be durable; 0 where the log could not be opened.
+    /// Returns the end (exclusive) of the synced records, or 0 if the log could not be opened.
     #[inline]
     pub(crate) fn durable_end(&self) -> Offset {
         self.log.as_ref().map_or(0, Log::durable)
     }
 
-    /// Whether what lies below `end` can be seen and is as durable as the topic promises, or as `wanted`. Records can be
-    /// seen that are less durable, if they were appended before the promise was made.
+    /// Returns whether the records below `end` are visible, and meet the stronger of the topic's durability and
+    /// `requested`. Visibility alone is not enough, because records can become visible before the topic's durability is
+    /// raised.
+    ///
+    /// This ignores the durability that individual appends requested. [`keeps_promises`](Partition::keeps_promises)
+    /// includes it.
     pub(crate) fn keeps_promise(&self, end: Offset, wanted: Durability) -> Result<bool> {
         let log = self.log()?;
         if end <= log.durable() {
@@ -114,30 +122,36 @@ impl Partition {
         }
         Ok(match log.config().get_durability().max(wanted) {
             Durability::Fsync => false,
-            // There will be no sync any more.
+            // A failed log will never run the interval sync, so report its error.
             Durability::Interval => log.check_failure().map(|()| end <= log.high_watermark())?,
             Durability::Os => end <= log.high_watermark(),
         })
     }
 
-    /// Whether all that lies below `end` can be seen and is as durable as the topic, or who sent it, asked for.
+    /// Returns whether the records below `end` can be acknowledged, whichever appends wrote them.
+    ///
+    /// They must pass [`keeps_promise`](Partition::keeps_promise) for the topic's own durability. In addition, the log
+    /// must be synced up to `end`, or up to the end of the last append that requested more than [`Durability::Os`] if
+    /// that is lower. Use this check if the caller does not know what those appends requested.
     pub(crate) fn keeps_promises(&self, end: Offset) -> Result<bool> {
         let synced_end = self.sync_wanted.load(Ordering::Acquire).min(end);
         Ok(self.keeps_promise(end, Durability::Os)? && synced_end <= self.log()?.durable())
     }
 
-    /// Whether a record is acknowledged after a sync only.
+    /// Returns whether a record with the `requested` durability is acknowledged only after an fsync, taking the topic's
+    /// durability into account.
     pub(crate) fn promises_syncs(&self, wanted: Durability) -> Result<bool> {
         Ok(self.log()?.config().get_durability().max(wanted) == Durability::Fsync)
     }
 
-    /// What a record below `offset`, for which `wanted` was asked, survives now.
+    /// Returns the durability that the records below `offset` have reached, given that they were appended with
+    /// `requested`.
     pub(crate) fn durability_reached(&self, offset: Offset, wanted: Durability) -> Result<Durability> {
         let log = self.log()?;
         if log.durable() >= offset {
             return Ok(Durability::Fsync);
         }
-        // Without the sync, what promises one was agreed on after the append.
+        // The records are not synced. If the topic now requires fsync, that setting was changed after the append.
         Ok(match log.config().get_durability() {
             Durability::Interval => Durability::Interval,
             Durability::Os | Durability::Fsync => wanted.min(Durability::Interval),
