@@ -1,4 +1,4 @@
-//! Batches, as views into the bytes they lie in.
+//! Record batches as borrowed views of their bytes.
 
 use std::fmt;
 use std::ops::Deref;
@@ -8,10 +8,10 @@ use super::header::{BatchHeader, Compression, HEADER_LEN};
 use super::malformed::Malformed;
 use super::record::RawRecord;
 
-/// A batch whose framing holds: it is all there, and its offsets are a range of possible ones.
+/// A record batch with valid framing: all its bytes are present, and its offsets form a valid range.
 ///
-/// The checksum and the records are as they are found until [`verify_crc`](Batch::verify_crc) and
-/// [`check_records`](Batch::check_records) have looked at them.
+/// The CRC and the records are unchecked until [`verify_crc`](Batch::verify_crc) and
+/// [`check_records`](Batch::check_records) are called.
 #[derive(Clone, Copy)]
 pub(crate) struct Batch<'a> {
     header: &'a BatchHeader,
@@ -19,36 +19,37 @@ pub(crate) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// The batch at the beginning of `bytes`; `None` if they end before it does.
+    /// Parses the batch at the start of `bytes`. Returns `None` if `bytes` ends before the batch does.
     ///
-    /// A size or a format version that cannot be right is an error as soon as it can be seen, so a zero-filled tail is
-    /// an error and not a torn batch. A size that is only too large cannot be told from a torn batch.
+    /// An invalid size or magic byte is reported as soon as that field is present, so a zero-filled tail is an error
+    /// and not a torn batch. A size that is merely too large is indistinguishable from a torn batch.
     #[inline]
     pub(crate) fn first(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
         let Some(header) = BatchHeader::first(bytes, bytes.len())? else { return Ok(None) };
         Ok(bytes.get(..header.size()).map(|bytes| Batch { header, bytes }))
     }
 
-    /// Bytes that the batch takes, its header included.
+    /// Returns the size of the batch in bytes, including the header.
     #[inline]
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The whole batch.
+    /// Returns the bytes of the whole batch.
     #[inline]
     pub(crate) fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The records as they are stored, compressed or not.
+    /// Returns the records as stored, which may be compressed.
     #[inline]
     pub(crate) fn records_bytes(&self) -> &'a [u8] {
         self.bytes.get(HEADER_LEN..).unwrap_or_default()
     }
 
-    /// The records as [`check_records`](Batch::check_records) and `RecordIter` want them: where they lie if they are
-    /// plain, else inflated, which replaces what was inflated before and takes no more than `limit` bytes.
+    /// Returns the uncompressed records, for [`check_records`](Batch::check_records) and `RecordIter`. An uncompressed
+    /// batch is borrowed in place. Otherwise up to `limit` bytes are decompressed, replacing the decompressor's
+    /// previous output.
     pub(crate) fn records_area<'b>(&self, inflater: &'b mut Inflater, limit: usize) -> Result<&'b [u8], Malformed>
     where
         'a: 'b,
@@ -63,18 +64,18 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Compares the checksum in the header with that of the bytes.
+    /// Checks the CRC in the header against the batch's bytes.
     pub(crate) fn verify_crc(&self) -> Result<(), Malformed> {
         self.header.verify_crc(self.bytes)
     }
 
-    /// Checks that `area`, the batch's records after inflating, is exactly as many well-formed records as the header
-    /// says, with offsets that increase and stay within the batch.
+    /// Checks that `area`, the uncompressed records, holds exactly as many well-formed records as the header declares,
+    /// and that their offsets increase and stay within the batch.
     pub(crate) fn check_records(&self, area: &[u8]) -> Result<(), Malformed> {
         self.check_records_and(area, || {})
     }
 
-    /// As [`check_records`](Batch::check_records), and does something `beside` it for each record.
+    /// Like [`check_records`](Batch::check_records), but also calls `on_record` once per record.
     #[inline]
     pub(crate) fn check_records_and(&self, area: &[u8], mut beside: impl FnMut()) -> Result<(), Malformed> {
         let count = self.record_count();
@@ -101,7 +102,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// What a batch says of itself.
+/// Gives access to the header fields.
 impl Deref for Batch<'_> {
     type Target = BatchHeader;
 
@@ -122,11 +123,10 @@ impl fmt::Debug for Batch<'_> {
     }
 }
 
-/// The batches in a range of bytes, each with its position in it.
+/// An iterator over the batches in a byte slice, with their positions.
 ///
-/// It ends behind the last byte, at a batch that the bytes end before ([`torn`](Batches::torn)), or after an error,
-/// whose position is that of the batch that is wrong. [`position`](Batches::position) is then the length of the part
-/// that is whole.
+/// It stops at the end of the slice, at a [torn](Batches::torn) batch, or after an error, which carries the position of
+/// the invalid batch. [`position`](Batches::position) is then the length of the valid prefix.
 #[derive(Clone)]
 pub(crate) struct Batches<'a> {
     bytes: &'a [u8],
@@ -135,17 +135,17 @@ pub(crate) struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    /// Walks `bytes`, which begin with a batch.
+    /// Creates an iterator over `bytes`, which must start with a batch.
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Batches { bytes, position: 0, failed: false }
     }
 
-    /// Position of the next batch, or of the first byte that is not part of a whole one.
+    /// Returns the position after the last complete batch that was yielded.
     pub(crate) fn position(&self) -> usize {
         self.position
     }
 
-    /// Whether what is left is the beginning of a batch without its end.
+    /// Returns whether the remaining bytes are an incomplete batch.
     pub(crate) fn torn(&self) -> bool {
         self.position < self.bytes.len() && matches!(Batch::first(self.rest()), Ok(None))
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_below_a_header_is_an_error_as_soon_as_it_is_there() {
+    fn size_smaller_than_header_is_rejected_once_the_field_is_present() {
         for size in [i32::MIN, -1, 0, 14, 48] {
             let bytes = patched(8, size.to_be_bytes());
             assert_eq!(fault(&bytes), Some(Malformed::BadSize(size)));
@@ -215,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_size_beyond_the_end_looks_torn() {
+    fn size_beyond_input_is_treated_as_torn() {
         for size in [74, i32::MAX] {
             assert!(matches!(Batch::first(&patched(8, size.to_be_bytes())), Ok(None)));
         }
     }
 
     #[test]
-    fn a_magic_other_than_2_is_an_error_as_soon_as_it_is_there() {
+    fn wrong_magic_is_rejected_once_the_field_is_present() {
         for magic in [0, 1, 3, -1] {
             let bytes = patched(16, i8::to_be_bytes(magic));
             assert_eq!(fault(&bytes), Some(Malformed::BadMagic(magic)));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_must_be_a_range_with_an_offset_behind_it() {
+    fn negative_or_overflowing_offsets_are_rejected() {
         for base_offset in [-1, i64::MIN, i64::MAX, i64::MAX - 1] {
             let expected = Malformed::BadOffsets { base_offset, last_offset_delta: 1 };
             assert_eq!(fault(&patched(0, base_offset.to_be_bytes())), Some(expected));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_as_many_records_as_the_header_says() {
+    fn record_count_must_match_header() {
         assert_eq!(check(&golden::a()), Ok(()));
         let more = patched(57, 3_i32.to_be_bytes());
         assert_eq!(check(&more), Err(Malformed::MissingRecords { found: 2, count: 3 }));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn offset_deltas_increase_within_the_batch() {
+    fn offset_deltas_must_increase_and_stay_within_batch() {
         // The second record's delta is byte 79.
         assert_eq!(check(&patched(79, [0x00])), Err(Malformed::BadOffsetDelta { index: 1, delta: 0 }));
         assert_eq!(check(&patched(79, [0x04])), Err(Malformed::BadOffsetDelta { index: 1, delta: 2 }));
@@ -275,21 +275,21 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_exactly_as_long_as_it_says() {
-        // The second record's length is byte 76, its value's 83, its number of headers byte 84.
+    fn record_length_must_match_its_fields() {
+        // In the second record, byte 76 is the length, byte 83 the value length, and byte 84 the header count.
         assert_eq!(check(&patched(76, [0x12])), Err(Malformed::BadRecord { index: 1 }));
         assert_eq!(check(&patched(76, [0x0f])), Err(Malformed::BadRecord { index: 1 }));
         assert_eq!(check(&patched(76, [0x00])), Err(Malformed::BadRecord { index: 1 }));
         assert_eq!(check(&patched(83, [0x04])), Err(Malformed::BadRecord { index: 1 }));
         assert_eq!(check(&patched(84, [0x02])), Err(Malformed::BadHeader { index: 1 }));
         assert_eq!(check(&patched(84, [0x01])), Err(Malformed::BadHeader { index: 1 }));
-        // The first record's number of headers is byte 71, its header's key length byte 72.
+        // In the first record, byte 71 is the header count, and byte 72 the header's key length.
         assert_eq!(check(&patched(71, [0x00])), Err(Malformed::BadRecord { index: 0 }));
         assert_eq!(check(&patched(72, [0x01])), Err(Malformed::BadHeader { index: 0 }), "a header key is never null");
     }
 
     #[test]
-    fn any_negative_length_is_null() {
+    fn any_negative_length_decodes_as_null() {
         // -2 instead of -1 as the second record's value length.
         let bytes = patched(83, [0x03]);
         assert_eq!(check(&bytes), Ok(()));
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_wrap_to_zero() {
+    fn sequence_numbers_wrap_to_zero() {
         assert_eq!(add_to_sequence(5, 3), 8);
         assert_eq!(add_to_sequence(i32::MAX, 0), i32::MAX);
         assert_eq!(add_to_sequence(i32::MAX, 1), 0);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_codec_that_does_not_exist_is_named() {
+    fn unknown_codec_is_reported_by_id() {
         let bytes = patched(22, [0x06]);
         let batch = Batch::first(&bytes).unwrap().unwrap();
         assert_eq!(batch.records_area(&mut Inflater::default(), 100), Err(Malformed::BadCodec(6)));

@@ -1,4 +1,4 @@
-//! Writing batches: records in, the bytes of a batch out.
+//! Encoding of records into batches.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -18,30 +18,30 @@ use super::varint::{varint_size, varlong_size, write_varint, write_varlong};
 use crate::sync::{Ordering, compiler_fence};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TimestampType};
 
-/// What a batch's header says beyond its records. The default is what a producer sends.
+/// The batch header fields that do not follow from the records. The default is what a producer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchFields {
-    /// The offset that delta 0 stands for.
+    /// The offset that corresponds to offset delta 0.
     pub(crate) base_offset: Offset,
     /// The leader epoch, -1 for unknown.
     pub(crate) leader_epoch: i32,
-    /// Which clock the timestamps come from.
+    /// Whether timestamps are create times or the log append time.
     pub(crate) timestamp_type: TimestampType,
     /// Whether the records belong to a transaction.
     pub(crate) transactional: bool,
     /// Whether the records are control records.
     pub(crate) control: bool,
-    /// The delete horizon, which takes the place of the base timestamp.
+    /// The delete horizon, which is stored in the base timestamp field.
     pub(crate) delete_horizon: Option<Timestamp>,
-    /// Last offset minus base offset; `None` for that of the last record.
+    /// Last offset minus base offset. `None` uses the last record's delta.
     pub(crate) last_offset_delta: Option<i32>,
-    /// The max timestamp; `None` for the largest of the records.
+    /// The maximum timestamp. `None` uses the largest record timestamp.
     pub(crate) max_timestamp: Option<Timestamp>,
-    /// The idempotent producer, -1 for none.
+    /// The id of the idempotent producer, -1 for none.
     pub(crate) producer_id: i64,
     /// The producer's epoch, -1 for none.
     pub(crate) producer_epoch: i16,
-    /// The sequence number of delta 0, -1 for none.
+    /// The sequence number that corresponds to offset delta 0, -1 for none.
     pub(crate) base_sequence: i32,
 }
 
@@ -64,7 +64,7 @@ impl Default for BatchFields {
 }
 
 impl BatchFields {
-    /// The fields that stay as they are when some of `batch`'s records are compacted away.
+    /// Returns the header fields that compaction preserves when it removes records from `batch`.
     pub(crate) fn kept_of(batch: Batch<'_>) -> Self {
         let timestamp_type = batch.timestamp_type();
         BatchFields {
@@ -90,18 +90,18 @@ impl BatchFields {
     }
 }
 
-/// Collects records behind the place for their header; [`finish`](BatchBuilder::finish) fills that in.
+/// Encodes records into a batch. Space is left for the header, which [`finish`](BatchBuilder::finish) fills in.
 ///
-/// A builder is made to be used again: [`clear`](BatchBuilder::clear) keeps its memory, and once that has grown to the
-/// size of the batches, pushing allocates nothing.
+/// The builder is meant to be reused. [`clear`](BatchBuilder::clear) keeps its buffers, so once they have grown to the
+/// batch size, pushing does not allocate.
 pub(crate) struct BatchBuilder {
-    /// The place of the header, then the records, not compressed.
+    /// Space for the header, followed by the uncompressed records.
     plain: Vec<u8>,
-    /// The place of the header, then the records, compressed. Filled by `finish`.
+    /// Space for the header, followed by the compressed records. Filled by `finish`.
     packed: Vec<u8>,
     fields: BatchFields,
     count: i32,
-    /// Fixed by the first record.
+    /// The base of the timestamp deltas, set by the first record.
     base_timestamp: Timestamp,
     /// The largest timestamp so far.
     max_timestamp: Timestamp,
@@ -122,7 +122,7 @@ impl fmt::Debug for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty builder for what a producer sends. It allocates with the first record.
+    /// Creates an empty builder with a producer's default header fields. It does not allocate until the first record.
     pub(crate) fn new() -> Self {
         BatchBuilder {
             plain: Vec::new(),
@@ -135,17 +135,17 @@ impl BatchBuilder {
         }
     }
 
-    /// Allocates what a batch of `capacity` bytes takes, so that filling it up to there does not.
+    /// Reserves memory so that a batch can grow to `capacity` bytes without reallocating.
     pub(crate) fn reserve(&mut self, capacity: usize) {
         self.plain.reserve_exact(BatchBuilder::reserved(capacity).saturating_sub(self.plain.len()));
     }
 
-    /// Bytes that [`reserve`](BatchBuilder::reserve) leads to.
+    /// Returns the number of bytes that [`reserve`](BatchBuilder::reserve) allocates for `capacity`.
     pub(crate) fn reserved(capacity: usize) -> usize {
         capacity.saturating_add(Draft::ROOM)
     }
 
-    /// The memory of the next `len` bytes, as far as there is any.
+    /// Returns up to `len` bytes of the spare capacity that the next records will be written to.
     #[inline]
     pub(crate) fn room(&mut self, len: usize) -> &mut [MaybeUninit<u8>] {
         let room = self.plain.spare_capacity_mut();
@@ -153,22 +153,22 @@ impl BatchBuilder {
         room.get_mut(..len).unwrap_or_default()
     }
 
-    /// Bytes that it holds, used or not, without those for compressing.
+    /// Returns the capacity of the uncompressed buffer in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.plain.capacity()
     }
 
-    /// Exchanges the memory that compressing uses, so that many builders can share it.
+    /// Swaps the compression output buffer with the given one, so that many builders can share one buffer.
     pub(crate) fn swap_packed(&mut self, packed: &mut Vec<u8>) {
         std::mem::swap(&mut self.packed, packed);
     }
 
-    /// Makes the builder as good as new, but for its memory.
+    /// Resets the builder to its initial state, but keeps its buffers.
     pub(crate) fn clear(&mut self) {
         self.begin(BatchFields::default());
     }
 
-    /// Begins a batch whose header will have `fields`. What was in the builder is gone, its memory stays.
+    /// Starts a new batch with the given header fields. Discards the current records, but keeps the buffers.
     pub(crate) fn begin(&mut self, fields: BatchFields) {
         self.plain.clear();
         self.packed.clear();
@@ -179,51 +179,51 @@ impl BatchBuilder {
         self.last_offset_delta = -1;
     }
 
-    /// Whether there is no record yet.
+    /// Returns whether the batch has no records.
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of the batch so far, before compression, header included.
+    /// Returns the uncompressed size of the batch so far in bytes, including the header.
     pub(crate) fn len(&self) -> usize {
         self.plain.len().max(HEADER_LEN)
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub(crate) fn count(&self) -> i32 {
         self.count
     }
 
-    /// The offset delta of the last record, -1 before the first.
+    /// Returns the offset delta of the last record, or -1 if there is none.
     #[inline]
     pub(crate) fn last_offset_delta(&self) -> i32 {
         self.last_offset_delta
     }
 
-    /// The largest timestamp pushed, -1 if none.
+    /// Returns the largest timestamp pushed, or -1 if there is none.
     pub(crate) fn max_timestamp(&self) -> Timestamp {
         self.max_timestamp
     }
 
-    /// Names the idempotent producer of the batch: 0 or more each, but for control records, which have sequence -1.
+    /// Sets the idempotent producer's id, epoch and base sequence. All are non-negative, except that control batches
+    /// have sequence -1.
     pub(crate) fn set_producer(&mut self, id: i64, epoch: i16, base_sequence: i32) {
         self.fields.producer_id = id;
         self.fields.producer_epoch = epoch;
         self.fields.base_sequence = base_sequence;
     }
 
-    /// Says whether the records belong to a transaction.
+    /// Sets whether the records belong to a transaction.
     pub(crate) fn set_transactional(&mut self, transactional: bool) {
         self.fields.transactional = transactional;
     }
 
-    /// Says whether the records are control records.
+    /// Sets whether the records are control records.
     pub(crate) fn set_control(&mut self, control: bool) {
         self.fields.control = control;
     }
 
-    /// Bytes, before compression, by which [`push`](BatchBuilder::push) with the same arguments would make the batch
-    /// longer.
+    /// Returns the number of uncompressed bytes that [`push`](BatchBuilder::push) would add for this record.
     #[cfg(test)]
     pub(super) fn record_size<'h>(
         &self,
@@ -235,7 +235,7 @@ impl BatchBuilder {
         self.measure(timestamp, key, value, measure_headers(headers)).size()
     }
 
-    /// Bytes of a batch that holds nothing but this record.
+    /// Returns the size of a batch that contains only this record.
     pub(crate) fn size_alone<'h>(
         timestamp: Timestamp,
         key: Option<&[u8]>,
@@ -245,7 +245,7 @@ impl BatchBuilder {
         HEADER_LEN + BatchBuilder::new().measure(timestamp, key, value, measure_headers(headers)).size()
     }
 
-    /// Most bytes of such a batch, whatever the timestamp.
+    /// Returns an upper bound on the size of a batch that contains only this record, for any timestamp.
     pub(crate) fn size_alone_max<'h>(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
@@ -256,8 +256,8 @@ impl BatchBuilder {
         HEADER_LEN + FIELDS_MAX + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) + measure_headers(headers).1
     }
 
-    /// Appends a record behind the last one, if the batch has at most `len_max` bytes then. Returns the bytes by which the
-    /// batch grew, before compression.
+    /// Appends a record if the batch then has at most `len_max` bytes. Returns the number of uncompressed bytes added,
+    /// or `None` if the record does not fit.
     #[inline]
     pub(crate) fn push_within(
         &mut self,
@@ -278,7 +278,7 @@ impl BatchBuilder {
         self.push_measured_within(len_max, timestamp, (key, value), headers)
     }
 
-    /// As [`push_within`](BatchBuilder::push_within), for any record.
+    /// The slow path of [`push_within`](BatchBuilder::push_within), which handles any record.
     #[inline(never)]
     fn push_measured_within(
         &mut self,
@@ -297,17 +297,21 @@ impl BatchBuilder {
         Some(measured.size())
     }
 
-    /// A record without headers that [`push_draft`](BatchBuilder::push_draft) may append to the batch as it is now.
-    /// `None` for the few that have to be measured first.
+    /// Pre-encodes a record without headers for [`push_draft`](BatchBuilder::push_draft). The result is valid only
+    /// until the batch changes. Returns `None` for the rare records that need the slow path.
     #[inline]
     pub(super) fn draft(&self, timestamp: Timestamp, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Draft> {
         Draft::new((timestamp, self.timestamp_delta(timestamp)), self.next_delta(), key, value)
     }
 
-    /// Appends the record whose draft this is, and returns its offset delta.
+    /// Appends a pre-encoded record with its key and value, and returns its offset delta.
     #[inline]
     pub(super) fn push_draft(&mut self, draft: &Draft, key: Option<&[u8]>, value: Option<&[u8]>) -> i32 {
-        debug_assert_eq!(draft.offset_delta, self.next_delta(), "the batch is another one by now");
+        debug_assert_eq!(
+            draft.offset_delta,
+            self.next_delta(),
+            "the batch has changed since the record was pre-encoded"
+        );
         if self.is_empty() {
             self.base_timestamp = draft.timestamp.wrapping_sub(draft.timestamp_delta);
             self.plain.resize(HEADER_LEN, 0);
@@ -319,10 +323,10 @@ impl BatchBuilder {
         draft.offset_delta
     }
 
-    /// Appends a record behind the last one and returns its offset delta.
+    /// Appends a record and returns its offset delta.
     ///
-    /// The caller bounds the batch with [`record_size`](BatchBuilder::record_size); one that exceeds what the format
-    /// can hold is refused by [`finish`](BatchBuilder::finish).
+    /// The caller must limit the batch size. [`finish`](BatchBuilder::finish) rejects a batch that exceeds the format's
+    /// limit.
     pub(crate) fn push<'h>(
         &mut self,
         timestamp: Timestamp,
@@ -335,7 +339,7 @@ impl BatchBuilder {
         offset_delta
     }
 
-    /// Appends a record with the offset delta `offset_delta`, which is larger than that of the last one.
+    /// Appends a record with the given `offset_delta`, which must be larger than that of the last record.
     pub(crate) fn push_at<'h>(
         &mut self,
         offset_delta: i32,
@@ -349,8 +353,8 @@ impl BatchBuilder {
         self.put(&measured, timestamp, (key, value), |out| write_headers(counted.0, headers, out));
     }
 
-    /// Appends a copy of `record`, headers byte for byte, with the offset delta `offset_delta`, which is larger than
-    /// that of the last one. Its timestamp stays what it is.
+    /// Appends a copy of `record` with its timestamp and raw headers unchanged. `offset_delta` must be larger than that
+    /// of the last record.
     pub(crate) fn push_record(&mut self, offset_delta: i32, record: &Record<'_>) {
         let headers = record.headers_bytes();
         let (timestamp, key, value) = (record.timestamp(), record.key(), record.value());
@@ -358,11 +362,11 @@ impl BatchBuilder {
         self.put(&measured, timestamp, (key, value), |out| out.extend_from_slice(headers));
     }
 
-    /// Fills in the header, compressing the records first if asked, and returns the batch.
+    /// Compresses the records if requested, fills in the header, and returns the batch.
     ///
-    /// `level` is the codec's own, `None` its default. Control batches and batches without records are never
-    /// compressed. A builder without records gives a header only: what compaction leaves of a batch whose header is
-    /// still needed, and nothing that a producer may send. More records may be pushed and the batch finished again.
+    /// `level` is specific to the codec, and `None` selects its default. Control batches and empty batches are never
+    /// compressed. An empty batch is just a header: compaction writes these to keep producer state, but producers may
+    /// not send them. More records can be pushed afterward, and the batch finished again.
     ///
     /// # Errors
     ///
@@ -372,7 +376,7 @@ impl BatchBuilder {
             self.plain.resize(HEADER_LEN, 0);
         }
         let compression = if self.is_empty() || self.fields.control { Compression::None } else { compression };
-        // Checked before compressing, because the lengths inside may have been cut off.
+        // Check the size before compressing, because oversized lengths inside the records were clamped.
         size_field(self.plain.len())?;
         let mut header = self.header(compression);
         let batch = match compression {
@@ -390,10 +394,10 @@ impl BatchBuilder {
         Ok(batch)
     }
 
-    /// The header, with size and checksum still to be filled in.
+    /// Builds the header, with the size and CRC left at zero.
     fn header(&self, compression: Compression) -> BatchHeader {
         let fields = &self.fields;
-        // An empty batch has lost its base timestamp, and with it the horizon that would be stored there.
+        // An empty batch has no base timestamp, so it cannot store a delete horizon.
         let has_horizon = fields.delete_horizon.is_some() && !self.is_empty();
         BatchHeader {
             base_offset: fields.base_offset.into(),
@@ -485,7 +489,7 @@ impl BatchBuilder {
     }
 }
 
-/// Gives a finished batch its place in a log: its base offset and the leader epoch. The checksum does not cover them.
+/// Sets the base offset and leader epoch of a finished batch. The CRC does not cover them, so it stays valid.
 pub(crate) fn assign(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
     if let Some(header) = header_mut(batch) {
         header.base_offset = base_offset.into();
@@ -493,8 +497,8 @@ pub(crate) fn assign(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
     }
 }
 
-/// Copies a finished batch to where others find it, its size last: as long as that is missing nobody takes the rest for a batch,
-/// also not where this is cut short by the end of the process.
+/// Copies a finished batch into a mapped file, writing its size field last. Until then the bytes do not parse as a
+/// batch, even if the process is killed during the copy.
 #[inline]
 pub(crate) fn store(to: &mut [u8], batch: &[u8]) {
     const SIZE_AT: usize = size_of::<Offset>();
@@ -510,13 +514,13 @@ pub(crate) fn store(to: &mut [u8], batch: &[u8]) {
     size.copy_from_slice(batch_size);
 }
 
-/// Says that all records of a finished batch have the timestamp `now`, the time of the append.
+/// Marks a finished batch as `LogAppendTime`, so that all its records have the timestamp `now`.
 pub(crate) fn stamp_log_append_time(batch: &mut [u8], now: Timestamp) {
     set_max_timestamp(batch, TimestampType::LogAppendTime, now);
 }
 
-/// Sets the timestamp type and the max timestamp of a finished batch. The checksum is computed anew only if one of them
-/// was different.
+/// Sets the timestamp type and the maximum timestamp of a finished batch. Recomputes the CRC only if one of them
+/// changed.
 pub(crate) fn set_max_timestamp(batch: &mut [u8], timestamp_type: TimestampType, max_timestamp: Timestamp) {
     let Some(header) = header_mut(batch) else { return };
     let attributes = Attributes::from_bits(header.attributes.get());
@@ -527,7 +531,7 @@ pub(crate) fn set_max_timestamp(batch: &mut [u8], timestamp_type: TimestampType,
     }
 }
 
-/// Computes the checksum of a batch and stores it in the header.
+/// Computes the CRC of a batch and stores it in the header.
 pub(crate) fn seal(batch: &mut [u8]) {
     let crc = crc32c(batch.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
     if let Some(header) = header_mut(batch) {
@@ -535,14 +539,14 @@ pub(crate) fn seal(batch: &mut [u8]) {
     }
 }
 
-/// The header of a finished batch. `None` for fewer bytes than a header, which no finished batch has.
+/// Returns the header of a finished batch, or `None` if `batch` is shorter than a header, which is a bug.
 fn header_mut(batch: &mut [u8]) -> Option<&mut BatchHeader> {
     debug_assert!(HEADER_LEN <= batch.len(), "a finished batch has a header");
     BatchHeader::mut_from_prefix(batch).ok().map(|(header, _)| header)
 }
 
-/// Compresses the records of a batch behind the place of its header. By itself, because the stack that codecs take is looked
-/// after by whoever they are part of, each time.
+/// Compresses the records of `batch` into the output buffer, after space for the header. Never inlined, so that the
+/// codecs' large stack frames are not set up for uncompressed batches too.
 #[inline(never)]
 fn pack(batch: &[u8], compression: Compression, level: Option<i32>, packed: &mut Vec<u8>) -> Result<(), Malformed> {
     packed.clear();
@@ -550,23 +554,23 @@ fn pack(batch: &[u8], compression: Compression, level: Option<i32>, packed: &mut
     compress::deflate(compression, level, batch.get(HEADER_LEN..).unwrap_or_default(), packed)
 }
 
-/// What the size field of a batch of `len` bytes says.
+/// Returns the value of the size field for a batch of `len` bytes.
 fn size_field(len: usize) -> Result<i32, Malformed> {
-    // With the 12 bytes in front the whole batch has to stay below 2^31, as Kafka computes sizes in 32 bits.
+    // The whole batch, including the 12 leading bytes, must stay below 2^31, because Kafka computes sizes in 32 bits.
     let limit = i32::MAX as usize;
     if len <= limit { Ok((len - LOG_OVERHEAD) as i32) } else { Err(Malformed::TooLarge { limit }) }
 }
 
-/// A record as it will be written.
+/// The deltas and encoded size of a record that is about to be written.
 struct Measured {
     timestamp_delta: i64,
     offset_delta: i32,
-    /// Bytes behind its length.
+    /// Size in bytes, excluding the length prefix.
     body: usize,
 }
 
 impl Measured {
-    /// Bytes with its length.
+    /// Returns the size in bytes, including the length prefix.
     #[inline]
     fn size(&self) -> usize {
         varint_size(to_i32(self.body)) + self.body
@@ -582,7 +586,7 @@ fn write_headers<'h>(count: i32, headers: impl Iterator<Item = (&'h str, Option<
     }
 }
 
-/// The number of headers, and the bytes that it and they take.
+/// Returns the number of headers, and their encoded size including the count.
 fn measure_headers<'h>(headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>) -> (i32, usize) {
     let mut count = 0_usize;
     let mut len = 0;
@@ -605,7 +609,7 @@ fn write_bytes(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes.unwrap_or_default());
 }
 
-/// Lengths are stored in 32 bits. A longer one is cut off here; the batch it is in is too long for `finish`.
+/// Converts a length to 32 bits, clamping it. `finish` rejects any batch that contains a clamped length.
 #[inline]
 fn to_i32(len: usize) -> i32 {
     i32::try_from(len).unwrap_or(i32::MAX)
@@ -622,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_fixes_the_base_timestamp() {
+    fn first_record_sets_base_timestamp() {
         let mut builder = BatchBuilder::new();
         builder.push(1000, None, None, no_headers());
         builder.push(900, None, None, no_headers());
@@ -636,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_pushed_only_where_it_fits() {
+    fn push_within_respects_size_limit() {
         let mut builder = BatchBuilder::new();
         assert_eq!(builder.len(), HEADER_LEN);
         let value = [7; 300];
@@ -665,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn clearing_keeps_the_memory_and_nothing_else() {
+    fn clear_resets_state_but_reuses_buffer() {
         let mut builder = BatchBuilder::new();
         builder.set_producer(1, 2, 3);
         builder.set_transactional(true);
@@ -683,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_batch_can_be_continued() {
+    fn records_can_be_pushed_after_finish() {
         let mut builder = BatchBuilder::new();
         builder.push(5, None, None, no_headers());
         builder.finish(Compression::None, None).unwrap();
@@ -694,7 +698,7 @@ mod tests {
     }
 
     #[test]
-    fn assigning_leaves_the_checksum_alone() {
+    fn assigning_offsets_keeps_crc_valid() {
         let mut bytes = golden::a();
         assign(&mut bytes, 1 << 40, 9);
         let batch = Batch::first(&bytes).unwrap().unwrap();
@@ -704,18 +708,18 @@ mod tests {
     }
 
     #[test]
-    fn stamped_every_record_has_the_time_of_the_append() {
+    fn log_append_time_overrides_all_record_timestamps() {
         let mut bytes = golden::a();
         stamp_log_append_time(&mut bytes, 12345);
         let batch = Batch::first(&bytes).unwrap().unwrap();
         assert_eq!(batch.timestamp_type(), TimestampType::LogAppendTime);
         assert_eq!(batch.verify_crc(), Ok(()));
-        assert_eq!(batch.base_timestamp(), 1_700_000_000_000, "the producer's, ignored");
+        assert_eq!(batch.base_timestamp(), 1_700_000_000_000, "the producer's base timestamp is kept but ignored");
         assert!(RecordIter::new(batch, batch.records_bytes()).all(|record| record.timestamp() == 12345));
     }
 
     #[test]
-    fn the_checksum_changes_only_with_the_timestamp() {
+    fn set_max_timestamp_recomputes_crc_only_on_change() {
         let mut bytes = golden::a();
         bytes[20] ^= 1;
         let damaged = bytes.clone();
@@ -727,7 +731,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_to_fit_its_size_field() {
+    fn size_field_rejects_batches_over_i32_max() {
         assert_eq!(size_field(HEADER_LEN), Ok(49));
         assert_eq!(size_field(i32::MAX as usize), Ok(i32::MAX - 12));
         assert_eq!(size_field(i32::MAX as usize + 1), Err(Malformed::TooLarge { limit: i32::MAX as usize }));

@@ -1,7 +1,7 @@
-//! The codecs, each behind the cargo feature of its name, in the framing that Kafka gives them.
+//! The compression codecs, in the framing that Kafka uses. Each is enabled by the cargo feature of the same name.
 //!
-//! All records of a batch are one stream. Inflating is bounded: no length that the input announces is allocated before
-//! it is known to fit the caller's limit and to be possible for an input of that size.
+//! All records of a batch form one compressed stream. Decompression is bounded: a length declared in the input is
+//! allocated only if it fits the caller's limit and is possible for an input of that size.
 
 use std::io::Read;
 
@@ -21,32 +21,32 @@ mod zstandard;
 
 pub(super) use deflater::deflate;
 
-/// Bytes that were inflated, in memory that can be used again.
+/// A reusable buffer for decompressed bytes.
 #[derive(Default)]
 pub(crate) struct InflateBuffer {
-    /// What lies behind `len` is left over and will be overwritten. It is kept because clearing it for every batch
+    /// Bytes after `len` are stale and will be overwritten. They are kept, because zeroing the buffer for every batch
     /// would cost as much as some codecs do.
     bytes: Vec<u8>,
     len: usize,
 }
 
 impl InflateBuffer {
-    /// What was inflated.
+    /// Returns the decompressed bytes.
     pub(crate) fn as_slice(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
     }
 
-    /// Number of bytes that were inflated.
+    /// Returns the number of decompressed bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the allocated memory in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Forgets what was inflated, and keeps the memory.
+    /// Discards the content but keeps the memory.
     pub(crate) fn clear(&mut self) {
         self.len = 0;
     }
@@ -58,12 +58,12 @@ impl InflateBuffer {
         self.len = self.bytes.len();
     }
 
-    /// Forgets what lies behind the first `len` bytes.
+    /// Discards everything after the first `len` bytes.
     pub(super) fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
 
-    /// Place for `wanted` bytes behind what is there, or `None` if there is no memory for them.
+    /// Returns `wanted` bytes of writable space after the content, or `None` if the allocation fails.
     pub(super) fn try_room(&mut self, wanted: usize) -> Option<&mut [u8]> {
         let end = self.len.checked_add(wanted)?;
         self.bytes.try_reserve(end.saturating_sub(self.bytes.len())).ok()?;
@@ -73,7 +73,7 @@ impl InflateBuffer {
         self.bytes.get_mut(self.len..end)
     }
 
-    /// Place for `wanted` bytes behind what is there.
+    /// Returns `wanted` bytes of writable space after the content, growing the buffer if necessary.
     #[cfg(any(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd"))]
     fn room(&mut self, wanted: usize) -> &mut [u8] {
         let end = self.len.saturating_add(wanted);
@@ -83,22 +83,22 @@ impl InflateBuffer {
         self.bytes.get_mut(self.len..end).unwrap_or_default()
     }
 
-    /// Place for bytes behind what is there that costs nothing, since the memory is there.
+    /// Returns how much writable space is available without growing the buffer.
     #[cfg(any(feature = "gzip", feature = "zstd"))]
     fn room_left(&self) -> usize {
         self.bytes.len() - self.len
     }
 
-    /// Takes over `written` bytes that were written into the room.
+    /// Extends the content by `written` bytes that were written into the spare space.
     pub(super) fn advance(&mut self, written: usize) {
         self.len = self.len.saturating_add(written).min(self.bytes.len());
     }
 }
 
-/// A place to inflate batches: memory, and the state of codecs that have one, used again from batch to batch.
+/// Decompresses batches, reusing its output buffer and the codecs' state from batch to batch.
 #[derive(Default)]
 pub(crate) struct Inflater {
-    /// What was inflated.
+    /// The decompressed bytes.
     pub(crate) out: InflateBuffer,
     #[cfg(feature = "gzip")]
     gzip: Option<Box<flate2::Decompress>>,
@@ -107,21 +107,21 @@ pub(crate) struct Inflater {
 }
 
 impl Inflater {
-    /// Appends the inflated `input` to what is there: at most `limit` bytes. After an error there is what there was.
+    /// Decompresses `input` and appends at most `limit` bytes to the output. On error, the output is unchanged.
     ///
     /// # Errors
     ///
-    /// `BadCompression` if the codec cannot read it, `TooLarge` if it holds more than `limit` bytes,
-    /// `UnsupportedCompression` if this build has no such codec.
+    /// `BadCompression` if the input is invalid, `TooLarge` if it decompresses to more than `limit` bytes, and
+    /// `UnsupportedCompression` if this build lacks the codec.
     #[cfg_attr(
         not(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd")),
-        expect(unused_variables, reason = "there is no codec")
+        expect(unused_variables, reason = "this build has no codec")
     )]
     pub(crate) fn inflate(&mut self, compression: Compression, input: &[u8], limit: usize) -> Result<(), Malformed> {
         let before = self.out.len;
         let result = match compression {
-            Compression::None => return Err(Malformed::BadCompression(compression)), // nothing to inflate
-            // No codec writes a stream of no bytes, but some readers take one for an empty stream.
+            Compression::None => return Err(Malformed::BadCompression(compression)), // nothing to decompress
+            // No codec produces zero bytes, but some decoders would accept that as an empty stream.
             _ if compression.is_supported() && input.is_empty() => Err(Malformed::BadCompression(compression)),
             #[cfg(feature = "gzip")]
             Compression::Gzip => gzip::inflate(&mut self.gzip, input, &mut self.out, limit),
@@ -141,23 +141,23 @@ impl Inflater {
     }
 }
 
-/// The inflated `input`, to be read as far as it is needed.
+/// Returns a streaming decompressor for `input`.
 ///
 /// # Errors
 ///
-/// As [`Inflater::inflate`]; what is wrong further on is an error of the reader.
+/// The same as for [`Inflater::inflate`]. Corruption later in the stream is reported by the returned reader.
 #[cfg_attr(
     not(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd")),
-    expect(unused_variables, reason = "there is no codec")
+    expect(unused_variables, reason = "this build has no codec")
 )]
 pub(super) fn reader<'a>(compression: Compression, input: &'a [u8]) -> Result<Box<dyn Read + Send + 'a>, Malformed> {
     match compression {
-        Compression::None => Err(Malformed::BadCompression(compression)), // nothing to inflate
+        Compression::None => Err(Malformed::BadCompression(compression)), // nothing to decompress
         #[cfg(feature = "gzip")]
         Compression::Gzip => Ok(Box::new(flate2::bufread::MultiGzDecoder::new(input))),
         #[cfg(feature = "snappy")]
         Compression::Snappy => {
-            // It makes 22 bytes of one at most, so what is stored bounds it.
+            // Snappy expands data at most 22-fold, so the input size bounds the output.
             let mut out = InflateBuffer::default();
             xerial::inflate(input, &mut out, usize::MAX)?;
             out.bytes.truncate(out.len);
@@ -175,7 +175,7 @@ pub(super) fn reader<'a>(compression: Compression, input: &'a [u8]) -> Result<Bo
     }
 }
 
-/// Appends the inflated `input` to `out`, with memory of its own.
+/// Decompresses `input` with a fresh decompressor and appends the result to `out`.
 #[cfg(test)]
 pub(super) fn inflate(
     compression: Compression,
@@ -186,7 +186,7 @@ pub(super) fn inflate(
     let mut inflater = Inflater::default();
     let result = inflater.inflate(compression, input, limit);
     if result.is_err() {
-        assert_eq!(inflater.out.len(), 0, "an error leaves nothing behind");
+        assert_eq!(inflater.out.len(), 0, "a failed decompression should leave no output");
     }
     out.extend_from_slice(inflater.out.as_slice());
     result
@@ -214,7 +214,7 @@ mod tests {
         Err(Malformed::BadCompression(compression))
     }
 
-    /// Bytes that no codec makes much shorter.
+    /// Returns pseudo-random bytes that no codec can compress much.
     fn noise(len: usize) -> Vec<u8> {
         let mut state = 1_u32;
         let mut next = || {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_around_the_block_sizes() {
+    fn codecs_round_trip_near_block_sizes() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for len in [0, 1, 100, 32_767, 32_768, 32_769, 65_536, 65_537, 200_000] {
                 for text in [vec![b'a'; len], noise(len)] {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_out_of_range_are_cut_to_it() {
+    fn out_of_range_levels_are_clamped() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for level in [i32::MIN, -1, 0, 1, 9, 22, i32::MAX] {
                 let mut out = Vec::new();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_codec_that_is_not_built_in_is_named() {
+    fn codec_missing_from_build_is_reported_as_unsupported() {
         for compression in CODECS.into_iter().filter(|codec| !codec.is_supported()) {
             let expected = Err(Malformed::UnsupportedCompression(compression.id()));
             assert_eq!(inflate(compression, b"", &mut Vec::new(), 1), expected);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_meets_the_limit() {
+    fn decompression_bomb_stops_at_the_limit() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             let bomb = packed(compression, &vec![0; 4 << 20]);
             let mut inflater = Inflater::default();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_inflated_before_shines_through_nowhere() {
+    fn reused_decompressor_exposes_no_stale_output() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             let mut inflater = Inflater::default();
             for text in [noise(100_000), vec![b'a'; 50], noise(70_000), Vec::new(), vec![0; 90_000]] {
@@ -287,12 +287,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_not_a_stream_and_neither_is_a_cut_one() {
+    fn empty_or_truncated_streams_are_rejected() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             assert_eq!(unpacked(compression, b""), bad(compression));
             let whole = packed(compression, b"some text, some text");
             for len in 0..whole.len() {
-                // 16 bytes of xerial are a stream without blocks.
+                // The 16-byte xerial header alone is a valid stream without blocks.
                 if (compression, len) != (Compression::Snappy, 16) {
                     assert_eq!(unpacked(compression, &whole[..len]), bad(compression), "{len} bytes");
                 }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_and_zstd_may_have_several_streams_in_a_row() {
+    fn gzip_and_zstd_accept_concatenated_streams() {
         for compression in [Compression::Gzip, Compression::Zstd].into_iter().filter(|codec| codec.is_supported()) {
             let both = [packed(compression, b"one "), packed(compression, b"two")].concat();
             assert_eq!(unpacked(compression, &both).unwrap(), b"one two");
@@ -319,7 +319,7 @@ mod tests {
         }
 
         #[test]
-        fn blocks_hold_32_kib() {
+        fn snappy_blocks_hold_32_kib() {
             let stream = packed(Compression::Snappy, &noise(40_000));
             assert_eq!(stream[..16], HEADER[..]);
             let first = i32::from_be_bytes(*stream[16..].first_chunk().unwrap()) as usize;
@@ -328,14 +328,14 @@ mod tests {
         }
 
         #[test]
-        fn without_the_header_it_is_one_raw_block() {
+        fn snappy_without_xerial_header_is_read_as_raw_block() {
             assert_eq!(unpacked(Compression::Snappy, &raw(b"abc")).unwrap(), b"abc");
             assert_eq!(unpacked(Compression::Snappy, &raw(&[b'x'; 5000])).unwrap(), [b'x'; 5000]);
             assert_eq!(unpacked(Compression::Snappy, &HEADER[..15]), bad(Compression::Snappy));
         }
 
         #[test]
-        fn streams_may_follow_each_other() {
+        fn snappy_accepts_concatenated_streams() {
             let both = [packed(Compression::Snappy, b"one "), packed(Compression::Snappy, b"two")].concat();
             assert_eq!(unpacked(Compression::Snappy, &both).unwrap(), b"one two");
             let cut = &both[..both.len() - raw(b"two").len() - 4 - 1];
@@ -343,7 +343,7 @@ mod tests {
         }
 
         #[test]
-        fn block_lengths_are_checked() {
+        fn invalid_snappy_block_lengths_are_rejected() {
             for len in [-1, i32::MIN, 512 * 1024 * 1024 + 1, 100] {
                 let stream = [&HEADER[..], &i32::to_be_bytes(len), &raw(b"abc")].concat();
                 assert_eq!(unpacked(Compression::Snappy, &stream), bad(Compression::Snappy), "{len}");
@@ -351,8 +351,8 @@ mod tests {
         }
 
         #[test]
-        fn an_announced_length_that_is_impossible_is_not_allocated() {
-            // 2^32 - 1 bytes from a literal of one.
+        fn impossible_snappy_length_is_not_allocated() {
+            // This block declares 2^32 - 1 bytes, but contains a one-byte literal.
             let block = [0xff, 0xff, 0xff, 0xff, 0x0f, 0x00, b'a'];
             let mut out = Vec::new();
             let result = inflate(Compression::Snappy, &block, &mut out, usize::MAX);
@@ -374,7 +374,7 @@ mod tests {
         }
 
         #[test]
-        fn the_header_is_that_of_kafkas_clients() {
+        fn lz4_frame_header_matches_kafka_clients() {
             for text in [&b"x"[..], &noise(100_000)] {
                 let stream = packed(Compression::Lz4, text);
                 assert_eq!(stream[..7], [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82]);
@@ -383,7 +383,7 @@ mod tests {
         }
 
         #[test]
-        fn checksums_and_content_size_are_read() {
+        fn lz4_checksums_and_content_size_are_accepted() {
             let text = noise(300_000);
             let info = FrameInfo::new()
                 .block_mode(BlockMode::Independent)
@@ -395,19 +395,19 @@ mod tests {
         }
 
         #[test]
-        fn what_follows_the_frame_is_ignored() {
+        fn bytes_after_first_lz4_frame_are_ignored() {
             let stream = [packed(Compression::Lz4, b"one"), packed(Compression::Lz4, b"two")].concat();
             assert_eq!(unpacked(Compression::Lz4, &stream).unwrap(), b"one");
         }
 
         #[test]
-        fn linked_blocks_are_refused() {
+        fn linked_lz4_blocks_are_rejected() {
             let info = FrameInfo::new().block_mode(BlockMode::Linked).block_size(BlockSize::Max64KB);
             assert_eq!(unpacked(Compression::Lz4, &frame(info, &noise(70_000))), bad(Compression::Lz4));
         }
 
         #[test]
-        fn every_header_bit_counts() {
+        fn any_flipped_bit_in_lz4_header_is_rejected() {
             let stream = packed(Compression::Lz4, b"some text");
             for bit in 0..7 * 8 {
                 let mut damaged = stream.clone();
@@ -419,10 +419,10 @@ mod tests {
 
     #[cfg(feature = "gzip")]
     #[test]
-    fn a_gzip_header_may_say_more() {
+    fn optional_gzip_header_fields_are_parsed_and_checksummed() {
         let plain = packed(Compression::Gzip, b"text");
         let body = &plain[10..];
-        // Flags for a checksum of the header, something extra, a name and a comment.
+        // The flags select a header CRC, an extra field, a file name and a comment.
         let mut header = b"\x1f\x8b\x08\x1e\0\0\0\0\0\x03\x02\0xxname\0comment\0".to_vec();
         header.extend((crc32fast::hash(&header) as u16).to_le_bytes());
         let stream = [&header, body].concat();
@@ -445,7 +445,7 @@ mod tests {
 
         const MAGIC: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
 
-        /// The last block, which is stored and holds one byte.
+        /// A final raw block that holds one byte.
         const BLOCK: [u8; 4] = [0x09, 0, 0, b'a'];
 
         fn inflated(stream: &[u8]) -> (Result<(), Malformed>, usize) {
@@ -454,7 +454,7 @@ mod tests {
         }
 
         #[test]
-        fn an_announced_size_is_not_allocated() {
+        fn declared_zstd_content_size_is_not_allocated() {
             for size in [2, 1 << 40, u64::MAX >> 1] {
                 let stream = [&MAGIC[..], &[0xe0], &size.to_le_bytes(), &BLOCK].concat();
                 let (result, capacity) = inflated(&stream);
@@ -465,7 +465,7 @@ mod tests {
         }
 
         #[test]
-        fn an_announced_window_is_not_allocated() {
+        fn declared_zstd_window_is_not_allocated() {
             for exponent in [0, 17, 21, 31] {
                 let stream = [&MAGIC[..], &[0x00, exponent << 3], &BLOCK].concat();
                 let (result, capacity) = inflated(&stream);
@@ -476,7 +476,7 @@ mod tests {
         }
 
         #[test]
-        fn frames_to_be_skipped_are_skipped() {
+        fn skippable_zstd_frames_are_skipped() {
             let skipped = [&0x184d_2a53_u32.to_le_bytes()[..], &3_u32.to_le_bytes(), b"xyz"].concat();
             let stream = [&skipped[..], &packed(Compression::Zstd, b"text"), &skipped].concat();
             assert_eq!(unpacked(Compression::Zstd, &stream).unwrap(), b"text");

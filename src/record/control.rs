@@ -1,18 +1,18 @@
-//! Control records: the markers that the owner of a log writes between the records of applications.
+//! Control records: markers that the broker writes between application records.
 //!
 //! ```text
 //! key    i16 version  i16 type
-//! value  i16 version  i32 coordinatorEpoch      of the types ABORT and COMMIT
+//! value  i16 version  i32 coordinatorEpoch      for the types ABORT and COMMIT
 //! ```
 //!
-//! Later versions only append fields, so a version above the known one is read like the known one.
+//! Later versions only append fields, so a newer version is parsed like the known one.
 
 use super::malformed::Malformed;
 
 /// The version that is written.
 const VERSION: i16 = 0;
 
-/// Whose transaction it is: a producer, as the batches name it.
+/// The id and epoch of the producer that owns a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerEpoch {
     pub(crate) id: i64,
@@ -22,16 +22,16 @@ pub(crate) struct ProducerEpoch {
 /// The types of control records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ControlType {
-    /// The transaction is undone.
+    /// The transaction was aborted.
     Abort,
-    /// The transaction is done.
+    /// The transaction was committed.
     Commit,
-    /// One that a reader steps over: those of Kafka's metadata log (2 to 6) and those not invented yet.
+    /// A type that readers skip: one from Kafka's metadata log (2 to 6), or an unknown one.
     Other(i16),
 }
 
 impl ControlType {
-    /// Kafka's number of the type.
+    /// Returns Kafka's numeric id of the type.
     pub(crate) fn id(self) -> i16 {
         match self {
             ControlType::Abort => 0,
@@ -54,7 +54,7 @@ impl ControlType {
         Ok(Self::from_id(i16::from_be_bytes(*id)))
     }
 
-    /// The key of a control record of this type.
+    /// Encodes the key of a control record of this type.
     pub(crate) fn to_key(self) -> [u8; 4] {
         let ([a, b], [c, d]) = (VERSION.to_be_bytes(), self.id().to_be_bytes());
         [a, b, c, d]
@@ -75,14 +75,14 @@ impl EndTransaction {
         Ok(EndTransaction { coordinator_epoch: i32::from_be_bytes(*epoch) })
     }
 
-    /// The value of the record.
+    /// Encodes the value of the control record.
     pub(crate) fn to_value(self) -> [u8; 6] {
         let ([a, b], [c, d, e, f]) = (VERSION.to_be_bytes(), self.coordinator_epoch.to_be_bytes());
         [a, b, c, d, e, f]
     }
 }
 
-/// What follows the version, which must not be negative.
+/// Returns the bytes after the version field, which must not be negative.
 fn split_version(bytes: &[u8]) -> Result<&[u8], Malformed> {
     match bytes.split_first_chunk() {
         Some((version, fields)) if 0 <= i16::from_be_bytes(*version) => Ok(fields),
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip() {
+    fn control_record_key_and_value_round_trip() {
         for kind in [ControlType::Abort, ControlType::Commit, ControlType::Other(4)] {
             assert_eq!(ControlType::from_key(&kind.to_key()), Ok(kind));
         }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn later_versions_are_read_as_the_known_one() {
+    fn newer_control_record_versions_are_accepted() {
         assert_eq!(ControlType::from_key(&[0, 9, 0, 1, 77]), Ok(ControlType::Commit));
         assert_eq!(
             EndTransaction::from_value(&[0, 1, 0, 0, 1, 0, 5, 5, 5]),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn short_or_negative_is_malformed() {
+    fn truncated_or_negative_version_control_record_is_rejected() {
         for len in 0..4 {
             assert_eq!(ControlType::from_key(&[0, 0, 0, 1][..len]), Err(Malformed::BadControl));
         }

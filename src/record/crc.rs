@@ -2,21 +2,22 @@
 
 use crc_fast::CrcAlgorithm;
 
-/// CRC-32C (Castagnoli, also called CRC-32/ISCSI), which batches carry over everything from their attributes on.
+/// Computes CRC-32C (Castagnoli, also called CRC-32/ISCSI). A batch's CRC covers everything from its attributes onward.
 #[inline]
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if let Some(crc) = streams::crc32c(bytes) {
         return crc;
     }
-    // The library returns every width in 64 bits; this one fills the lower 32.
+    // The library returns a `u64` for every CRC width. This one occupies the low 32 bits.
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// The processor's own instruction for it, on three parts of the bytes at a time, because it takes three steps and can begin
-/// with one in each. The library does so from 256 bytes on only, and takes twice as long up to some kilobytes. It is the
-/// faster one for what is long, which it begins in places further apart, so that more of it is on its way from memory; and
-/// with vectors of 512 bits.
+/// CRC-32C with the SSE4.2 instruction, on three interleaved streams. The instruction has a latency of three cycles but
+/// a throughput of one per cycle.
+///
+/// The library interleaves only from 256 bytes, and takes twice as long for inputs of up to a few kilobytes. It is
+/// faster with 512-bit vectors, and for long inputs, where its widely spaced streams keep more memory loads in flight.
 #[cfg(target_arch = "x86_64")]
 mod streams {
     use std::arch::x86_64::{
@@ -24,13 +25,13 @@ mod streams {
         _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_xor_si128,
     };
 
-    /// Bytes from which on the library is faster, with vectors of 512 bits and without.
+    /// Input lengths from which the library is faster: with 512-bit vectors, and without them.
     const LONG: [usize; 2] = [257, 32 << 10];
 
-    /// Eight bytes, which the instruction takes at once.
+    /// Eight bytes, the input size of one CRC instruction.
     type Word = [u8; 8];
 
-    /// `None` where the library is the better one, or the processor has no such instructions.
+    /// Computes the CRC, or returns `None` if the library is faster or the CPU lacks the instructions.
     #[inline]
     pub(super) fn crc32c(bytes: &[u8]) -> Option<u32> {
         if !is_x86_feature_detected!("sse4.2") || !is_x86_feature_detected!("pclmulqdq") {
@@ -40,8 +41,8 @@ mod streams {
         if LONG[0] <= bytes.len() && (LONG[1] <= bytes.len() || has_long_vectors()) {
             return None;
         }
-        // SAFETY: the function is a safe one but for the instructions that it takes, and the processor has these.
-        #[expect(unsafe_code, reason = "half the time of a library's for batches of a few records")]
+        // SAFETY: the function only requires the `sse4.2` and `pclmulqdq` CPU features, which were detected above.
+        #[expect(unsafe_code, reason = "twice as fast as the library for batches of a few records")]
         Some(unsafe { by_parts(bytes) })
     }
 
@@ -81,7 +82,8 @@ mod streams {
         !crc
     }
 
-    /// Goes on over three parts of `LEN` words and the word behind them. Returns the checksum and what is left.
+    /// Advances the CRC over three streams of `LEN` words each, and one more word. Returns the new CRC and the
+    /// remaining words.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     fn three_parts<const LEN: usize>((crc, words): (u64, &[Word])) -> Option<(u64, &[Word])> {
@@ -100,13 +102,13 @@ mod streams {
         };
         let first = times(crcs[0], const { over_zeros(2 * LEN + 1) });
         let second = times(crcs[1], const { over_zeros(LEN + 1) });
-        // A product has twice as many bits as a checksum: the last word takes them in.
+        // The carry-less products have 64 bits. XOR them into the last word, so that its CRC step reduces them.
         let before = _mm_cvtsi128_si64(_mm_xor_si128(first, second)) as u64;
         Some((_mm_crc32_u64(crcs[2], u64::from_le_bytes(*last) ^ before), words))
     }
 
-    /// What a checksum is to be multiplied with to go on over so many words of zeros: x^(64 words - 33) modulo the polynomial,
-    /// whose lowest bit stands for the highest power.
+    /// Returns the factor that advances a CRC over `words` zero words: x^(64 * words - 33) modulo the polynomial, in
+    /// bit-reflected form.
     const fn over_zeros(words: usize) -> u32 {
         const POLYNOMIAL: u32 = 0x82f6_3b78;
         let (mut power, mut left) = (1 << 31, 64 * words - 33);
@@ -123,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_castagnoli() {
+    fn crc_matches_castagnoli_check_value() {
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32c(b""), 0);
     }
 
     #[test]
-    fn is_the_librarys_whatever_the_length() {
+    fn crc_matches_library_for_all_tested_lengths() {
         let bytes: Vec<_> = (0..40_000_u32).map(|number| (number.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
         for len in (0..2200).chain([4096, 9999, 32_767, 32_768, 39_990]) {
             let bytes = &bytes[len % 9..][..len];

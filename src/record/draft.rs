@@ -1,33 +1,33 @@
-//! A record without headers, ready to be appended: everything of it that is small is encoded.
+//! The fast path for appending a record without headers: its varint fields are encoded up front.
 
 use super::varint::{zigzag_32, zigzag_64};
 use crate::types::Timestamp;
 
-/// The small fields of a record, encoded, before it is known whether its batch has room for it.
+/// The encoded varint fields of a record, computed before it is known whether the record fits into its batch.
 ///
-/// The lengths of the fields are needed for the size of the record, and the size decides whether it goes into this
-/// batch: encoding them first saves measuring them twice. It holds for the batch as it is now.
+/// The record's size depends on the lengths of these fields, and decides whether it fits. Encoding them first avoids
+/// measuring them twice. The encoding is valid only until the batch changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Draft {
     pub(super) timestamp: Timestamp,
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: i32,
-    /// Bytes of the record.
+    /// Encoded size of the record in bytes.
     size: usize,
-    /// Length, attributes and timestamp: at most 3, 1 and 2 bytes.
+    /// Length, attributes and timestamp delta: at most 3, 1 and 2 bytes.
     head: Short,
-    /// Offset and length of the key: at most 3 and 2 bytes.
+    /// Offset delta and key length: at most 3 and 2 bytes.
     middle: Short,
-    /// Length of the value: at most 3 bytes.
+    /// Value length: at most 3 bytes.
     value_len: Short,
 }
 
 impl Draft {
-    /// Bytes of memory that writing takes behind the end of the record.
+    /// Bytes of spare capacity that writing needs after the end of the record.
     pub(super) const ROOM: usize = Short::ROOM;
 
-    /// `None` where a number takes more bytes than there are for it: with a key of 4 KiB or more, or a value of nearly
-    /// 1 MiB.
+    /// Encodes the fields, or returns `None` if one needs more bytes than the fast path allows, as with a key of 8 KiB
+    /// or more or a value of nearly 1 MiB.
     #[inline(always)]
     pub(super) fn new(
         (timestamp, timestamp_delta): (Timestamp, i64),
@@ -40,19 +40,19 @@ impl Draft {
         let key_len = key.map_or(Some(Short::NULL), |key| Short::two(doubled(key)?))?;
         let value_len = value.map_or(Some(Short::NULL), |value| Short::three(doubled(value)?))?;
         let numbers = when.len() + offset.len() + key_len.len() + value_len.len();
-        let body = 2 + numbers + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len); // 2: attributes, headers
+        let body = 2 + numbers + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len); // 2: attributes, header count
         let len = Short::three(2 * u32::try_from(body).ok()?)?;
         let head = len.then(Short::ZERO).then(when);
         let middle = offset.then(key_len);
         Some(Draft { timestamp, timestamp_delta, offset_delta, size: body + len.len(), head, middle, value_len })
     }
 
-    /// Bytes by which the batch becomes longer.
+    /// Returns the number of bytes that the record adds to the batch.
     pub(super) fn size(&self) -> usize {
         self.size
     }
 
-    /// Appends the record whose key and value these are.
+    /// Appends the record, with the given key and value, to `out`.
     #[inline(always)]
     pub(super) fn write(&self, key: Option<&[u8]>, value: Option<&[u8]>, out: &mut Vec<u8>) {
         out.reserve(self.size + Short::ROOM);
@@ -70,28 +70,28 @@ impl Draft {
     }
 }
 
-/// Twice the length, which is its zig-zag number.
+/// Returns the zig-zag encoding of the slice's length, which is twice the length.
 #[inline(always)]
 fn doubled(bytes: &[u8]) -> Option<u32> {
     u32::try_from(bytes.len()).ok()?.checked_mul(2)
 }
 
-/// Up to eight bytes that are appended with one store, whatever their number is.
+/// Up to eight encoded bytes, packed into a word so that one store appends them regardless of their count.
 #[derive(Clone, Copy, Debug)]
 struct Short {
-    /// The first byte is the least significant.
+    /// The bytes, with the first one in the least significant position.
     word: u64,
     bits: u32,
 }
 
 impl Short {
     const ZERO: Short = Short { word: 0, bits: 8 };
-    /// The length of what is not there: -1.
+    /// The varint -1, which is the length of a null key or value.
     const NULL: Short = Short { word: 1, bits: 8 };
-    /// Bytes that a store takes behind the end.
+    /// Bytes of spare capacity that the store needs.
     const ROOM: usize = 8;
 
-    /// A number of one or two groups of seven bits.
+    /// Encodes a varint of one or two bytes.
     #[inline(always)]
     fn two(number: u32) -> Option<Self> {
         match number {
@@ -101,7 +101,7 @@ impl Short {
         }
     }
 
-    /// A number of one to three groups.
+    /// Encodes a varint of one to three bytes.
     #[inline(always)]
     fn three(number: u32) -> Option<Self> {
         match number {
@@ -113,7 +113,7 @@ impl Short {
         }
     }
 
-    /// Both, one behind the other. They have eight bytes together, at most.
+    /// Concatenates `self` and `next`, which together must have at most eight bytes.
     #[inline(always)]
     fn then(self, next: Short) -> Self {
         debug_assert!(self.bits + next.bits <= u64::BITS && self.bits < u64::BITS);
@@ -137,7 +137,8 @@ impl Short {
 mod tests {
     use super::super::builder::BatchBuilder;
 
-    /// Pushes the record both ways behind `count` others, and compares. Returns whether there was a draft.
+    /// Pushes the record at offset delta `count` through both the fast and the slow path, and compares the batches.
+    /// Returns whether the fast path applied.
     fn same(count: i32, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         let (mut one, mut other) = (BatchBuilder::new(), BatchBuilder::new());
         for builder in [&mut one, &mut other] {
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draft_is_what_push_would_write() {
+    fn fast_path_writes_same_bytes_as_push() {
         let bytes = vec![7; 1 << 20];
         let of = |len: Option<usize>| len.map(|len| &bytes[..len]);
         let keys = [None, Some(0), Some(1), Some(63), Some(64), Some(100), Some(8191)];
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_more_bytes_has_no_draft() {
+    fn fast_path_declines_fields_that_need_more_bytes() {
         let bytes = vec![7; 1 << 20];
         assert!(same(1, 9191, None, None) && !same(1, 9192, None, None) && !same(1, i64::MAX, None, None));
         assert!(same(1, -7192, None, None) && !same(1, -7193, None, None) && !same(1, i64::MIN, None, None));

@@ -1,6 +1,4 @@
-//! What compaction leaves of a batch.
-//!
-//! Rule: Kafka's `MemoryRecords.filterTo`.
+//! Removal of records from a batch during compaction, following Kafka's `MemoryRecords.filterTo`.
 
 use std::ops::ControlFlow;
 
@@ -13,43 +11,44 @@ use super::record::Record;
 use super::stream::Inflated;
 use crate::types::Timestamp;
 
-/// What becomes of a batch beyond its records.
+/// The options that control how a filtered batch's header is treated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Thinning {
-    /// Whether the header stays when no record does, and its largest timestamp then.
+    /// If set, the header is retained even if no record is, with this maximum timestamp.
     pub(crate) keeps_header: Option<Timestamp>,
-    /// From when on the tombstones that stay may go, if that is known: the batch's delete horizon, unless it has one.
+    /// The delete horizon to set if the batch retains tombstones and has no horizon yet. `None` if it is not known.
     pub(crate) horizon: Option<Timestamp>,
-    /// Whether the same is to be said of its marker, which nothing needs any more.
+    /// Whether the batch is a transaction marker that is no longer needed, and so gets a delete horizon like a
+    /// tombstone.
     pub(crate) is_marker_of_nothing: bool,
 }
 
-/// What is left of a batch.
+/// The result of filtering a batch.
 #[derive(Debug)]
 pub(crate) enum Thinned<'a> {
-    /// All of it, as it is.
+    /// The batch is retained unchanged.
     Whole,
-    /// Another batch in its place.
+    /// The batch is replaced by this rewritten one.
     Part(Batch<'a>),
     Nothing,
 }
 
-/// Takes records out of batches. Its memory is used from one batch to the next.
+/// Removes records from batches, reusing its buffers from batch to batch.
 #[derive(Default)]
 pub(crate) struct Thinner {
     inflater: Inflater,
     builder: BatchBuilder,
-    /// For each record of the batch whether it stays.
+    /// Whether each record of the current batch is retained.
     kept: Vec<bool>,
 }
 
 impl Thinner {
-    /// What is left of `batch`, whose checksum holds, when only the records stay that `keep` wants: offsets, sequence
-    /// numbers and timestamps stay what they are.
+    /// Filters `batch`, whose CRC must be valid, retaining the records for which `keep` returns true. Offsets, sequence
+    /// numbers and timestamps are preserved.
     ///
     /// # Errors
     ///
-    /// What is wrong with its records.
+    /// Fails if the batch's records are malformed.
     pub(crate) fn thin(
         &mut self,
         batch: &Batch<'_>,
@@ -88,7 +87,7 @@ impl Thinner {
             let mut kept = kept.iter();
             batch.for_each_inflated(inflated, inflater, |record| {
                 if kept.next() == Some(&true) {
-                    // A delta of the batch, which is one of `i32`.
+                    // An offset delta within a batch always fits into an `i32`.
                     let delta = i32::try_from(record.offset() - batch.base_offset()).unwrap_or(i32::MAX);
                     builder.push_record(delta, record);
                 }
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_that_stays_gets_a_horizon_once() {
+    fn retained_tombstone_gets_delete_horizon_only_once() {
         let (batch, mut thinner) = (golden::a(), Thinner::default());
         let batch = Batch::first(&batch).unwrap().unwrap();
         let thinned = thinner.thin(&batch, thinning(), |record| record.key() == Some(b"k2")).unwrap();
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn without_records_the_header_stays_if_it_is_needed() {
+    fn empty_batch_header_is_retained_only_on_request() {
         let mut builder = BatchBuilder::new();
         builder.set_producer(1000, 7, 10);
         builder.push(1_700_000_000_000, Some(b"k1"), Some(b"v1"), std::iter::empty());
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn codec_offsets_and_times_stay() {
+    fn filtering_preserves_codec_offsets_and_timestamps() {
         for codec in Compression::ALL.into_iter().filter(|codec| codec.is_supported()) {
             let mut builder = BatchBuilder::new();
             for number in 0..50_u8 {

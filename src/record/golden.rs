@@ -1,4 +1,4 @@
-//! The worked examples of the format, each read and written, byte for byte.
+//! Golden examples of the batch format, each decoded and encoded byte for byte.
 
 use super::builder::BatchFields;
 use super::control::{ControlType, EndTransaction};
@@ -6,13 +6,13 @@ use super::header::{ATTRIBUTES_OFFSET, LOG_OVERHEAD};
 use super::*;
 use crate::types::TimestampType;
 
-/// 1700000000000, the time that the examples begin at.
+/// The base timestamp of the examples.
 const T: i64 = 1_700_000_000_000;
 
-/// The 24 bytes of A's two records.
+/// The 24 bytes of the two records in example A.
 const A_RECORDS: &str = "1c 00 00 00 04 6b 31 04 76 31 02 02 68 02 01 10 00 0a 02 04 6b 32 01 00";
 
-/// A plain batch.
+/// Example A: an uncompressed batch of two records.
 pub(super) fn a() -> Vec<u8> {
     hex(concat!(
         "00 00 00 00 00 00 00 2a 00 00 00 49 00 00 00 00",
@@ -24,7 +24,7 @@ pub(super) fn a() -> Vec<u8> {
     ))
 }
 
-/// A commit marker.
+/// Example B: a commit marker.
 pub(super) fn b() -> Vec<u8> {
     hex(concat!(
         "00 00 00 00 00 00 00 2c 00 00 00 42 00 00 00 00",
@@ -35,7 +35,7 @@ pub(super) fn b() -> Vec<u8> {
     ))
 }
 
-/// A after compaction.
+/// Example C: example A after compaction.
 pub(super) fn c() -> Vec<u8> {
     hex(concat!(
         "00 00 00 00 00 00 00 2a 00 00 00 3d 00 00 00 00",
@@ -46,7 +46,7 @@ pub(super) fn c() -> Vec<u8> {
     ))
 }
 
-/// An empty batch that compaction keeps for its producer.
+/// Example D: an empty batch that compaction retains for its producer state.
 pub(super) fn d() -> Vec<u8> {
     hex(concat!(
         "00 00 00 00 00 00 00 2a 00 00 00 31 00 00 00 00",
@@ -56,12 +56,12 @@ pub(super) fn d() -> Vec<u8> {
     ))
 }
 
-/// A with its records as lz4.
+/// Example E: example A compressed with lz4.
 pub(super) fn e() -> Vec<u8> {
     packed_a(100, 3, "3b1b3c06", &format!("04 22 4d 18 60 40 82 18 00 00 80 {A_RECORDS} 00 00 00 00"))
 }
 
-/// A with its records as snappy.
+/// Example F: example A compressed with snappy.
 pub(super) fn f() -> Vec<u8> {
     let payload = format!("82 53 4e 41 50 50 59 00 00 00 00 01 00 00 00 01 00 00 00 1a 18 5c {A_RECORDS}");
     packed_a(107, 2, "3cbecb97", &payload)
@@ -131,7 +131,7 @@ fn assert_is_a(batch: Batch<'_>, area: &[u8]) {
 }
 
 #[test]
-fn a_is_read() {
+fn plain_batch_decodes_from_golden_bytes() {
     let bytes = a();
     let batch = whole(&bytes);
     assert_eq!(batch.compression(), Ok(Compression::None));
@@ -139,7 +139,7 @@ fn a_is_read() {
 }
 
 #[test]
-fn a_is_written() {
+fn plain_batch_encodes_to_golden_bytes() {
     let mut builder = BatchBuilder::new();
     push_records_of_a(&mut builder);
     let batch = builder.finish(Compression::None, None).unwrap();
@@ -151,7 +151,7 @@ fn a_is_written() {
 }
 
 #[test]
-fn b_is_read() {
+fn commit_marker_decodes_from_golden_bytes() {
     let bytes = b();
     let batch = whole(&bytes);
     assert_eq!((batch.base_offset(), batch.next_offset()), (44, 45));
@@ -164,7 +164,7 @@ fn b_is_read() {
 }
 
 #[test]
-fn b_is_written() {
+fn commit_marker_encodes_to_golden_bytes() {
     let mut builder = BatchBuilder::new();
     builder.set_producer(1000, 7, -1);
     builder.set_transactional(true);
@@ -177,7 +177,7 @@ fn b_is_written() {
 }
 
 #[test]
-fn c_is_read() {
+fn compacted_batch_decodes_from_golden_bytes() {
     let bytes = c();
     let batch = whole(&bytes);
     assert_eq!((batch.base_offset(), batch.last_offset(), batch.record_count()), (42, 43, 1));
@@ -188,7 +188,7 @@ fn c_is_read() {
 }
 
 #[test]
-fn c_is_written() {
+fn compacted_batch_encodes_to_golden_bytes() {
     let before = a();
     let before = whole(&before);
     let mut builder = BatchBuilder::new();
@@ -204,7 +204,7 @@ fn c_is_written() {
 }
 
 #[test]
-fn d_is_read() {
+fn empty_batch_decodes_from_golden_bytes() {
     let bytes = d();
     let batch = whole(&bytes);
     assert_eq!((batch.base_offset(), batch.next_offset(), batch.record_count()), (42, 44, 0));
@@ -215,7 +215,7 @@ fn d_is_read() {
 }
 
 #[test]
-fn d_is_written() {
+fn empty_batch_encodes_to_golden_bytes() {
     let mut builder = BatchBuilder::new();
     builder.begin(BatchFields {
         base_offset: 42,
@@ -234,13 +234,13 @@ fn d_is_written() {
 
 #[test]
 #[cfg(feature = "lz4")]
-fn e_is_read_and_written() {
+fn lz4_batch_round_trips_through_golden_bytes() {
     assert_packed(&e(), Compression::Lz4);
 }
 
 #[test]
 #[cfg(feature = "snappy")]
-fn f_is_read_and_written() {
+fn snappy_batch_round_trips_through_golden_bytes() {
     assert_packed(&f(), Compression::Snappy);
 }
 
@@ -259,12 +259,12 @@ fn assert_packed(bytes: &[u8], compression: Compression) {
 }
 
 #[test]
-fn every_flipped_bit_under_the_checksum_is_found() {
+fn any_flipped_bit_covered_by_crc_is_detected() {
     let original = a();
     for bit in ATTRIBUTES_OFFSET * 8..original.len() * 8 {
         let mut bytes = original.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        // Some of the header's fields have rules of their own and fail before the checksum is asked.
+        // Some header fields are validated on their own, and fail before the CRC is checked.
         if let Ok(batch) = Batch::first(&bytes) {
             assert!(matches!(batch.unwrap().verify_crc(), Err(Malformed::BadCrc { stored: 0xd2c4_b243, .. })));
         }
@@ -272,7 +272,7 @@ fn every_flipped_bit_under_the_checksum_is_found() {
 }
 
 #[test]
-fn torn_at_every_length_is_none() {
+fn truncated_batch_parses_as_none_at_every_length() {
     for bytes in [a(), b(), c(), d(), e(), f()] {
         for len in 0..bytes.len() {
             assert!(Batch::first(&bytes[..len]).unwrap().is_none());
@@ -281,7 +281,7 @@ fn torn_at_every_length_is_none() {
 }
 
 #[test]
-fn laid_end_to_end_they_are_walked_in_order() {
+fn concatenated_batches_are_iterated_in_order() {
     let all = [a(), d(), e(), b(), f(), c()];
     let bytes = all.concat();
     let mut batches = Batches::new(&bytes);
@@ -296,7 +296,7 @@ fn laid_end_to_end_they_are_walked_in_order() {
 }
 
 #[test]
-fn walking_ends_at_a_torn_batch() {
+fn iteration_stops_at_torn_batch() {
     let bytes = [a(), b()].concat();
     for len in 86..bytes.len() {
         let mut batches = Batches::new(&bytes[..len]);
@@ -307,7 +307,7 @@ fn walking_ends_at_a_torn_batch() {
 }
 
 #[test]
-fn walking_ends_with_an_error_at_a_zero_tail() {
+fn iteration_fails_at_zero_filled_tail() {
     let mut bytes = a();
     bytes.resize(200, 0);
     let mut batches = Batches::new(&bytes);

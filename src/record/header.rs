@@ -1,4 +1,4 @@
-//! The 61 bytes in front of every batch, their attribute bits, and the codecs that these name.
+//! The 61-byte batch header and its attribute bits.
 
 use zerocopy::big_endian::{I16, I32, I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -14,10 +14,10 @@ pub(crate) const HEADER_LEN: usize = 61;
 /// Bytes of a batch that its size field does not count: the base offset and the size field itself.
 pub(crate) const LOG_OVERHEAD: usize = 12;
 
-/// The smallest legal size field: a header and nothing behind it.
+/// The smallest valid size field, that of a batch with no records.
 pub(crate) const SIZE_FIELD_MIN: i32 = (HEADER_LEN - LOG_OVERHEAD) as i32;
 
-/// Position of the format version. The older formats have theirs in the same place.
+/// Position of the magic byte (the format version). It is the same in the older formats.
 pub(crate) const MAGIC_OFFSET: usize = 16;
 
 /// Position of the attributes: the first byte that the checksum covers.
@@ -26,48 +26,48 @@ pub(crate) const ATTRIBUTES_OFFSET: usize = 21;
 /// The format version of every batch.
 pub(crate) const MAGIC: i8 = 2;
 
-/// The leader epoch of a batch that no log has taken in yet.
+/// The leader epoch of a batch that has not been appended to a log yet.
 pub(crate) const NO_LEADER_EPOCH: i32 = -1;
 
-/// A batch's header as it lies on disk.
+/// A batch header in its on-disk layout.
 #[derive(Clone, Copy, FromBytes, Immutable, IntoBytes, KnownLayout, PartialEq, Unaligned)]
 #[repr(C)]
 pub(crate) struct BatchHeader {
-    /// Offset that delta 0 stands for; 0 until a log assigns it. Not covered by the checksum.
+    /// The offset that corresponds to offset delta 0. It is 0 until a log assigns it. Not covered by the CRC.
     pub(crate) base_offset: I64,
-    /// Number of bytes behind this field. Not covered by the checksum.
+    /// Number of bytes after this field. Not covered by the CRC.
     pub(crate) size: I32,
-    /// Set by the log, -1 before. Not covered by the checksum.
+    /// The partition leader epoch, -1 until a log sets it. Not covered by the CRC.
     pub(crate) leader_epoch: I32,
     /// Always 2. Not covered by the checksum.
     pub(crate) magic: i8,
-    /// CRC-32C of everything behind this field.
+    /// CRC-32C of everything after this field.
     pub(crate) crc: U32,
     /// Codec, timestamp type and flags: see [`Attributes`].
     pub(crate) attributes: I16,
     /// Last offset minus base offset, kept when the last record is compacted away.
     pub(crate) last_offset_delta: I32,
-    /// Timestamp that delta 0 stands for; the delete horizon if the attributes say so.
+    /// The timestamp that corresponds to timestamp delta 0. It is also the delete horizon if that attribute is set.
     pub(crate) base_timestamp: I64,
-    /// Largest timestamp of a record, or the time of the append.
+    /// The largest record timestamp, or the log append time.
     pub(crate) max_timestamp: I64,
-    /// -1 for none.
+    /// The id of the idempotent producer, -1 for none.
     pub(crate) producer_id: I64,
-    /// -1 for none.
+    /// The producer's epoch, -1 for none.
     pub(crate) producer_epoch: I16,
-    /// -1 for none.
+    /// The sequence number that corresponds to offset delta 0, -1 for none.
     pub(crate) base_sequence: I32,
-    /// Number of records that are really there.
+    /// Number of records actually in the batch.
     pub(crate) record_count: I32,
 }
 
 const _: () = assert!(size_of::<BatchHeader>() == HEADER_LEN);
 
 impl BatchHeader {
-    /// The header of the batch at the beginning of `bytes`, which are the first ones of `available`; `None` if these end
-    /// before the batch does. As many of `bytes` have to be there as a header takes, or as are available.
+    /// Parses the batch header at the start of `bytes`, which is a prefix of `available` bytes of input. Returns `None`
+    /// if the input ends before the batch does. `bytes` must contain a full header, or all of the input.
     ///
-    /// A size or a format version that cannot be right is an error as soon as it can be seen.
+    /// An invalid size or magic byte is reported as soon as that field is present.
     #[inline]
     pub(crate) fn first(bytes: &[u8], available: usize) -> Result<Option<&Self>, Malformed> {
         let Some(size_field) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Ok(None) };
@@ -80,7 +80,7 @@ impl BatchHeader {
         if magic != MAGIC {
             return Err(Malformed::BadMagic(magic));
         }
-        // Positive as just checked, and below 2^31 + 12: no overflow even where a usize has 32 bits.
+        // The size was just checked to be positive, so the sum is below 2^31 + 12 and fits even a 32-bit `usize`.
         if available < size_field as usize + LOG_OVERHEAD {
             return Ok(None);
         }
@@ -89,8 +89,9 @@ impl BatchHeader {
         Ok(Some(header))
     }
 
-    /// Where the batch at the beginning of `bytes` ends, in bytes and in offsets, if it begins at `expected`: for those who only
-    /// pass over it. `None` where [`first`](BatchHeader::first) would find something wrong, and says nothing else.
+    /// Returns the size and the next offset of the batch at the start of `bytes`, for callers that only skip it.
+    /// Returns `None`, without a reason, if its base offset is not `expected` or [`first`](BatchHeader::first) would
+    /// reject the header.
     #[inline]
     pub(crate) fn end_of_first(bytes: &[u8], expected: Offset) -> Option<(usize, Offset)> {
         let header = BatchHeader::of_whole(bytes)?;
@@ -102,17 +103,17 @@ impl BatchHeader {
             && 0 <= delta
             && 0 <= header.record_count();
         let next_offset = expected.checked_add(i64::from(delta))?.checked_add(1)?;
-        // Only then is the sum one: a damaged size can be negative.
+        // Compute the sum only for a valid header, because a corrupt size can be negative.
         is_right.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
-    /// The header of the batch that `bytes` are. It is not looked at: see [`first`](BatchHeader::first).
+    /// Reinterprets the start of `bytes` as a header without validating it. [`first`](BatchHeader::first) validates.
     pub(crate) fn of_whole(bytes: &[u8]) -> Option<&Self> {
         BatchHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
 
-    /// Writes the header to its place. What the checksum covers goes there in the words in which that reads it: a processor has
-    /// to wait for a word that comes out of several stores.
+    /// Serializes the header. The part covered by the CRC is stored in the same 8-byte words that the CRC code loads,
+    /// because a load that spans several recent stores stalls the CPU.
     #[inline]
     pub(crate) fn write(&self, place: &mut [u8; HEADER_LEN]) {
         let attributes = u64::from(self.attributes.get() as u16);
@@ -135,7 +136,7 @@ impl BatchHeader {
         }
     }
 
-    /// Compares the checksum in the header with that of `bytes`, the whole batch.
+    /// Checks the CRC in the header against `bytes`, which must be the whole batch.
     pub(crate) fn verify_crc(&self, bytes: &[u8]) -> Result<(), Malformed> {
         let stored = self.crc();
         let computed = crc32c(bytes.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
@@ -146,7 +147,7 @@ impl BatchHeader {
     fn check(&self) -> Result<(), Malformed> {
         let base_offset = self.base_offset();
         let last_offset_delta = self.last_offset_delta();
-        // The next offset has to exist as well: a log goes on behind its last batch.
+        // The next offset must not overflow either, because the log continues after this batch.
         let next_offset = base_offset.checked_add(i64::from(last_offset_delta)).and_then(|last| last.checked_add(1));
         if base_offset < 0 || last_offset_delta < 0 || next_offset.is_none() {
             return Err(Malformed::BadOffsets { base_offset, last_offset_delta });
@@ -157,109 +158,109 @@ impl BatchHeader {
         }
     }
 
-    /// The offset that delta 0 stands for, 0 or more. After compaction there need not be a record that has it.
+    /// Returns the base offset, which is not negative. After compaction, no record may have this offset.
     #[inline]
     pub(crate) fn base_offset(&self) -> Offset {
         self.base_offset.get()
     }
 
-    /// The last offset of the batch as it was first appended.
+    /// Returns the last offset that the batch had when it was appended. Compaction does not change it.
     #[inline]
     pub(crate) fn last_offset(&self) -> Offset {
         self.base_offset() + i64::from(self.last_offset_delta())
     }
 
-    /// The offset behind the batch.
+    /// Returns the offset after the batch.
     #[inline]
     pub(crate) fn next_offset(&self) -> Offset {
         self.last_offset() + 1
     }
 
-    /// Last offset minus base offset, 0 or more.
+    /// Returns the last offset minus the base offset, which is not negative.
     #[inline]
     pub(crate) fn last_offset_delta(&self) -> i32 {
         self.last_offset_delta.get()
     }
 
-    /// Bytes that the batch takes, its header included. A size field that is checked is 49 or more.
+    /// Returns the size of the batch in bytes, including the header.
     #[inline]
     pub(crate) fn size(&self) -> usize {
         LOG_OVERHEAD + self.size.get().max(0) as usize
     }
 
-    /// The leader epoch, -1 for unknown.
+    /// Returns the leader epoch, or -1 if it is unknown.
     #[inline]
     pub(crate) fn leader_epoch(&self) -> i32 {
         self.leader_epoch.get()
     }
 
-    /// The attribute bits, those without a meaning included.
+    /// Returns the attribute bits, including undefined ones.
     #[inline]
     pub(crate) fn attributes(&self) -> Attributes {
         Attributes::from_bits(self.attributes.get())
     }
 
-    /// How the records are compressed.
+    /// Returns the compression codec.
     #[inline]
     pub(crate) fn compression(&self) -> Result<Compression, Malformed> {
         self.attributes().compression()
     }
 
-    /// Which clock the timestamps come from.
+    /// Returns whether timestamps are create times or the log append time.
     #[inline]
     pub(crate) fn timestamp_type(&self) -> TimestampType {
         self.attributes().timestamp_type()
     }
 
-    /// Whether the records are markers that only the log's owner may write and applications never see.
+    /// Returns whether the records are control records, which only the broker writes and applications never see.
     #[inline]
     pub(crate) fn is_control(&self) -> bool {
         self.attributes().is_control()
     }
 
-    /// Whether the records belong to a transaction.
+    /// Returns whether the records belong to a transaction.
     #[inline]
     pub(crate) fn is_transactional(&self) -> bool {
         self.attributes().is_transactional()
     }
 
-    /// The time after which the batch's tombstones and markers may be compacted away, once a compaction has set it.
+    /// Returns the time after which compaction may remove the batch's tombstones and markers, if it has been set.
     #[inline]
     pub(crate) fn delete_horizon(&self) -> Option<Timestamp> {
         self.attributes().has_delete_horizon().then(|| self.base_timestamp())
     }
 
-    /// The timestamp that delta 0 stands for.
+    /// Returns the timestamp that corresponds to timestamp delta 0.
     #[inline]
     pub(crate) fn base_timestamp(&self) -> Timestamp {
         self.base_timestamp.get()
     }
 
-    /// The largest timestamp of a record, or the time of the append; -1 for none.
+    /// Returns the largest record timestamp or the log append time, or -1 if there is none.
     #[inline]
     pub(crate) fn max_timestamp(&self) -> Timestamp {
         self.max_timestamp.get()
     }
 
-    /// The idempotent producer, if there is one.
+    /// Returns the id of the idempotent producer, if there is one.
     #[inline]
     pub(crate) fn producer_id(&self) -> Option<i64> {
         Some(self.producer_id.get()).filter(|id| 0 <= *id)
     }
 
-    /// The producer's epoch, -1 for none.
+    /// Returns the producer's epoch, or -1 if there is none.
     #[inline]
     pub(crate) fn producer_epoch(&self) -> i16 {
         self.producer_epoch.get()
     }
 
-    /// The sequence number of delta 0, -1 for none.
+    /// Returns the sequence number that corresponds to offset delta 0, or -1 if there is none.
     #[inline]
     pub(crate) fn base_sequence(&self) -> i32 {
         self.base_sequence.get()
     }
 
-    /// The sequence number of the last record as first appended, -1 for none.
+    /// Returns the sequence number of the batch's original last record, or -1 if there is none.
     #[inline]
     pub(crate) fn last_sequence(&self) -> i32 {
         match self.base_sequence() {
@@ -268,27 +269,26 @@ impl BatchHeader {
         }
     }
 
-    /// Number of records that are there, 0 or more: fewer than offsets after a compaction.
+    /// Returns the number of records. After compaction it can be less than the number of offsets.
     #[inline]
     pub(crate) fn record_count(&self) -> i32 {
         self.record_count.get()
     }
 
-    /// The checksum in the header, right or wrong.
+    /// Returns the stored CRC without verifying it.
     pub(crate) fn crc(&self) -> u32 {
         self.crc.get()
     }
 }
 
-/// `sequence` plus `increment`, both 0 or more: sequence numbers wrap from 2^31 - 1 to 0.
-///
-/// Rule: Kafka's `DefaultRecordBatch.incrementSequence`.
+/// Adds `increment` to `sequence`, wrapping from 2^31 - 1 to 0 like Kafka's `DefaultRecordBatch.incrementSequence`.
+/// Both must be non-negative.
 #[inline]
 pub(crate) fn add_to_sequence(sequence: i32, increment: i32) -> i32 {
     sequence.wrapping_add(increment) & i32::MAX
 }
 
-/// The attribute bits of a batch. Bits without a meaning are kept and ignored.
+/// The attribute bits of a batch. Undefined bits are preserved and ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Attributes(i16);
 
@@ -299,7 +299,7 @@ impl Attributes {
     const CONTROL: i16 = 0x20;
     const DELETE_HORIZON: i16 = 0x40;
 
-    /// The bits that a client's batch may have.
+    /// The bits that a client may set.
     pub(crate) const OF_CLIENTS: i16 = Self::CODEC | Self::LOG_APPEND_TIME | Self::TRANSACTIONAL;
 
     pub(crate) fn from_bits(bits: i16) -> Self {
@@ -319,7 +319,7 @@ impl Attributes {
         if self.has(Self::LOG_APPEND_TIME) { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
 
-    /// Whether the records are an application's, in no transaction, and not compressed.
+    /// Returns whether the batch is uncompressed, not transactional, and not a control batch.
     pub(crate) fn are_plain(self) -> bool {
         !self.has(Self::CODEC | Self::TRANSACTIONAL | Self::CONTROL)
     }
@@ -332,7 +332,7 @@ impl Attributes {
         self.has(Self::CONTROL)
     }
 
-    /// Whether the base timestamp is the delete horizon.
+    /// Returns whether the base timestamp field holds the delete horizon.
     pub(crate) fn has_delete_horizon(self) -> bool {
         self.has(Self::DELETE_HORIZON)
     }
@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codecs_have_kafkas_numbers() {
+    fn codec_ids_match_kafka() {
         for (id, compression) in Compression::ALL.into_iter().enumerate() {
             assert_eq!(usize::from(compression.id()), id);
             assert_eq!(Compression::from_id(compression.id()), Some(compression));
@@ -382,9 +382,9 @@ mod tests {
         }
     }
 
-    /// Each byte is another one, or all bits of a byte are set.
+    /// The inputs have distinct values in all bytes, or all bits set in one or all bytes.
     #[test]
-    fn a_header_is_written_as_it_is() {
+    fn header_write_reproduces_every_byte() {
         let counted: [u8; HEADER_LEN] = std::array::from_fn(|at| at as u8 + 1);
         let one_set = (0..HEADER_LEN).map(|set| std::array::from_fn(|at| if at == set { 0xff } else { 0 }));
         for bytes in one_set.chain([counted, [0xff; HEADER_LEN]]) {
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kafkas() {
+    fn codec_names_match_kafka() {
         assert_eq!(Compression::from_name("zstd"), Some(Compression::Zstd));
         assert_eq!(Compression::from_name("uncompressed"), None);
     }

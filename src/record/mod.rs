@@ -1,8 +1,7 @@
-//! Record batches: bytes to records and back. No I/O, no clock.
+//! Encoding and decoding of record batches. This layer performs no I/O and reads no clock.
 //!
-//! A log file, what a producer sends and what a consumer fetches are the same thing: batches laid end to end, with
-//! nothing before, between or behind them. The bytes are those of Kafka's format version 2, in both directions: Kafka
-//! reads what is written here and the other way round.
+//! Log files, produce requests and fetch responses all contain the same thing: consecutive batches with no other
+//! framing. The bytes are Kafka's record format version 2, so Kafka can read what this module writes, and vice versa.
 //!
 //! # Layout
 //!
@@ -11,7 +10,7 @@
 //! | at | bytes | type | field | |
 //! |---:|------:|------|-------|-|
 //! | 0 | 8 | i64 | baseOffset | offset of delta 0; 0 until a log assigns it |
-//! | 8 | 4 | i32 | batchLength | bytes behind this field, 49 or more |
+//! | 8 | 4 | i32 | batchLength | bytes after this field, 49 or more |
 //! | 12 | 4 | i32 | partitionLeaderEpoch | set by the log; -1 for unknown |
 //! | 16 | 1 | i8 | magic | 2 |
 //! | 17 | 4 | u32 | crc | CRC-32C of everything from byte 21 to the end |
@@ -22,39 +21,39 @@
 //! | 43 | 8 | i64 | producerId | -1 for none |
 //! | 51 | 2 | i16 | producerEpoch | -1 for none |
 //! | 53 | 4 | i32 | baseSequence | -1 for none |
-//! | 57 | 4 | i32 | recordCount | records that are there |
-//! | 61 | | | records | one behind the other, or the compressed stream of that ([`record`], [`compress`]) |
+//! | 57 | 4 | i32 | recordCount | number of records actually present |
+//! | 61 | | | records | consecutive records, or their compressed stream ([`record`], [`compress`]) |
 //!
 //! # Invariants
 //!
 //! - Offsets, timestamps and sequence numbers of records are deltas against the header. A log assigns offsets by
 //!   writing 8 bytes, without touching the records or the checksum: the first 16 bytes are not covered by it.
 //! - Offset deltas increase strictly from one record to the next and lie in `0..=lastOffsetDelta`.
-//! - Compaction keeps baseOffset, lastOffsetDelta and baseSequence of what it thins out: recordCount says how many
-//!   records are left, and the offset behind a batch never follows from it. A batch may have no records at all.
-//! - Null and empty keys and values are different, and both survive.
+//! - Compaction preserves baseOffset, lastOffsetDelta and baseSequence when it removes records. The next offset
+//!   therefore cannot be derived from recordCount, and a batch may have no records at all.
+//! - Null and empty keys and values are distinct, and both are preserved.
 //!
 //! # Reading
 //!
-//! [`Batches`] walks a range of bytes, [`Batch::first`] looks at one batch: both see no more than the header. Then, once
-//! for each batch, [`Batch::verify_crc`] and, on its [records area](Batch::records_area),
-//! [`check_records`](Batch::check_records); after that [`RecordIter`] yields the records without a `Result` and without
-//! an allocation, as views into the bytes. No bytes whatsoever make any of it panic or read behind their end.
+//! [`Batches`] iterates over a byte slice, and [`Batch::first`] parses one batch. Both read only headers. Each batch is
+//! then checked once, with [`Batch::verify_crc`] and with [`check_records`](Batch::check_records) on its [uncompressed
+//! records](Batch::records_area). After that, [`RecordIter`] yields borrowed records without a `Result` and without
+//! allocating. No input can cause a panic or an out-of-bounds read.
 //!
 //! # Writing
 //!
-//! [`BatchBuilder`] collects records behind the place for their header and fills that in last. [`assign`] and
-//! [`stamp_log_append_time`] then change a finished batch in place.
+//! [`BatchBuilder`] encodes records after space for the header, which it fills in last. [`assign`] and
+//! [`stamp_log_append_time`] then modify a finished batch in place.
 //!
-//! # A crash
+//! # After a crash
 //!
-//! leaves a batch whose end is missing (`Ok(None)` of [`Batch::first`]), zeros in its place (`BadSize(0)`), or bytes
-//! that were never written (`BadCrc`). What to do about it is the caller's decision.
+//! A crash can leave a truncated batch ([`Batch::first`] returns `Ok(None)`), zeros (`BadSize(0)`), or bytes that were
+//! never written (`BadCrc`). The caller decides how to handle them.
 //!
 //! # What this layer does not do
 //!
-//! It does not know where bytes come from, whether a batch belongs behind the one before it, what a topic accepts, or
-//! what a transaction is. Formats before version 2 are refused.
+//! It does not track where bytes come from, whether a batch follows the previous one, or the state of transactions.
+//! Formats older than version 2 are rejected.
 
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used))]
 #![cfg_attr(

@@ -1,10 +1,10 @@
 //! Records, as views into the bytes of their batch.
 //!
 //! ```text
-//! varint  length         bytes behind it
+//! varint  length         bytes after this field
 //! i8      attributes     0
-//! varlong timestampDelta against the batch's base timestamp
-//! varint  offsetDelta    against the batch's base offset
+//! varlong timestampDelta relative to the batch's base timestamp
+//! varint  offsetDelta    relative to the batch's base offset
 //! varint  keyLength      negative: null        then the key
 //! varint  valueLength    negative: null        then the value
 //! varint  headerCount    then, for each: varint length, key, varint length (negative: null), value
@@ -21,70 +21,70 @@ use crate::types::{Offset, Timestamp, TimestampType};
 
 /// A record of a log, borrowed from the bytes that were read.
 ///
-/// It is a view of a few words: copying it copies no key and no value, and asking for one costs nothing.
+/// It is a small view: copying it does not copy the key or the value, and its accessors are free.
 #[derive(Clone, Copy)]
 pub struct Record<'a> {
     offset: Offset,
     timestamp: Timestamp,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
-    /// Everything behind the value: the number of headers and the headers.
+    /// The bytes after the value: the header count and the headers.
     headers: &'a [u8],
     size: usize,
 }
 
 impl<'a> Record<'a> {
-    /// The record's number within its partition.
+    /// Returns the record's offset in its partition.
     #[inline]
     pub fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// Milliseconds since the Unix epoch: when the record was made or, in a topic with
-    /// [`LogAppendTime`](TimestampType::LogAppendTime), when it was appended. -1 if its producer gave none.
+    /// Returns the timestamp in milliseconds since the Unix epoch. This is the creation time or, in a topic with
+    /// [`LogAppendTime`](TimestampType::LogAppendTime), the append time. It is -1 if the producer set none.
     #[inline]
     pub fn timestamp(&self) -> Timestamp {
         self.timestamp
     }
 
-    /// The key. `None` is a record without a key; `Some` of no bytes is one with an empty key.
+    /// Returns the key. A null key is `None`, which is distinct from an empty key.
     #[inline]
     pub fn key(&self) -> Option<&'a [u8]> {
         self.key
     }
 
-    /// The value. `None` is a tombstone, which in a compacted topic deletes the key; `Some` of no bytes is an empty
-    /// value, which does not.
+    /// Returns the value. `None` is a tombstone, which deletes the key in a compacted topic. An empty value is not a
+    /// tombstone.
     #[inline]
     pub fn value(&self) -> Option<&'a [u8]> {
         self.value
     }
 
-    /// The headers, in the order in which they were written. Keys may repeat.
+    /// Returns the headers in the order in which they were written. Keys may repeat.
     #[inline]
     pub fn headers(&self) -> Headers<'a> {
         Headers::parse(self.headers).unwrap_or_default()
     }
 
-    /// Bytes that the record takes in its batch before compression, its own length prefix included.
+    /// Returns the record's uncompressed size in its batch in bytes, including its length prefix.
     #[inline]
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Whether its headers are well formed.
+    /// Returns whether the record's headers are well formed.
     #[inline(always)]
     pub(crate) fn has_headers(&self) -> bool {
         are_headers(self.headers)
     }
 
-    /// The number of headers and the headers, as they lie in the batch.
+    /// Returns the encoded header count and headers.
     pub(crate) fn headers_bytes(&self) -> &'a [u8] {
         self.headers
     }
 }
 
-/// Two records are equal if a reader cannot tell them apart.
+/// Two records are equal if their offsets, timestamps, keys, values and headers are equal.
 impl PartialEq for Record<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.offset == other.offset
@@ -109,7 +109,7 @@ impl fmt::Debug for Record<'_> {
     }
 }
 
-/// A header of a record: a name and a value that its producer attached.
+/// A record header: a key and a value that the producer attached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
     key: &'a [u8],
@@ -117,20 +117,20 @@ pub struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    /// The name. Bytes that are not UTF-8, which Kafka's clients do not write, come out as U+FFFD; only then is
-    /// anything copied.
+    /// Returns the key as text. Invalid UTF-8, which Kafka's clients never write, is replaced with U+FFFD. Only that
+    /// case allocates.
     #[inline]
     pub fn key(&self) -> Cow<'a, str> {
         String::from_utf8_lossy(self.key)
     }
 
-    /// The name as it was written.
+    /// Returns the raw bytes of the key.
     #[inline]
     pub fn key_bytes(&self) -> &'a [u8] {
         self.key
     }
 
-    /// The value. Null (`None`) and empty are different values.
+    /// Returns the value. A null value is `None`, which is distinct from an empty value.
     #[inline]
     pub fn value(&self) -> Option<&'a [u8]> {
         self.value
@@ -144,7 +144,7 @@ impl fmt::Debug for Header<'_> {
     }
 }
 
-/// The headers of a record: an iterator that reads one at a time and allocates nothing. By default there are none.
+/// An iterator that decodes the headers of a record one at a time, without allocating. The default value is empty.
 #[derive(Clone, Copy, Default)]
 pub struct Headers<'a> {
     rest: &'a [u8],
@@ -152,17 +152,17 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// The first header with the name `key`, if there is one.
+    /// Returns the first header with the given key, if any.
     pub fn get(mut self, key: &str) -> Option<Header<'a>> {
         self.find(|header| header.key_bytes() == key.as_bytes())
     }
 
-    /// Reads the number of headers; `None` if it cannot be right.
+    /// Parses the header count, or returns `None` if it is invalid.
     #[inline]
     fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let count = read_varint(&mut bytes).ok()?;
         let left = usize::try_from(count).ok()?;
-        // A header takes two bytes or more, Kafka asks for one.
+        // A header takes at least two bytes, but Kafka only requires one remaining byte per header.
         (left <= bytes.len()).then_some(Headers { rest: bytes, left })
     }
 
@@ -204,41 +204,40 @@ impl fmt::Debug for Quoted<'_> {
     }
 }
 
-/// The records of a batch whose framing [`Batch::check_records`] has accepted.
+/// An iterator over the records of a batch that [`Batch::check_records`] has accepted.
 ///
-/// It yields no `Result`, because there is nothing left that can fail; over bytes that were not checked, or changed
-/// since, it ends early. It can be taken apart into [`position`](RecordIter::position) and
-/// [`left`](RecordIter::left) and put together again, so that a reader may stop in the middle of a batch.
+/// It yields no `Result`, because decoding cannot fail after that check. On unchecked or modified bytes it stops early.
+/// A reader can pause in the middle of a batch by saving [`position`](RecordIter::position) and
+/// [`left`](RecordIter::left), and resume from them later.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordIter<'a> {
     area: &'a [u8],
-    /// What of it is behind the records so far.
+    /// The part of `area` that has not been decoded yet.
     rest: &'a [u8],
     left: usize,
     base_offset: Offset,
     base_timestamp: Timestamp,
-    /// All ones with CreateTime; 0 with LogAppendTime, where the deltas do not count.
+    /// Mask for timestamp deltas: all ones for `CreateTime`, and 0 for `LogAppendTime`, which ignores them.
     delta_mask: i64,
 }
 
 impl<'a> RecordIter<'a> {
-    /// All records of `batch`, whose records are at the beginning of `area`: inflated if the batch is compressed.
+    /// Iterates over all records of `batch`. `area` must start with its uncompressed records.
     pub(crate) fn new(batch: Batch<'_>, area: &'a [u8]) -> Self {
         Self::resume(batch, area, 0, usize::try_from(batch.record_count()).unwrap_or(0))
     }
 
-    /// No records.
+    /// Creates an empty iterator.
     pub(crate) fn empty() -> Self {
         RecordIter { area: &[], rest: &[], left: 0, base_offset: 0, base_timestamp: 0, delta_mask: 0 }
     }
 
-    /// As [`new`](Self::new), with the times that the records were made at, also where the batch says that the log has
-    /// stamped them.
+    /// Like [`new`](Self::new), but yields the records' create times even if the batch is marked `LogAppendTime`.
     pub(crate) fn with_create_time(batch: Batch<'_>, area: &'a [u8]) -> Self {
         RecordIter { base_timestamp: batch.base_timestamp(), delta_mask: -1, ..Self::new(batch, area) }
     }
 
-    /// Goes on `position` bytes into `area`, with `left` records to come.
+    /// Resumes iteration at byte `position` of `area`, with `left` records remaining.
     pub(crate) fn resume(batch: Batch<'_>, area: &'a [u8], position: usize, left: usize) -> Self {
         let (base_timestamp, delta_mask) = match batch.timestamp_type() {
             TimestampType::CreateTime => (batch.base_timestamp(), -1),
@@ -248,24 +247,24 @@ impl<'a> RecordIter<'a> {
         RecordIter { area, rest, left, base_offset: batch.base_offset(), base_timestamp, delta_mask }
     }
 
-    /// Bytes of the area that the records so far have taken.
+    /// Returns the number of bytes of `area` consumed so far.
     #[inline]
     pub(crate) fn position(&self) -> usize {
         self.area.len() - self.rest.len()
     }
 
-    /// Whether there is nothing behind the last record, and nothing missing.
+    /// Returns whether all records and all bytes have been consumed.
     #[inline]
     pub(crate) fn is_at_end(&self) -> bool {
         self.left == 0 && self.rest.is_empty()
     }
 
-    /// All bytes of the records.
+    /// Returns the bytes of all records.
     pub(crate) fn area(&self) -> &'a [u8] {
         self.area
     }
 
-    /// Number of records still to come.
+    /// Returns the number of remaining records.
     #[inline]
     pub(crate) fn left(&self) -> usize {
         self.left
@@ -275,7 +274,8 @@ impl<'a> RecordIter<'a> {
 impl<'a> Iterator for RecordIter<'a> {
     type Item = Record<'a>;
 
-    // In the caller's loop a record stays in registers, and what nobody asks for is not computed: half the time.
+    // Inlined into the caller's loop, a record stays in registers and unused fields are not computed, which halves the
+    // time.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         let left = self.left.checked_sub(1)?;
@@ -296,7 +296,7 @@ impl<'a> Iterator for RecordIter<'a> {
         })
     }
 
-    /// Those before it are not looked into: their lengths lead over them.
+    /// Skips records by their length prefix, without decoding them.
     fn nth(&mut self, count: usize) -> Option<Record<'a>> {
         let passed = count.min(self.left);
         for _ in 0..passed {
@@ -316,7 +316,7 @@ impl<'a> Iterator for RecordIter<'a> {
 
 impl FusedIterator for RecordIter<'_> {}
 
-/// A record's fields as they are stored.
+/// A record's fields as stored, with deltas instead of an absolute offset and timestamp.
 pub(super) struct RawRecord<'a> {
     pub(super) offset_delta: i32,
     timestamp_delta: i64,
@@ -326,8 +326,8 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Reads all but the headers of the record at the beginning of `area`, and returns what lies behind it. `index` is for
-    /// the error.
+    /// Decodes the record at the start of `area`, except for its headers. Returns it and the remaining bytes. `index`
+    /// is only used in errors.
     #[inline(never)]
     pub(super) fn read(area: &'a [u8], index: i32) -> Result<(Self, &'a [u8]), Malformed> {
         let misfit = Malformed::BadRecord { index };
@@ -344,11 +344,11 @@ impl<'a> RawRecord<'a> {
         Ok((RawRecord { offset_delta, timestamp_delta, key, value, headers: body }, tail))
     }
 
-    /// The same where all lengths and deltas take one or two bytes each and the record is not the last few bytes of
-    /// `area`: nearly always. `None` says nothing but that [`read`](Self::read) has to look.
+    /// The fast path of [`read`](Self::read), for the common case that all lengths and deltas take one or two bytes and
+    /// the record is not within the last few bytes of `area`. `None` only means that the caller must use `read`.
     ///
-    /// Each group of numbers comes out of one word that was read with one look at the bounds. No sum can overflow: no
-    /// summand is above 8191.
+    /// Each group of varints is decoded from one word, with one bounds check. No sum can overflow, because no value
+    /// exceeds 8191.
     #[inline(always)]
     pub(super) fn read_short(area: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let head: &[u8; 16] = area.first_chunk()?;
@@ -358,7 +358,7 @@ impl<'a> RawRecord<'a> {
         at.skip(1); // the attributes
         let timestamp_delta = at.number()?;
         let offset_delta = at.length()?;
-        // Seven bytes at most so far.
+        // At most seven bytes are consumed so far.
         let mut at = ShortReader::new(head, at.position)?;
         let mut key = None;
         if !at.skip_null() {
@@ -378,7 +378,7 @@ impl<'a> RawRecord<'a> {
         Some((RawRecord { offset_delta, timestamp_delta, key, value, headers }, tail))
     }
 
-    /// Checks that the headers take up exactly the rest of the body. `index` is for the error.
+    /// Checks that the headers fill exactly the rest of the record. `index` is only used in errors.
     #[inline(always)]
     pub(super) fn check_headers(&self, index: i32) -> Result<(), Malformed> {
         if self.headers == [0] { Ok(()) } else { self.check_some_headers(index) }
@@ -396,7 +396,7 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Whether these are well-formed headers and nothing else, their number in front of them.
+/// Returns whether `bytes` is exactly a header count followed by that many well-formed headers.
 #[inline(always)]
 fn are_headers(bytes: &[u8]) -> bool {
     bytes == [0] || are_some_headers(bytes)
@@ -409,7 +409,7 @@ fn are_some_headers(bytes: &[u8]) -> bool {
     headers.left == 0 && headers.rest.is_empty()
 }
 
-/// Reads a length and as many bytes: `Some(None)` is null, `None` is malformed.
+/// Reads a length-prefixed byte string. Returns `Some(None)` for null, and `None` if it is malformed.
 #[inline(always)]
 #[expect(clippy::option_option, reason = "null and malformed are different things")]
 fn read_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
@@ -425,7 +425,7 @@ mod tests {
     use super::super::{BatchBuilder, Compression};
     use super::*;
 
-    /// Passes the one record that the arguments make to `look`.
+    /// Encodes one record, decodes it, and passes it to `check`.
     fn with_record(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn null_and_empty_are_different() {
+    fn null_and_empty_fields_stay_distinct() {
         for key in [None, Some(&b""[..])] {
             for value in [None, Some(&b""[..])] {
                 with_record(key, value, &[("h", key), ("", value)], |record| {
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn header_names_may_repeat_and_the_first_is_found() {
+    fn get_returns_first_of_repeated_header_keys() {
         let headers = [("a", None), ("b", Some(&b"1"[..])), ("b", Some(&b"2"[..]))];
         with_record(None, None, &headers, |record| {
             assert_eq!(record.headers().count(), 3);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_name_is_copied_only_if_it_is_not_utf_8() {
+    fn header_key_is_copied_only_if_not_utf8() {
         assert!(matches!(Header { key: "é".as_bytes(), value: None }.key(), Cow::Borrowed("é")));
         assert_eq!(Header { key: b"a\xff", value: None }.key(), "a\u{fffd}");
     }

@@ -1,4 +1,4 @@
-//! A second decoder: slow, simple, and sharing no code with the first, which it has to agree with.
+//! A slow, simple reference decoder that shares no code with the real one, and property tests that compare the two.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -9,7 +9,7 @@ use super::compress::{deflate, inflate};
 use super::*;
 use crate::types::TimestampType;
 
-/// A record with everything owned.
+/// A decoded record that owns its data.
 #[derive(Clone, Debug, PartialEq)]
 struct Plain {
     offset: i64,
@@ -31,7 +31,7 @@ impl Plain {
     }
 }
 
-/// Takes bytes off the front of a vector; `None` once there are too few.
+/// Consumes bytes from the front of a vector. Its methods return `None` if too few remain.
 struct Cursor(Vec<u8>);
 
 impl Cursor {
@@ -59,7 +59,7 @@ impl Cursor {
         None
     }
 
-    /// `None` inside is null.
+    /// Reads a length-prefixed byte string. `Some(None)` is null.
     fn sized(&mut self) -> Option<Option<Vec<u8>>> {
         match self.variable(32)? {
             len if len < 0 => Some(None),
@@ -68,7 +68,8 @@ impl Cursor {
     }
 }
 
-/// The records of the uncompressed batch that `bytes` are; `None` if any rule but the checksum is broken.
+/// Decodes an uncompressed batch with the reference decoder. Returns `None` on any format violation, but ignores the
+/// CRC.
 fn decode(bytes: &[u8]) -> Option<Vec<Plain>> {
     let mut cursor = Cursor(bytes.to_vec());
     let base_offset = cursor.fixed(8)?;
@@ -119,7 +120,7 @@ fn decode(bytes: &[u8]) -> Option<Vec<Plain>> {
     cursor.0.is_empty().then_some(records)
 }
 
-/// The same by the real decoder.
+/// Decodes an uncompressed batch with the real decoder.
 fn decode_fast(bytes: &[u8]) -> Option<Vec<Plain>> {
     let batch = Batch::first(bytes).ok()??;
     if batch.size() != bytes.len() || batch.compression() != Ok(Compression::None) {
@@ -145,7 +146,7 @@ fn plain_record() -> impl Strategy<Value = Plain> {
     })
 }
 
-/// Records whose offsets, from `base_offset` on, have gaps.
+/// Generates header fields and records whose offsets start at `base_offset` and have gaps.
 fn plain_batch() -> impl Strategy<Value = (BatchFields, Vec<Plain>)> {
     let fields = (0..i64::MAX - 1000, any::<bool>(), option::of(any::<i64>()), 0..3_i32);
     (fields, vec(plain_record(), 1..80)).prop_map(
@@ -176,7 +177,7 @@ fn encode<'a>(builder: &'a mut BatchBuilder, fields: BatchFields, records: &[Pla
         let before = builder.len();
         let expected = builder.record_size(record.timestamp, key, value, headers.clone());
         builder.push_at(delta, record.timestamp, key, value, headers);
-        // `record_size` is about the next offset; behind a gap the delta can be longer.
+        // `record_size` assumes the next offset. After a gap, the offset delta can take more bytes.
         assert!(builder.len() == before + expected || last + 1 < delta);
         last = delta;
     }
@@ -186,7 +187,7 @@ fn encode<'a>(builder: &'a mut BatchBuilder, fields: BatchFields, records: &[Pla
     batch
 }
 
-/// What a reader gets to see of `records`.
+/// Returns `records` as a reader should see them, with the log append time applied.
 fn seen(fields: BatchFields, records: &[Plain]) -> Vec<Plain> {
     let mut seen = records.to_vec();
     if fields.timestamp_type == TimestampType::LogAppendTime {
@@ -222,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn resumed_anywhere_the_rest_is_the_same((fields, records) in plain_batch(), stop in 0..80_usize) {
+    fn iterator_resumed_at_any_record_yields_the_rest((fields, records) in plain_batch(), stop in 0..80_usize) {
         let mut builder = BatchBuilder::new();
         let batch = Batch::first(encode(&mut builder, fields, &records, Compression::None)).unwrap().unwrap();
         let mut whole = RecordIter::new(batch, batch.records_bytes());
@@ -245,7 +246,7 @@ proptest! {
         let mut builder = BatchBuilder::new();
         let mut bytes = encode(&mut builder, fields, &records, Compression::None).to_vec();
         for (index, value) in damage {
-            // Mostly behind the header, where the rules are.
+            // Most positions fall into the records, which have most of the validation rules.
             let index = index.index(bytes.len() * 2) % bytes.len();
             bytes[index] = value;
         }
@@ -253,7 +254,7 @@ proptest! {
     }
 
     #[test]
-    fn unchecked_bytes_end_the_records_early(
+    fn iterating_unchecked_bytes_never_exceeds_record_count(
         (fields, records) in plain_batch(),
         at: prop::sample::Index,
         garbage in vec(any::<u8>(), 0..300),
@@ -289,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_streams_never_panic_and_meet_the_limit(
+    fn corrupt_compressed_streams_never_panic_or_exceed_the_limit(
         text in vec(0_u8..4, 0..2000),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         cut: prop::sample::Index,

@@ -1,9 +1,9 @@
-//! The records of a compressed batch that are too many to be inflated at once.
+//! Streaming decompression for batches that are too large to decompress in one piece.
 //!
-//! How much a batch inflates to says nothing about whether it was accepted: ten thousand lines of a log become a few
-//! kilobytes, and every limit can be lowered behind a batch that was let in under it. So no reader has a limit for that, but
-//! for its memory: what goes beyond [`AT_ONCE`] is inflated piece by piece, and a piece takes more only where a single record
-//! does, as far as that record is really there.
+//! An accepted batch can decompress to any size: ten thousand log lines may compress to a few kilobytes, and a size
+//! limit can be lowered after the batch was written. Readers therefore limit only their memory use. A batch larger than
+//! [`AT_ONCE`] is decompressed in chunks. A chunk exceeds that size only for a single larger record, and grows only as
+//! that record's bytes actually arrive.
 
 use std::io::{ErrorKind, Read};
 use std::ops::ControlFlow;
@@ -15,30 +15,30 @@ use super::malformed::Malformed;
 use super::record::{RawRecord, Record, RecordIter};
 use super::varint::read_varint;
 
-/// Bytes that the records of a batch are inflated to at once, and of a piece where they take more. Unit tests get there with
-/// less.
+/// Maximum decompressed size of a batch that is handled in one piece, and the chunk size for larger batches. It is
+/// smaller in unit tests.
 pub(crate) const AT_ONCE: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
-/// Bytes that are inflated between two looks at how many there are.
+/// Bytes decompressed per read, between two checks of the output size.
 const STEP: usize = 256 << 10;
 
-/// Most bytes of a record's length.
+/// Maximum size of a record's length prefix in bytes.
 const LENGTH_MAX: usize = 5;
 
-/// The records of a compressed batch, a piece at a time.
+/// Decompresses the records of a batch in chunks.
 pub(crate) struct RecordStream<'a> {
     batch: Batch<'a>,
     compression: Compression,
     source: Box<dyn Read + Send + 'a>,
-    /// What was inflated of a record that was not whole.
+    /// The decompressed start of a record that the last chunk did not complete.
     rest: Vec<u8>,
-    /// Records so far, and the offset delta of the last of them.
+    /// The number of records returned so far, and the offset delta of the last one.
     shown: i32,
     previous: i32,
 }
 
 impl<'a> RecordStream<'a> {
-    /// From the first record on.
+    /// Creates a stream that starts at the batch's first record.
     ///
     /// # Errors
     ///
@@ -49,12 +49,12 @@ impl<'a> RecordStream<'a> {
         Ok(RecordStream { batch, compression, source, rest: Vec::new(), shown: 0, previous: -1 })
     }
 
-    /// Whether there are no more.
+    /// Returns whether all records have been returned.
     pub(crate) fn is_at_end(&self) -> bool {
         self.shown == self.batch.record_count()
     }
 
-    /// The offset behind the records so far, and behind the batch when there are no more.
+    /// Returns the offset after the records returned so far, or after the batch once all have been returned.
     pub(crate) fn next_offset(&self) -> i64 {
         if self.is_at_end() {
             self.batch.next_offset()
@@ -63,12 +63,12 @@ impl<'a> RecordStream<'a> {
         }
     }
 
-    /// Puts the next records into `out`, in the place of what is there, and returns how many there are: one at least, unless
-    /// there are no more. They are checked as [`Batch::check_records`] does it.
+    /// Replaces the content of `out` with the next chunk of records, validated as by [`Batch::check_records`]. Returns
+    /// their number, which is at least one unless the stream has ended.
     ///
     /// # Errors
     ///
-    /// What is wrong with the next record; `TooLarge` if there is no memory for it.
+    /// Fails if the next record is malformed, or with `TooLarge` if memory for it cannot be allocated.
     pub(crate) fn next(&mut self, out: &mut InflateBuffer) -> Result<usize, Malformed> {
         let (before, mut wanted) = (self.shown, AT_ONCE);
         out.clear();
@@ -99,11 +99,11 @@ impl<'a> RecordStream<'a> {
                 out.truncate(whole);
                 return Ok((self.shown - before) as usize);
             }
-            wanted = out.len().saturating_mul(2); // a single record takes more
+            wanted = out.len().saturating_mul(2); // a single record exceeds the chunk size
         }
     }
 
-    /// Inflates until there are `wanted` bytes in `out`, or no more come. Returns whether that is so.
+    /// Decompresses until `out` has `wanted` bytes or the input ends. Returns whether the input ended.
     fn inflate_to(&mut self, out: &mut InflateBuffer, wanted: usize) -> Result<bool, Malformed> {
         while out.len() < wanted {
             let limit = out.len();
@@ -118,7 +118,7 @@ impl<'a> RecordStream<'a> {
         Ok(false)
     }
 
-    /// Checks the whole records at the beginning of `area`, and returns the bytes that they take.
+    /// Validates the complete records at the start of `area`, and returns their total size.
     fn check_whole(&mut self, area: &[u8]) -> Result<usize, Malformed> {
         let mut rest = area;
         while !self.is_at_end() && is_whole(rest) {
@@ -135,7 +135,7 @@ impl<'a> RecordStream<'a> {
     }
 }
 
-/// Whether a record begins here that ends here as well, or something that is no record wherever it ends.
+/// Returns whether `bytes` starts with a complete record, or with an invalid length that more input cannot fix.
 fn is_whole(bytes: &[u8]) -> bool {
     let mut behind = bytes;
     match read_varint(&mut behind) {
@@ -144,22 +144,22 @@ fn is_whole(bytes: &[u8]) -> bool {
     }
 }
 
-/// How the records of a batch can be looked at.
+/// How the records of a batch are accessed after `Batch::decompress`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Inflated {
-    /// They have been checked, and lie in the inflater if the batch is compressed.
+    /// All records were validated. If the batch is compressed, they are in the decompressor's buffer.
     AtOnce,
-    /// They are too many for that.
+    /// The records are too large for one buffer and must be streamed.
     InPieces,
 }
 
 impl Batch<'_> {
-    /// Shows all records to `look`, one after the other, until it breaks off. Nothing is shown of what does not hold: neither of
-    /// the batch, nor of a piece where it is inflated in pieces.
+    /// Calls `visit` with each record until it returns `Break`. Records are validated first, either for the whole batch
+    /// or, when streaming, chunk by chunk.
     ///
     /// # Errors
     ///
-    /// What is wrong with the records.
+    /// Fails if the records are malformed.
     pub(crate) fn for_each_record<B>(
         &self,
         inflater: &mut Inflater,
@@ -169,7 +169,8 @@ impl Batch<'_> {
         self.for_each_inflated(inflated, inflater, look)
     }
 
-    /// Inflates the records, in the place of what was inflated before, if they are not too many.
+    /// Decompresses and validates the records, replacing the decompressor's previous output, unless they are so large
+    /// that they must be streamed.
     pub(crate) fn inflate(&self, inflater: &mut Inflater) -> Result<Inflated, Malformed> {
         match self.records_area(inflater, AT_ONCE) {
             Err(Malformed::TooLarge { .. }) => Ok(Inflated::InPieces),
@@ -177,8 +178,8 @@ impl Batch<'_> {
         }
     }
 
-    /// As [`for_each_record`](Batch::for_each_record), behind a call of [`inflate`](Batch::inflate), and as often as it is
-    /// wanted.
+    /// Like [`for_each_record`](Batch::for_each_record), but reuses the result of [`inflate`](Batch::inflate). It can
+    /// be called repeatedly.
     pub(crate) fn for_each_inflated<B>(
         &self,
         inflated: Inflated,
@@ -209,7 +210,7 @@ mod tests {
 
     const CODECS: [Compression; 4] = [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-    /// Records with values of these lengths, all of one letter.
+    /// Builds a batch whose record values have the given lengths and repeat one letter.
     fn batch(codec: Compression, lens: &[usize]) -> Vec<u8> {
         let mut builder = BatchBuilder::new();
         for (number, len) in lens.iter().enumerate() {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn every_record_comes_once_however_much_they_take() {
+    fn streaming_yields_each_record_once_at_any_size() {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for expected in [&[AT_ONCE + 5][..], &[10, AT_ONCE - 20, 3, 4 * AT_ONCE, 7], &[AT_ONCE / 3; 10]] {
                 assert_eq!(lens(&batch(codec, expected)).as_deref(), Ok(expected), "{codec}");
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_take_no_more_memory_than_they_must() {
+    fn streaming_memory_is_bounded_by_chunk_size() {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             let batch = batch(codec, &[10_000; 400]);
             let mut stream = RecordStream::new(Batch::first(&batch).unwrap().unwrap()).unwrap();
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_of_the_batch_ends_it() {
+    fn streaming_rejects_wrong_record_count_and_malformed_records() {
         let codec = Compression::Lz4;
         if !codec.is_supported() {
             return;

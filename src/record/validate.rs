@@ -1,7 +1,7 @@
-//! Batches that somebody else has finished: what a topic asks of them before they become part of its log.
+//! Validation of batches that clients have encoded, before they are appended to a topic.
 //!
-//! Rules: Kafka's `LogValidator`. Where Kafka does not look, this does: unknown attribute bits,
-//! negative timestamps, and offset deltas of plain batches.
+//! The rules are those of Kafka's `LogValidator`. In addition, this checks for unknown attribute bits, negative
+//! timestamps, and the offset deltas of uncompressed batches.
 
 use super::batch::Batch;
 use super::builder::{BatchBuilder, BatchFields, set_max_timestamp};
@@ -14,33 +14,33 @@ use super::record::RecordIter;
 use crate::config::{TopicCompression, TopicConfig};
 use crate::types::{NO_TIMESTAMP, Timestamp, TimestampType};
 
-/// What a topic accepts.
+/// The topic settings that a batch is validated against.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// Largest batch in bytes, as it comes and as it is stored.
+    /// Maximum batch size in bytes, both as received and as stored.
     pub(crate) max_message_bytes: usize,
     /// Whether every record needs a key.
     pub(crate) compacted: bool,
-    /// Whose timestamps are stored.
+    /// Whether the topic stores create times or the log append time.
     pub(crate) timestamp_type: TimestampType,
-    /// How far behind `now` a timestamp may lie, in milliseconds.
+    /// How far before `now` a timestamp may be, in milliseconds.
     pub(crate) before_max: Timestamp,
-    /// How far ahead of `now`.
+    /// How far after `now` a timestamp may be, in milliseconds.
     pub(crate) after_max: Timestamp,
     /// The time of the append, read once.
     pub(crate) now: Timestamp,
-    /// How the batch is to be stored.
+    /// The topic's `compression.type`.
     pub(crate) compression: TopicCompression,
-    /// The level of that codec, if it has levels.
+    /// The compression level, if the topic's codec has levels.
     pub(crate) level: Option<i32>,
-    /// Most bytes that its records may take when they are inflated.
+    /// Maximum decompressed size of the records in bytes.
     pub(crate) inflated_max: usize,
-    /// Whether it may be in a transaction: somebody asks the coordinator then.
+    /// Whether transactional batches are allowed. The caller must then verify the transaction with the coordinator.
     pub(crate) takes_transactional: bool,
 }
 
 impl Rules {
-    /// Those of `config`, at the time `now`.
+    /// Returns the rules of a topic with `config` at time `now`.
     pub(crate) fn of(config: &TopicConfig, now: Timestamp) -> Self {
         let millis = |limit: std::time::Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let compression = config.get_compression_type();
@@ -70,7 +70,7 @@ impl Rules {
         match timestamp {
             NO_TIMESTAMP => None,
             ..NO_TIMESTAMP => Some(RecordFault::Negative),
-            _ if self.timestamp_type == TimestampType::LogAppendTime => None, // it will not be read
+            _ if self.timestamp_type == TimestampType::LogAppendTime => None, // the broker overrides it
             _ if self.before_max < self.now.saturating_sub(timestamp) => Some(RecordFault::TooOld),
             _ if self.after_max < timestamp.saturating_sub(self.now) => Some(RecordFault::TooFarAhead),
             _ => None,
@@ -78,43 +78,43 @@ impl Rules {
     }
 }
 
-/// Why a batch is refused.
+/// The reason why a batch is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
-    /// The bytes are not what was sent: sending them again can help. Kafka: `CORRUPT_MESSAGE`.
+    /// The bytes were corrupted in transit, so a retry can help. Kafka: `CORRUPT_MESSAGE`.
     Corrupt(Malformed),
-    /// The bytes are what was sent, and not a batch that the format allows. Kafka: `INVALID_RECORD`.
+    /// The bytes arrived intact but violate the format. Kafka: `INVALID_RECORD`.
     Malformed(Malformed),
-    /// The format allows it, but not from clients. Kafka: `INVALID_RECORD`.
+    /// The batch is well formed, but clients may not send it. Kafka: `INVALID_RECORD`.
     Refused(&'static str),
-    /// Something that this version does not have. Kafka: `UNSUPPORTED_FOR_MESSAGE_FORMAT` and others.
+    /// The batch uses an unsupported feature. Kafka: `UNSUPPORTED_FOR_MESSAGE_FORMAT` and others.
     Unsupported(&'static str),
-    /// A codec that this build does not have. Kafka: `UNSUPPORTED_COMPRESSION_TYPE`.
+    /// This build lacks the codec. Kafka: `UNSUPPORTED_COMPRESSION_TYPE`.
     UnsupportedCompression(u8),
-    /// It takes too many bytes, as it came or as it would be stored. Kafka: `MESSAGE_TOO_LARGE`.
+    /// The batch is too large, as received or as it would be stored. Kafka: `MESSAGE_TOO_LARGE`.
     TooLarge {
-        /// How many.
+        /// The batch size in bytes.
         size: usize,
-        /// How many it may take.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// Records that the topic refuses: at least one, and no more than [`FAULTS_MAX`]. Kafka: `INVALID_TIMESTAMP` if
-    /// one of them is about its timestamp, else `INVALID_RECORD`.
+    /// The topic rejects these records, of which 1 to [`FAULTS_MAX`] are listed. Kafka: `INVALID_TIMESTAMP` if any
+    /// fault concerns a timestamp, otherwise `INVALID_RECORD`.
     Records(Vec<BadRecord>),
 }
 
-/// A record that the topic refuses.
+/// A record that the topic rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BadRecord {
-    /// Its place in the batch.
+    /// The index of the record in its batch.
     pub(crate) index: usize,
-    /// Why.
+    /// The reason for the rejection.
     pub(crate) fault: RecordFault,
-    /// The timestamp that it was judged by.
+    /// The record's timestamp.
     pub(crate) timestamp: Timestamp,
 }
 
-/// Why a topic refuses a record.
+/// The reason why a topic rejects a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordFault {
     NoKey,
@@ -132,30 +132,34 @@ impl RecordFault {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             RecordFault::NoKey => "a compacted topic needs a key",
-            RecordFault::Negative => "it is negative, and not -1, which stands for none",
+            RecordFault::Negative => "it is negative, and not -1, which means no timestamp",
             RecordFault::TooOld => "it is older than message.timestamp.before.max.ms allows",
             RecordFault::TooFarAhead => "it is further in the future than message.timestamp.after.max.ms allows",
-            RecordFault::Stamped => "only the log may say that it is the time of the append",
+            RecordFault::Stamped => "only the broker may set the timestamp type LogAppendTime",
         }
     }
 }
 
-/// Records that are named in a rejection. A batch of a few bytes can be inflated to millions.
+/// Maximum number of records listed in a rejection. A small compressed batch can contain millions.
 const FAULTS_MAX: usize = 100;
 
-/// The smallest size field of the formats before version 2. Zeros are not one of theirs.
+/// The smallest valid size field in the formats before version 2. Anything smaller, such as zeros, is corruption and
+/// not an old format.
 const OLD_SIZE_FIELD_MIN: i32 = 14;
 
-/// Checks what somebody hands in as one batch, and makes it what the topic stores. With `Ok(None)` that is `bytes`, whose
-/// timestamp type and max timestamp are now those of the records; a batch that must be stored with another codec is
-/// written anew and returned. Offsets, leader epoch and the time of the append are left to the log.
+/// Validates a client's batch and converts it to the form that the topic stores.
 ///
-/// No bytes make it panic, or take more memory than a few times the limits in `rules`.
+/// `Ok(None)` means that `bytes` can be stored; its timestamp type and maximum timestamp were corrected in place. If
+/// the topic requires another codec, the re-encoded batch is returned. The log still has to set the offsets, the leader
+/// epoch and the append time.
+///
+/// No input can cause a panic, or use more memory than a small multiple of the limits in `rules`.
 pub(crate) fn validate(bytes: &mut [u8], rules: &Rules, inflater: &mut Inflater) -> Result<Option<Vec<u8>>, Rejection> {
     let batch = sole_batch(bytes, rules)?;
     let source = check_header(&batch, rules)?;
     let area = batch.records_area(inflater, rules.inflated_max).map_err(area_rejection)?;
-    // As many records as offsets, with deltas that increase and stay within: they are 0, 1, 2 and so on.
+    // There is one record per offset, and this checks that the deltas increase and stay in range. So they are 0, 1, 2
+    // and so on.
     batch.check_records(area).map_err(Rejection::Malformed)?;
     let max_timestamp = check_each(&batch, area, rules)?;
     let target = rules.compression.target(source);
@@ -166,7 +170,7 @@ pub(crate) fn validate(bytes: &mut [u8], rules: &Rules, inflater: &mut Inflater)
     Ok(None)
 }
 
-/// The batch that `bytes` are, all of them, with the right checksum.
+/// Parses `bytes` as exactly one batch with a valid CRC.
 fn sole_batch<'a>(bytes: &'a [u8], rules: &Rules) -> Result<Batch<'a>, Rejection> {
     const NOT_ONE: Rejection = Rejection::Refused("it is not exactly one whole batch");
     let Some(size) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Err(NOT_ONE) };
@@ -184,19 +188,19 @@ fn sole_batch<'a>(bytes: &'a [u8], rules: &Rules) -> Result<Batch<'a>, Rejection
     rules.accepts_size(bytes.len())?;
     let Some(header) = BatchHeader::of_whole(bytes) else { return Err(NOT_ONE) };
     if header.base_offset.get() != 0 {
-        return Err(Rejection::Refused("its base offset is not 0: offsets are given by the log"));
+        return Err(Rejection::Refused("its base offset is not 0: the broker assigns offsets"));
     }
     header.verify_crc(bytes).map_err(Rejection::Corrupt)?;
-    // What is left that can be wrong was sent so.
+    // The CRC is valid, so any remaining error was made by the client and is not corruption.
     Batch::first(bytes).map_err(Rejection::Malformed)?.ok_or(NOT_ONE)
 }
 
-/// What clients may not say of a batch. Returns its codec.
+/// Rejects header values that clients may not send. Returns the batch's codec.
 fn check_header(batch: &Batch<'_>, rules: &Rules) -> Result<Compression, Rejection> {
     let attributes = batch.attributes();
     if attributes.bits() & !Attributes::OF_CLIENTS != 0 {
         let reason = if batch.is_control() {
-            "control records are written by the log's owner only"
+            "only the broker may write control records"
         } else {
             "it has attribute bits that no client may set"
         };
@@ -207,7 +211,7 @@ fn check_header(batch: &Batch<'_>, rules: &Rules) -> Result<Compression, Rejecti
         return Err(Rejection::Refused("it does not have a record for each of its offsets"));
     }
     if batch.producer_id().is_some() && (batch.base_sequence() < 0 || batch.producer_epoch() < 0) {
-        return Err(Rejection::Refused("it has a producer id, and not the epoch and the sequence that belong to it"));
+        return Err(Rejection::Refused("it has a producer id, but no producer epoch or sequence number"));
     }
     if batch.is_transactional() && !rules.takes_transactional {
         return Err(Rejection::Unsupported("a batch of a transaction without its transactional.id"));
@@ -223,11 +227,11 @@ fn area_rejection(malformed: Malformed) -> Rejection {
     }
 }
 
-/// Checks what the topic asks of each record, and returns the largest timestamp.
+/// Checks each record's key and timestamp against the topic's rules, and returns the largest timestamp.
 fn check_each(batch: &Batch<'_>, area: &[u8], rules: &Rules) -> Result<Timestamp, Rejection> {
     let mut bad = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
-    // Kafka judges records that say they are stamped by the time of the stamp.
+    // If the batch is marked `LogAppendTime`, Kafka validates its records by the batch's maximum timestamp.
     let stamp = (batch.timestamp_type() == TimestampType::LogAppendTime).then(|| batch.max_timestamp());
     for (index, record) in RecordIter::with_create_time(*batch, area).enumerate() {
         let stamp_fault = stamp.and_then(|stamp| match rules.timestamp_type {
@@ -247,10 +251,10 @@ fn check_each(batch: &Batch<'_>, area: &[u8], rules: &Rules) -> Result<Timestamp
     if bad.is_empty() { Ok(max_timestamp) } else { Err(Rejection::Records(bad)) }
 }
 
-/// The same records with another codec.
+/// Re-encodes the batch's records with the codec `target`.
 fn rebuild(batch: &Batch<'_>, area: &[u8], target: Compression, rules: &Rules) -> Result<Vec<u8>, Rejection> {
     if target == Compression::None {
-        rules.accepts_size(HEADER_LEN + area.len())?; // before it is copied
+        rules.accepts_size(HEADER_LEN + area.len())?; // check before copying
     }
     let mut builder = BatchBuilder::new();
     builder.begin(BatchFields {

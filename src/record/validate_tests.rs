@@ -1,4 +1,4 @@
-//! Everything that a client's batch can be refused for, and what is changed in one that is taken.
+//! Tests of every reason to reject a client's batch, and of the corrections made to an accepted one.
 
 use proptest::prelude::*;
 
@@ -44,13 +44,13 @@ fn batch(codec: Compression) -> Vec<u8> {
     builder(5).finish(codec, None).unwrap().to_vec()
 }
 
-/// Computes the checksum anew.
+/// Recomputes the batch's CRC.
 fn seal(bytes: &mut [u8]) {
     let crc = crc32c(&bytes[ATTRIBUTES_OFFSET..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// A plain batch with `value` at `position` and the right checksum.
+/// Returns an uncompressed batch with `value` written at `position`, and a valid CRC.
 fn patched<const N: usize>(position: usize, value: [u8; N]) -> Vec<u8> {
     let mut bytes = batch(Compression::None);
     bytes[position..position + N].copy_from_slice(&value);
@@ -79,7 +79,7 @@ fn supported() -> impl Iterator<Item = Compression> {
 /// Offset, timestamp, key, value, headers.
 type Row = (i64, Timestamp, Option<Vec<u8>>, Option<Vec<u8>>, Vec<u8>);
 
-/// The records of a batch that stands alone.
+/// Decodes the records of a single batch.
 fn records(bytes: &[u8]) -> Vec<Row> {
     let batch = Batch::first(bytes).unwrap().unwrap();
     assert_eq!(batch.verify_crc(), Ok(()));
@@ -95,7 +95,7 @@ fn records(bytes: &[u8]) -> Vec<Row> {
 }
 
 #[test]
-fn what_a_producer_sends_stays_as_it_is() {
+fn valid_producer_batch_is_stored_unchanged() {
     for codec in supported() {
         let bytes = batch(codec);
         assert_eq!(run(&bytes, &rules()), Ok(bytes), "{codec}");
@@ -103,7 +103,7 @@ fn what_a_producer_sends_stays_as_it_is() {
 }
 
 #[test]
-fn damage_on_the_way() {
+fn corruption_in_transit_is_rejected_as_corrupt() {
     let whole = batch(Compression::None);
     for at in ATTRIBUTES_OFFSET - 4..whole.len() {
         let mut bytes = whole.clone();
@@ -121,14 +121,14 @@ fn damage_on_the_way() {
 }
 
 #[test]
-fn the_formats_before_version_2() {
+fn formats_before_version_2_are_unsupported() {
     for magic in [0, 1] {
         assert!(matches!(rejection(&patched(16, i8::to_be_bytes(magic))), Rejection::Unsupported(_)));
     }
 }
 
 #[test]
-fn exactly_one_whole_batch() {
+fn input_must_be_exactly_one_complete_batch() {
     let one = batch(Compression::None);
     assert!(is_refused(b""));
     for len in [1, 11, 16, 17, 60, 61, one.len() - 1] {
@@ -139,7 +139,7 @@ fn exactly_one_whole_batch() {
 }
 
 #[test]
-fn larger_than_max_message_bytes() {
+fn batch_over_max_message_bytes_is_rejected() {
     for codec in supported() {
         let bytes = batch(codec);
         let mut rules = Rules { max_message_bytes: bytes.len(), ..rules() };
@@ -151,7 +151,7 @@ fn larger_than_max_message_bytes() {
 }
 
 #[test]
-fn larger_after_it_was_written_anew() {
+fn batch_too_large_after_recompression_is_rejected() {
     for codec in supported().filter(|codec| *codec != Compression::None) {
         let bytes = batch(codec);
         let plain = batch(Compression::None).len();
@@ -159,7 +159,7 @@ fn larger_after_it_was_written_anew() {
         let compression = TopicCompression::Codec(Compression::None);
         let rules = Rules { max_message_bytes: plain - 1, compression, ..rules() };
         assert_eq!(run(&bytes, &rules), Err(Rejection::TooLarge { size: plain, limit: plain - 1 }), "{codec}");
-        // And the other way round: what does not compress becomes longer.
+        // Conversely, incompressible data grows when it is compressed.
         let mut noise = BatchBuilder::new();
         noise.push(NOW, Some(b"k"), None, std::iter::empty());
         let noise = noise.finish(Compression::None, None).unwrap().to_vec();
@@ -169,7 +169,7 @@ fn larger_after_it_was_written_anew() {
 }
 
 #[test]
-fn a_base_offset_is_not_for_clients_to_choose() {
+fn nonzero_base_offset_is_rejected() {
     let mut bytes = batch(Compression::None);
     assign(&mut bytes, 1, 0);
     assert!(is_refused(&bytes));
@@ -178,14 +178,14 @@ fn a_base_offset_is_not_for_clients_to_choose() {
 }
 
 #[test]
-fn a_leader_epoch_may_be_anything() {
+fn any_leader_epoch_is_accepted() {
     let mut bytes = batch(Compression::None);
     assign(&mut bytes, 0, 77);
     assert!(run(&bytes, &rules()).is_ok());
 }
 
 #[test]
-fn as_many_records_as_offsets() {
+fn record_count_must_equal_offset_count() {
     // The last offset delta is at 23, the number of records at 57.
     assert!(matches!(
         rejection(&patched(23, (-1_i32).to_be_bytes())),
@@ -205,7 +205,7 @@ fn as_many_records_as_offsets() {
 }
 
 #[test]
-fn attribute_bits_that_are_not_a_clients() {
+fn attribute_bits_reserved_for_the_broker_are_rejected() {
     for bit in 5..16 {
         assert!(is_refused(&patched(21, (1_u16 << bit).to_be_bytes())), "bit {bit}");
     }
@@ -215,7 +215,7 @@ fn attribute_bits_that_are_not_a_clients() {
 }
 
 #[test]
-fn codecs_that_do_not_exist_or_are_not_built_in() {
+fn unknown_and_unsupported_codecs_are_rejected() {
     for codec in 5..8 {
         let expected = Rejection::Malformed(Malformed::BadCodec(codec));
         assert_eq!(rejection(&patched(22, [codec])), expected);
@@ -241,7 +241,7 @@ fn a_producer_id_needs_an_epoch_and_a_sequence() {
     }
 }
 
-/// A batch whose header belongs to five records, with `area` instead of them.
+/// Returns a batch whose header declares five records, but whose body is `area`.
 fn with_area(codec: Compression, area: &[u8]) -> Vec<u8> {
     let mut bytes = batch(Compression::None)[..HEADER_LEN].to_vec();
     deflate(codec, None, area, &mut bytes).unwrap();
@@ -253,7 +253,7 @@ fn with_area(codec: Compression, area: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn records_that_are_not_what_they_say() {
+fn malformed_records_are_rejected_with_every_codec() {
     let plain = batch(Compression::None);
     let area = &plain[HEADER_LEN..];
     for codec in supported() {
@@ -262,13 +262,13 @@ fn records_that_are_not_what_they_say() {
         assert!(is_malformed(&area[..area.len() - 1]), "fewer bytes, {codec}");
         assert!(is_malformed(&[area, b"\0"].concat()), "more bytes, {codec}");
         assert!(is_malformed(&area[..1]), "fewer records, {codec}");
-        assert!(is_malformed(&[0xff; 30]), "a length that does not end, {codec}");
+        assert!(is_malformed(&[0xff; 30]), "unterminated length varint, {codec}");
         for (at, byte, what) in [
             (0, area[0] + 2, "longer"),
             (0, area[0] - 2, "shorter"),
             (0, 0x01, "a negative length"),
-            // attributes 1, time 2, offset 3, key 4 and 5, value 6 and 50 more, headers 57
-            (57, 0x02, "a header that is not there"),
+            // Byte positions: attributes 1, timestamp 2, offset 3, key 4 and 5, value 6 to 56, header count 57.
+            (57, 0x02, "a missing header"),
             (57, 0x01, "a negative number of headers"),
         ] {
             let mut area = area.to_vec();
@@ -284,7 +284,7 @@ fn records_that_are_not_what_they_say() {
 }
 
 #[test]
-fn a_stream_that_its_codec_did_not_write() {
+fn truncated_compressed_stream_is_rejected_as_corrupt() {
     for codec in supported().filter(|codec| *codec != Compression::None) {
         let mut bytes = batch(codec);
         bytes.truncate(bytes.len() - 3);
@@ -296,7 +296,7 @@ fn a_stream_that_its_codec_did_not_write() {
 }
 
 #[test]
-fn a_bomb_is_not_inflated() {
+fn decompression_bomb_is_rejected_without_large_allocation() {
     for codec in supported().filter(|codec| *codec != Compression::None) {
         let bomb = with_area(codec, &vec![0; 2 << 20]);
         let rules = Rules { inflated_max: 10_000, max_message_bytes: 1 << 20, ..rules() };
@@ -307,7 +307,7 @@ fn a_bomb_is_not_inflated() {
     }
 }
 
-/// Records with these keys and timestamps.
+/// Builds a batch of records with the given keys and timestamps.
 fn rows(rows: &[(Option<&str>, Timestamp)]) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for (key, timestamp) in rows {
@@ -325,7 +325,7 @@ fn bad(result: Result<Vec<u8>, Rejection>) -> Vec<(usize, RecordFault)> {
 }
 
 #[test]
-fn a_compacted_topic_names_every_record_without_a_key() {
+fn compacted_topic_reports_every_record_without_key() {
     let bytes = rows(&[(None, NOW), (Some("k"), NOW), (Some(""), NOW), (None, NOW)]);
     let compacted = Rules { compacted: true, ..rules() };
     assert_eq!(bad(run(&bytes, &compacted)), [(0, RecordFault::NoKey), (3, RecordFault::NoKey)]);
@@ -333,7 +333,7 @@ fn a_compacted_topic_names_every_record_without_a_key() {
 }
 
 #[test]
-fn timestamps_out_of_range_are_named() {
+fn out_of_range_timestamps_are_reported() {
     let times = [NOW - DAY, NOW - DAY - 1, NOW + 1000, NOW + 1001, -1, -2, i64::MIN, i64::MAX, 0];
     let bytes = rows(&times.map(|time| (Some("k"), time)));
     let expected = [
@@ -349,19 +349,19 @@ fn timestamps_out_of_range_are_named() {
     let expected = [(5, RecordFault::Negative), (6, RecordFault::Negative)];
     assert_eq!(bad(run(&bytes, &unbounded)), expected);
     let stamped = Rules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
-    assert_eq!(bad(run(&bytes, &stamped)), expected, "those that nobody will read may lie anywhere");
+    assert_eq!(bad(run(&bytes, &stamped)), expected, "with LogAppendTime, the timestamp range is not checked");
     let both = rows(&[(None, 5), (None, NOW)]);
     let compacted = Rules { compacted: true, ..rules() };
-    assert_eq!(bad(run(&both, &compacted)).len(), 2, "a record is named once");
+    assert_eq!(bad(run(&both, &compacted)).len(), 2, "each record should be reported once");
 }
 
 #[test]
-fn only_the_log_stamps() {
+fn client_supplied_log_append_time_is_rejected_or_reset() {
     let mut bytes = rows(&[(Some("k"), NOW), (Some("k"), NOW - 5)]);
     stamp_log_append_time(&mut bytes, NOW - 7);
     let stamped = Rules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
     assert_eq!(bad(run(&bytes, &stamped)), [(0, RecordFault::Stamped), (1, RecordFault::Stamped)]);
-    // A topic that does not stamp takes the records' own times, as Kafka does, and says so.
+    // Like Kafka, a `CreateTime` topic uses the records' own timestamps and resets the timestamp type.
     let accepted = run(&bytes, &rules()).unwrap();
     let batch = Batch::first(&accepted).unwrap().unwrap();
     assert_eq!((batch.timestamp_type(), batch.max_timestamp()), (TimestampType::CreateTime, NOW));
@@ -373,14 +373,14 @@ fn only_the_log_stamps() {
 }
 
 #[test]
-fn no_more_records_are_named_than_anybody_reads() {
+fn rejection_lists_at_most_100_records() {
     let bytes = rows(&vec![(None, NOW); 10_000]);
     let compacted = Rules { compacted: true, ..rules() };
     assert_eq!(bad(run(&bytes, &compacted)).len(), 100);
 }
 
 #[test]
-fn a_producer_that_lies_about_the_largest_timestamp_is_corrected() {
+fn wrong_max_timestamp_is_corrected() {
     for codec in supported() {
         let mut bytes = batch(codec);
         let honest = bytes.clone();
@@ -391,7 +391,7 @@ fn a_producer_that_lies_about_the_largest_timestamp_is_corrected() {
 }
 
 #[test]
-fn a_topics_codec_replaces_the_producers() {
+fn batch_is_recompressed_with_topic_codec() {
     for (source, target) in supported().flat_map(|source| supported().map(move |target| (source, target))) {
         let mut builder = builder(50);
         builder.begin(BatchFields { producer_id: 9, producer_epoch: 1, base_sequence: 4, ..BatchFields::default() });
@@ -411,7 +411,7 @@ fn a_topics_codec_replaces_the_producers() {
 }
 
 #[test]
-fn the_rules_are_those_of_the_topic() {
+fn validation_rules_follow_topic_config() {
     use crate::config::{CleanupPolicy, TopicConfig};
     use std::time::Duration;
     let config = TopicConfig::new()
@@ -428,9 +428,9 @@ fn the_rules_are_those_of_the_topic() {
 }
 
 proptest! {
-    /// Whatever is accepted is a batch whose records can all be read, of the size and the codec that the topic wants.
+    /// Every accepted batch is fully readable, and has the size and codec that the topic requires.
     #[test]
-    fn no_bytes_do_harm(
+    fn mutated_batch_is_rejected_or_fully_valid(
         codec in 0_u8..5,
         target in proptest::option::of(0_u8..5),
         count in 1_i64..20,

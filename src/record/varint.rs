@@ -1,19 +1,19 @@
-//! Zig-zag integers of variable length (Kafka's `ByteUtils`).
+//! Zig-zag variable-length integers, as in Kafka's `ByteUtils`.
 //!
-//! A signed number is mapped to an unsigned one, small magnitudes first (0, -1, 1, -2, ...), and written in groups of
-//! seven bits, least significant first; the high bit of each byte says that more follow. A `varint` (32 bits) takes 1
-//! to 5 bytes, a `varlong` (64 bits) 1 to 10. Reading accepts encodings with needless zero groups; writing emits the
-//! shortest, because the lengths stored in front of records are computed from the shortest.
+//! A signed number is mapped to an unsigned one, small magnitudes first (0, -1, 1, -2, ...), and written in 7-bit
+//! groups, least significant first. The high bit of a byte means that more follow. A `varint` (32 bits) takes 1 to 5
+//! bytes, and a `varlong` (64 bits) 1 to 10. Readers accept redundant zero groups. Writers always emit the shortest
+//! form, because record lengths are computed from it.
 
 use super::malformed::Malformed;
 
 const VARINT_BYTES_MAX: u32 = 5;
 const VARLONG_BYTES_MAX: u32 = 10;
 
-/// Reads a 32-bit number and moves `input` behind it. After an error `input` is where it was.
+/// Reads a 32-bit varint and advances `input` past it. On error, `input` is unchanged.
 #[inline(always)]
 pub(crate) fn read_varint(input: &mut &[u8]) -> Result<i32, Malformed> {
-    // One and two bytes are inline: they cover lengths up to 8191 and deltas up to 4096 * 2.
+    // The one- and two-byte cases are inlined. They cover values from -8192 to 8191.
     match **input {
         [first, ref rest @ ..] if first < 0x80 => {
             *input = rest;
@@ -23,12 +23,12 @@ pub(crate) fn read_varint(input: &mut &[u8]) -> Result<i32, Malformed> {
             *input = rest;
             Ok(unzigzag_32(u32::from(first & 0x7f) | u32::from(second) << 7))
         }
-        // Bits beyond the 32nd fall off, as they do in Kafka.
+        // Bits beyond the 32nd are discarded, as in Kafka.
         _ => read_groups(input, VARINT_BYTES_MAX).map(|groups| unzigzag_32(groups as u32)),
     }
 }
 
-/// Reads a 64-bit number and moves `input` behind it. After an error `input` is where it was.
+/// Reads a 64-bit varlong and advances `input` past it. On error, `input` is unchanged.
 #[inline(always)]
 pub(crate) fn read_varlong(input: &mut &[u8]) -> Result<i64, Malformed> {
     match **input {
@@ -44,26 +44,27 @@ pub(crate) fn read_varlong(input: &mut &[u8]) -> Result<i64, Malformed> {
     }
 }
 
-/// Numbers of one or two bytes, out of one word of eight bytes: whoever makes it takes no more out than the word has.
+/// Decodes one- and two-byte varints from a single 8-byte word. The caller must not consume more than those eight
+/// bytes.
 ///
-/// Both lengths are branches and no arithmetic on purpose: neighbouring records have numbers of the same lengths, so the
-/// processor guesses where the next one begins instead of waiting for it.
+/// It branches on the length instead of computing it. Adjacent records have varints of the same lengths, so the CPU
+/// predicts where the next one starts instead of waiting for the data.
 pub(super) struct ShortReader {
-    /// The bytes from `position` on, least significant first.
+    /// The bytes from `position` onward, least significant first.
     word: u64,
-    /// Where the next number begins.
+    /// The position of the next varint.
     pub(super) position: usize,
 }
 
 impl ShortReader {
-    /// Reads the word at `position`; `None` if it is not all there.
+    /// Loads the word at `position`, or returns `None` if fewer than eight bytes remain.
     #[inline(always)]
     pub(super) fn new(bytes: &[u8], position: usize) -> Option<Self> {
         let word = bytes.get(position..)?.first_chunk()?;
         Some(ShortReader { word: u64::from_le_bytes(*word), position })
     }
 
-    /// The next number; `None` if it takes more than two bytes.
+    /// Reads the next varint, or returns `None` if it takes more than two bytes.
     #[inline(always)]
     pub(super) fn number(&mut self) -> Option<i32> {
         let low = self.word as u32;
@@ -78,7 +79,8 @@ impl ShortReader {
         }
     }
 
-    /// The next number, if it is not negative. Its lowest bit is the sign.
+    /// Reads the next varint, or returns `None` if it is negative or takes more than two bytes. The lowest bit is the
+    /// sign.
     #[inline(always)]
     pub(super) fn length(&mut self) -> Option<usize> {
         let low = self.word as u32;
@@ -93,7 +95,7 @@ impl ShortReader {
         }
     }
 
-    /// Passes over the length -1 in one byte. Returns whether it was there.
+    /// Skips the one-byte varint -1 (a null length) if it comes next, and returns whether it did.
     #[inline(always)]
     pub(super) fn skip_null(&mut self) -> bool {
         let is_null = self.word as u8 == 1;
@@ -103,7 +105,7 @@ impl ShortReader {
         is_null
     }
 
-    /// Passes over so many bytes.
+    /// Skips the given number of bytes.
     #[inline(always)]
     pub(super) fn skip(&mut self, bytes: usize) {
         self.word >>= 8 * bytes;
@@ -111,31 +113,31 @@ impl ShortReader {
     }
 }
 
-/// Appends a 32-bit number.
+/// Appends a 32-bit varint.
 #[inline]
 pub(crate) fn write_varint(value: i32, out: &mut Vec<u8>) {
     write_groups(u64::from(zigzag_32(value)), out);
 }
 
-/// Appends a 64-bit number.
+/// Appends a 64-bit varlong.
 #[inline]
 pub(crate) fn write_varlong(value: i64, out: &mut Vec<u8>) {
     write_groups(zigzag_64(value), out);
 }
 
-/// Number of bytes, 1 to 5, that [`write_varint`] appends.
+/// Returns the number of bytes, 1 to 5, that [`write_varint`] appends.
 #[inline]
 pub(crate) fn varint_size(value: i32) -> usize {
     groups(u64::from(zigzag_32(value)))
 }
 
-/// Number of bytes, 1 to 10, that [`write_varlong`] appends.
+/// Returns the number of bytes, 1 to 10, that [`write_varlong`] appends.
 #[inline]
 pub(crate) fn varlong_size(value: i64) -> usize {
     groups(zigzag_64(value))
 }
 
-/// Bits beyond the 64th fall off; more than `bytes_max` bytes are an error.
+/// Reads up to `bytes_max` 7-bit groups, and fails if there are more. Bits beyond the 64th are discarded.
 #[inline(never)]
 fn read_groups(input: &mut &[u8], bytes_max: u32) -> Result<u64, Malformed> {
     let mut rest = *input;
@@ -161,19 +163,19 @@ fn write_groups(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
-/// Number of 7-bit groups: bits / 7 rounded up, at least one.
+/// Returns the number of 7-bit groups in `value`, which is at least one.
 #[inline]
 fn groups(value: u64) -> usize {
     (value | 1).ilog2() as usize / 7 + 1
 }
 
-/// The unsigned number that stands for a signed one.
+/// Zig-zag encodes a 32-bit number.
 #[inline]
 pub(super) fn zigzag_32(value: i32) -> u32 {
     (value << 1 ^ value >> 31) as u32
 }
 
-/// As [`zigzag_32`].
+/// Zig-zag encodes a 64-bit number.
 #[inline]
 pub(super) fn zigzag_64(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
@@ -216,7 +218,7 @@ mod tests {
     ];
 
     #[test]
-    fn vectors_of_the_specification() {
+    fn varints_match_specification_vectors() {
         for (value, bytes) in VECTORS {
             let short = i32::try_from(value).unwrap();
             let mut out = Vec::new();
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn over_long_is_malformed() {
+    fn overlong_varint_is_rejected() {
         assert_eq!(read_varint(&mut &[0x80, 0x80, 0x80, 0x80, 0x80, 0x00][..]), Err(Malformed::BadVarint));
         let mut eleven = [0x80; 11];
         eleven[10] = 0;
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn not_minimal_is_accepted() {
+    fn non_minimal_varint_is_accepted() {
         for bytes in [&[0x82, 0x00][..], &[0x82, 0x80, 0x00], &[0x82, 0x80, 0x80, 0x80, 0x00]] {
             assert_eq!(read_varint(&mut &*bytes), Ok(1));
             assert_eq!(read_varlong(&mut &*bytes), Ok(1));
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_short_is_malformed_and_moves_nothing() {
+    fn truncated_varint_fails_without_consuming_input() {
         for (_, bytes) in VECTORS.into_iter().chain(LONG_VECTORS) {
             for len in 0..bytes.len() {
                 let mut input = &bytes[..len];
@@ -265,7 +267,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(value: i64, shift in 0u32..64, tail: [u8; 2]) {
+        fn varints_round_trip(value: i64, shift in 0u32..64, tail: [u8; 2]) {
             let long = value >> shift;
             let mut out = Vec::new();
             write_varlong(long, &mut out);

@@ -1,4 +1,5 @@
-//! A look at the headers of a segment whose content is known to be what was written.
+//! A header-only scan of a segment whose content is trusted, such as one that is still in the page cache after a
+//! process kill.
 
 use std::io;
 
@@ -13,19 +14,20 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, FileBytes};
 use crate::types::{FilePos, ReadMode};
 
-/// What such a look has found: all but the last batch, which can be half written and has to be looked at as a whole.
+/// The result of a header-only scan. It covers all batches except the last, which may be half written and needs a full
+/// check.
 #[derive(Debug)]
 pub(crate) struct Skim {
-    /// The place in front of the last batch.
+    /// The boundary before the last batch.
     pub(crate) last: End,
     indexer: Indexer,
     indexes: Indexes,
-    /// `None` where the indexes do not go on from what the files have.
+    /// The state of the index files, or `None` if the in-memory indexes do not continue them.
     files: Option<IndexFiles>,
 }
 
-/// Looks at the headers of the batches in `file` from `from`, or from the last one that is indexed, up to byte `len`. Reads
-/// through the file, as [`scan`](super::scan()) does.
+/// Scans the batch headers in `file` up to byte `len`. Starts at `from`, or at the last indexed batch if that is later.
+/// Like [`scan`](super::scan()), it uses `pread` instead of a map.
 pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, (from, len): (End, FilePos)) -> io::Result<Skim> {
     let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(file), len)?;
     let mut headers = Headers::new(&bytes, End { offset: from.offset, file_pos: len });
@@ -54,12 +56,12 @@ pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, (from, len): 
 }
 
 impl Skim {
-    /// Takes note of a batch from `last` on.
+    /// Adds a batch at or after `last` to the indexes.
     pub(crate) fn note(&mut self, place: &SegmentPlace, file_pos: FilePos, batch: &BatchHeader) {
         self.indexer.note(place.base, file_pos, batch, &self.indexes);
     }
 
-    /// Brings the index files up to date, if the segment, of `len` bytes, is so long that this is worth it.
+    /// Updates the index files if the segment, which has `len` bytes, has grown enough to make that worthwhile.
     pub(crate) fn write_indexes(mut self, place: &SegmentPlace, len: FilePos) {
         if let Some(files) = self.files.as_mut().filter(|files| files.are_due(len)) {
             self.indexer.note_end(&self.indexes);

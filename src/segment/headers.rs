@@ -1,4 +1,4 @@
-//! A look at the headers of batches, one after the other.
+//! Sequential access to the batch headers of a segment.
 
 use std::io;
 
@@ -7,8 +7,8 @@ use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::FileBytes;
 use crate::types::{FilePos, Offset};
 
-/// The headers of the batches before an end. Where the bytes are mapped they are looked at where they lie; else a window
-/// over the file is read, so that neighbours do not take a system call each. No more is held than that window.
+/// A reader of the batch headers before a given end. Mapped headers are read in place. Otherwise one buffer holds a
+/// window of the file, so that adjacent headers do not each need a system call.
 #[derive(Debug)]
 pub(crate) struct Headers<'a> {
     source: Source<'a>,
@@ -17,43 +17,43 @@ pub(crate) struct Headers<'a> {
 
 #[derive(Debug)]
 enum Source<'a> {
-    /// All bytes before the end.
+    /// All mapped bytes before the end.
     Mapped(&'a [u8]),
     Read(Window<'a>),
 }
 
-/// A part of a file.
+/// A buffered range of a file.
 #[derive(Debug)]
 struct Window<'a> {
     file: &'a FileBytes,
     from: FilePos,
     bytes: Vec<u8>,
-    /// Bytes that were read at a time.
+    /// Size of the last read in bytes.
     len: FilePos,
 }
 
-/// Read for the first header: what lies between two entries of an index, unless it was set otherwise.
+/// Size of the first read: the default distance between two index entries.
 const WINDOW_MIN: FilePos = 4096;
 
-/// Read at a time by a walk that goes on and on.
+/// Maximum size of a read during a long sequential scan.
 const WINDOW_MAX: FilePos = 64 * 1024;
 
-/// What does not hold in a `.log` file, and where.
+/// Corruption in a `.log` file, with its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DamageAt {
-    /// Where the batch begins that is not one.
+    /// The position at which the invalid batch starts.
     pub(crate) file_pos: FilePos,
-    /// What is wrong with it.
+    /// The format violation.
     pub(crate) malformed: Malformed,
 }
 
-/// Why a part of a segment cannot be read. The two are never taken for each other: what could not be read may be in order,
-/// so that nothing is cut or made anew because of it.
+/// The reason why part of a segment cannot be read. The two cases must never be confused: after an I/O error the data
+/// may be intact, so nothing may be truncated or rebuilt because of it.
 #[derive(Debug)]
 pub(crate) enum ReadFailure {
-    /// The system does not give the bytes.
+    /// The read failed.
     Io(io::Error),
-    /// They are not what was written.
+    /// The bytes differ from what was written.
     Damage(DamageAt),
 }
 
@@ -69,7 +69,7 @@ impl From<DamageAt> for ReadFailure {
     }
 }
 
-/// What is found where damage counts as the end of what there is.
+/// Converts corruption into `Ok(None)`, for callers that treat it as the end of the data. I/O errors are passed on.
 pub(super) fn before_damage<T>(found: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(found),
@@ -79,7 +79,7 @@ pub(super) fn before_damage<T>(found: Result<Option<T>, ReadFailure>) -> io::Res
 }
 
 impl<'a> Headers<'a> {
-    /// The headers of the batches in `bytes` that lie before `end`, a place between two batches.
+    /// Creates a reader of the headers in `bytes` before the batch boundary `end`.
     #[inline]
     pub(super) fn new(bytes: &'a FileBytes, end: End) -> Self {
         let end = end.file_pos;
@@ -91,8 +91,9 @@ impl<'a> Headers<'a> {
         Headers { source, end }
     }
 
-    /// Passes over batches that end at or below `offset`, as long as each begins where the one before ends and nothing is wrong
-    /// with them. Also returns where the last one of them is. Goes nowhere where nothing is mapped.
+    /// Skips the batches that contain only offsets below `offset`, as long as they are contiguous and their headers are
+    /// valid. Returns the boundary reached and the position of the last skipped batch. Skips nothing if the file is not
+    /// mapped.
     pub(super) fn pass_over(&self, mut at: End, offset: Offset) -> (End, Option<FilePos>) {
         let mut passed = None;
         let Source::Mapped(bytes) = &self.source else { return (at, passed) };
@@ -107,7 +108,7 @@ impl<'a> Headers<'a> {
         (at, passed)
     }
 
-    /// The header of the batch that begins at `file_pos`; `None` at the end. The checksum is not looked at.
+    /// Returns the header of the batch at `file_pos`, or `None` at the end. Does not verify the CRC.
     #[inline]
     pub(crate) fn at(&mut self, file_pos: FilePos) -> Result<Option<&BatchHeader>, ReadFailure> {
         if file_pos >= self.end {
@@ -119,7 +120,7 @@ impl<'a> Headers<'a> {
         };
         match BatchHeader::first(bytes, (self.end - file_pos) as usize) {
             Ok(Some(header)) => Ok(Some(header)),
-            // `end` is a place between batches, so one that reaches beyond announces a wrong size.
+            // `end` is a batch boundary, so a batch that extends beyond it has a corrupt size field.
             Ok(None) => Err(DamageAt { file_pos, malformed: Malformed::SizeBeyondEnd }.into()),
             Err(malformed) => Err(DamageAt { file_pos, malformed }.into()),
         }
@@ -127,17 +128,18 @@ impl<'a> Headers<'a> {
 }
 
 impl Window<'_> {
-    /// The bytes from `file_pos` on, a header's at least if there are as many before `end`.
+    /// Returns the bytes from `file_pos` onward: at least a full header, if that many exist before `end`.
     fn at(&mut self, file_pos: FilePos, end: FilePos) -> io::Result<&[u8]> {
         let wanted = end.min(file_pos.saturating_add(HEADER_LEN as FilePos));
         let window_end = self.from + self.bytes.len() as FilePos;
         if file_pos < self.from || window_end < wanted {
-            // One that begins behind a header which lay in the window: they are small, and more of them follow.
+            // If the header starts within or right after the window, the batches are small and more will follow, so
+            // read more.
             let goes_on = self.from <= file_pos && file_pos <= window_end && self.len > 0;
             self.len = if goes_on { (self.len * 2).min(WINDOW_MAX) } else { WINDOW_MIN };
             self.file.read(&mut self.bytes, file_pos..end.min(file_pos.saturating_add(self.len))).inspect_err(
                 |_| {
-                    self.bytes.clear(); // not what is there
+                    self.bytes.clear(); // the buffer's content is now invalid
                 },
             )?;
             self.from = file_pos;

@@ -1,7 +1,7 @@
-//! The index files of a segment that is written to.
+//! The index files of an active segment.
 //!
-//! They get their new entries every now and then, so that whoever [believes](super::skim()) what a killed process has left begins
-//! near its end. The last entry of each file is checked against the batches before it is used.
+//! New entries are appended to them periodically, so that the [header scan](super::skim()) after a process kill can
+//! start near the end of the segment. The last entry of each file is verified against the batches before it is used.
 
 use std::io;
 use std::path::Path;
@@ -18,45 +18,46 @@ use super::time_index::{self, TimeIndex};
 use crate::sys::{Disk, FileBytes, OpenMode};
 use crate::types::{FilePos, Offset, ReadMode};
 
-/// How much of the indexes the files have.
+/// Tracks how much of the in-memory indexes has been written to the index files.
 #[derive(Debug)]
 pub(super) struct IndexFiles {
-    /// Entries in the files, and in the indexes that are written to them: these need not have the first ones.
+    /// Entry counts at the last write: in the files, and in the in-memory indexes, which may lack the earliest entries.
     there: Counts,
     known: Counts,
-    /// Bytes of batches with which more is due.
+    /// The segment size in bytes at which the next write is due.
     due: FilePos,
 }
 
-/// Entries of the offset index and of the time index.
+/// The number of entries in the offset index and in the time index.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     offsets: usize,
     times: usize,
 }
 
-/// Bytes of batches in between.
+/// Bytes of batches between two writes of the index files.
 const INTERVAL: FilePos = 16 << 20;
 
-/// Entries that are read from the end of a file. With the default `index.interval.bytes` they cover [`INTERVAL`].
+/// Number of entries read from the end of an index file. With the default `index.interval.bytes` they cover
+/// [`INTERVAL`].
 const TAIL: usize = 4096;
 
 impl Default for IndexFiles {
-    /// Nothing is known of them: the first write makes them anew.
+    /// Assumes nothing about the files, so the first write recreates them.
     fn default() -> Self {
         IndexFiles { there: Counts::default(), known: Counts::default(), due: INTERVAL }
     }
 }
 
 impl IndexFiles {
-    /// Whether the files should get more, with `len` bytes of batches.
+    /// Returns whether the files should be updated, given that the segment has `len` bytes.
     #[inline]
     pub(super) fn are_due(&self, len: FilePos) -> bool {
         self.due <= len
     }
 
-    /// Writes what `indexes` have and the files have not, with `len` bytes of batches. They are a cache: what cannot be written
-    /// is written anew the next time.
+    /// Appends the entries of `indexes` that the files lack. The segment has `len` bytes. Errors are ignored because
+    /// the files are only a cache: the next call then rewrites them.
     #[cold]
     pub(super) fn write(&mut self, place: &SegmentPlace, indexes: &Indexes, len: FilePos) {
         let IndexFiles { there, known, .. } = std::mem::take(self);
@@ -74,7 +75,7 @@ impl IndexFiles {
 }
 
 fn append(place: &SegmentPlace, indexes: &Indexes, known: Counts, there: Counts) -> io::Result<()> {
-    // The times first: who finds an offset finds the largest time before it.
+    // Write the time index first, so that it always covers every entry of the offset index.
     let times = (indexes.times.bytes_from(known.times), there.times * time_index::ENTRY_LEN);
     let offsets = (indexes.offsets.bytes_from(known.offsets), there.offsets * offset_index::ENTRY_LEN);
     for (file, (bytes, at)) in [(SegmentFile::TimeIndex, times), (SegmentFile::OffsetIndex, offsets)] {
@@ -84,8 +85,8 @@ fn append(place: &SegmentPlace, indexes: &Indexes, known: Counts, there: Counts)
     Ok(())
 }
 
-/// The place in front of the last batch that the index files of a `.log` file of `len` bytes name, and what goes on from there;
-/// `None` where they are missing or say what is not there.
+/// Finds the last batch listed in the index files of a `.log` file of `len` bytes. Returns the boundary before that
+/// batch and the state needed to continue indexing, or `None` if the files are missing or do not match the log.
 pub(super) fn last_indexed(
     place: &SegmentPlace,
     headers: &mut Headers<'_>,
@@ -99,7 +100,7 @@ pub(super) fn last_indexed(
     let Some(indexes) = parsed.map(|(offsets, times)| Indexes { offsets, times }) else { return Ok(None) };
     let Some(last) = indexes.offsets.last() else { return Ok(None) };
     if indexes.times.last().is_some_and(|(_, offset)| last.relative_offset < offset) {
-        return Ok(None); // the process was killed between the two files
+        return Ok(None); // the process was killed between writing the two files
     }
     // The time index can also lag: its last entry must be the maximum of everything up to the last offset entry.
     let largest = indexes.times.last();

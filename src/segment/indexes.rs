@@ -1,4 +1,4 @@
-//! The two indexes of a segment, and the rule by which batches get entries in them.
+//! The two indexes of a segment, and the rule that decides which batches get entries.
 
 use super::offset_index::OffsetIndex;
 use super::time_index::TimeIndex;
@@ -12,24 +12,24 @@ pub(crate) struct Indexes {
     pub(super) times: TimeIndex,
 }
 
-/// What the writer of a segment remembers between two batches, to know when an index entry is due.
+/// The state that a segment's writer needs to decide when the next index entry is due.
 #[derive(Debug)]
 pub(crate) struct Indexer {
     /// `index.interval.bytes`.
     interval: u32,
-    /// Bytes since the beginning of the last batch that got an entry, or of the file.
+    /// Bytes since the start of the last indexed batch, or since the start of the file.
     bytes_since: u64,
-    /// Largest timestamp of the segment so far, and the last offset (minus base) of the first batch that carried it.
+    /// The segment's largest timestamp so far, and the relative last offset of the first batch that has it.
     largest: (Timestamp, u32),
 }
 
 impl Indexer {
-    /// For an empty segment.
+    /// Creates the indexer of an empty segment.
     pub(crate) fn new(interval: u32) -> Self {
         Indexer { interval, bytes_since: 0, largest: (NO_TIMESTAMP, 0) }
     }
 
-    /// For a segment with `len` bytes that has `indexes`.
+    /// Creates an indexer that continues `indexes`, for a segment of `len` bytes.
     pub(crate) fn resume(interval: u32, indexes: &Indexes, len: FilePos) -> Self {
         let last_indexed = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
         Indexer {
@@ -39,15 +39,17 @@ impl Indexer {
         }
     }
 
-    /// Takes note of a batch that was appended at `file_pos` to a segment at `base`, and makes its entries.
+    /// Processes a batch that was appended at `file_pos` to the segment with base offset `base`, and adds index entries
+    /// if they are due.
     ///
-    /// Rule: Kafka's `LogSegment.append`: an entry when more than the interval has gone by **before** this
-    /// batch, so the first batch never has one.
+    /// As in Kafka's `LogSegment.append`, an entry is due if more than the interval was written **before** this batch.
+    /// The first batch therefore never has one.
     pub(crate) fn note(&mut self, base: Offset, file_pos: FilePos, batch: &BatchHeader, indexes: &Indexes) {
         let relative = relative_last_offset(base, batch);
         self.note_time(base, batch);
         if self.bytes_since > u64::from(self.interval) {
-            // The time first: who reads both looks at the offsets first, and must not find a time that is older.
+            // Add the time entry first: readers load the offset index first, and must then find a time index that is at
+            // least as recent.
             self.note_end(indexes);
             indexes.offsets.push(relative, file_pos);
             self.bytes_since = 0;
@@ -55,19 +57,20 @@ impl Indexer {
         self.bytes_since += batch.size() as u64;
     }
 
-    /// Takes note of a batch's largest timestamp.
+    /// Updates the largest timestamp with that of `batch`.
     pub(super) fn note_time(&mut self, base: Offset, batch: &BatchHeader) {
         if batch.max_timestamp() > self.largest.0 {
             self.largest = (batch.max_timestamp(), relative_last_offset(base, batch));
         }
     }
 
-    /// The largest timestamp so far, if there is one, and the last offset (minus base) of the first batch that carried it.
+    /// Returns the largest timestamp so far, if any, and the relative last offset of the first batch that has it.
     pub(super) fn largest(&self) -> Option<(Timestamp, u32)> {
         Some(self.largest).filter(|(timestamp, _)| NO_TIMESTAMP < *timestamp)
     }
 
-    /// Makes the time index entry that a sealed segment ends with, unless it is there.
+    /// Adds a time index entry for the largest timestamp so far, unless it exists. Every sealed segment ends with such
+    /// an entry.
     pub(crate) fn note_end(&self, indexes: &Indexes) {
         if self.largest.0 > NO_TIMESTAMP {
             indexes.times.push(self.largest.0, self.largest.1);
@@ -75,7 +78,8 @@ impl Indexer {
     }
 }
 
-/// The last offset of `batch` minus the segment's base, which the roll rule keeps within `i32`.
+/// Returns the last offset of `batch` relative to the segment's base. Segments are rolled before this exceeds
+/// `i32::MAX`.
 fn relative_last_offset(base: Offset, batch: &BatchHeader) -> u32 {
     (batch.last_offset() - base) as u32
 }
@@ -113,20 +117,20 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_is_exceeded_strictly() {
+    fn entry_is_added_only_when_interval_is_exceeded() {
         let (_, size) = index_batches(0, &[1]);
         let (exactly, _) = index_batches(size, &[1, 2, 3]);
         assert_eq!(
             exactly.offsets.last().map(|entry| entry.relative_offset),
             Some(2),
-            "after two batches the distance exceeds one"
+            "only the third batch is more than one interval from the start"
         );
         let (below, _) = index_batches(size - 1, &[1, 2, 3]);
         assert_eq!(below.offsets.to_bytes().len(), 2 * 8);
     }
 
     #[test]
-    fn time_entries_carry_the_running_maximum_and_the_end_is_forced() {
+    fn time_index_holds_running_maximum_and_gets_a_final_entry() {
         let (indexes, _) = index_batches(0, &[10, 30, 20, 25]);
         assert_eq!(indexes.times.last(), Some((30, 1)));
         let (one, _) = index_batches(1 << 20, &[10, 30, 20]);

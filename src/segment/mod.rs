@@ -4,9 +4,9 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `<base>.log` | record batches end to end; while it is written to, the zeros of what is reserved may follow |
-//! | `<base>.index` | 8 bytes an entry: `i32` last offset of a batch minus base, `i32` position of its first byte |
-//! | `<base>.timeindex` | 12 bytes an entry: `i64` timestamp, `i32` offset minus base |
+//! | `<base>.log` | consecutive record batches; in an active segment, preallocated zeros may follow |
+//! | `<base>.index` | 8 bytes per entry: `i32` last offset of a batch minus base, `i32` position of its first byte |
+//! | `<base>.timeindex` | 12 bytes per entry: `i64` timestamp, `i32` offset minus base |
 //!
 //! `<base>` is the segment's base offset in 20 decimal digits. All numbers are big-endian.
 //!
@@ -14,20 +14,22 @@
 //!
 //! - Offsets in a segment lie in `base ..= base + i32::MAX`; positions stay below 2^31.
 //! - Nothing below the written end ever changes; the visible end never exceeds the written end.
-//! - Index entries are a cache of the `.log` file, never evidence: what does not agree with it is built again.
+//! - The indexes are only a cache of the `.log` file. An index that disagrees with the log is rebuilt.
 //!
-//! # Written and read
+//! # Writing and reading
 //!
-//! One writer appends whole batches and then publishes the end. Readers load the end once, find a position through the index,
-//! and take a slice; they need no lock. Index entries of a segment that is written to live in memory, and reach their files
-//! every now and then and when it is sealed. A sealed segment is mapped when it is read, and unmapped when others are read
-//! more. With `read.mode` `pread` it is opened and closed instead: nothing is mapped, headers are read through a small window,
-//! and an error of the system is neither damage nor a signal.
+//! A single writer appends complete batches and then publishes the new end. Readers need no lock: they load the end
+//! once, look up a position in the index, and take a slice. An active segment keeps its index entries in memory, and
+//! writes them to the index files periodically and when it is sealed. A sealed segment is mapped on its first read, and
+//! unmapped when other segments were used more recently.
+//!
+//! With `read.mode=pread`, segments are opened and closed instead of mapped, and headers are read through a small
+//! buffer. A device error is then an I/O error, which is neither treated as corruption nor raises a signal.
 //!
 //! # After a crash
 //!
-//! The `.log` file may end in a torn batch, in zeros, or short, and zeros may follow each of them; [`scan()`] finds
-//! the last batch that holds. Index files may be missing or short.
+//! The `.log` file may be too short or end in a torn batch, and zeros may follow in either case. [`scan()`] finds the
+//! last valid batch. Index files may be missing or incomplete.
 
 mod end;
 mod entry_list;

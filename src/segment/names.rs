@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::types::Offset;
 
-/// The files of a segment, by the ending of their names.
+/// The files of a segment, identified by their extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentFile {
     /// `.log`: the record batches.
@@ -24,7 +24,7 @@ impl SegmentFile {
         }
     }
 
-    /// The base offset, if `name` is exactly the name of such a file.
+    /// Returns the base offset if `name` is exactly the name of a segment file of this kind.
     pub(crate) fn base_of(self, name: &str) -> Option<Offset> {
         let stem = name.strip_suffix(self.extension())?.strip_suffix('.')?;
         if stem.len() != 20 || !stem.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -34,20 +34,20 @@ impl SegmentFile {
     }
 }
 
-/// Ending of what is being written to take the place of segments.
+/// Suffix of a replacement segment that is still being written.
 pub(crate) const CLEANED: &str = ".cleaned";
 
-/// Ending of what counts instead of segments that may still be there.
+/// Suffix of a complete replacement segment, which supersedes the old segments even if they still exist.
 pub(crate) const SWAP: &str = ".swap";
 
-/// `path` with an ending behind the one that it has.
+/// Returns `path` with `suffix` appended after its extension.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// The path of a segment's file in its partition's directory.
+/// Returns the path of a segment file in the partition directory `dir`.
 pub(crate) fn segment_path(dir: &Path, base: Offset, file: SegmentFile) -> PathBuf {
     dir.join(format!("{base:020}.{}", file.extension()))
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip() {
+    fn segment_file_names_round_trip() {
         for base in [0, 1, 4711, Offset::MAX] {
             let path = segment_path(Path::new("t-0"), base, SegmentFile::TimeIndex);
             let name = path.file_name().unwrap().to_str().unwrap();
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_not_segments() {
+    fn malformed_segment_file_names_are_rejected() {
         for name in [
             "0.log",
             "00000000000000000000.log.swap",

@@ -1,30 +1,30 @@
-//! The offset index: where in the `.log` file an offset is to be looked for.
+//! The offset index, which maps offsets to positions in the `.log` file.
 
 use super::entry_list::EntryList;
 use crate::types::FilePos;
 
-/// Bytes of an entry in the file (Kafka's `OffsetIndex`).
+/// Size of an entry in the file, as in Kafka's `OffsetIndex`.
 pub(super) const ENTRY_LEN: usize = 8;
 
-/// An entry.
+/// An entry of the offset index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexEntry {
     /// Last offset of a batch, minus the segment's base.
     pub(super) relative_offset: u32,
-    /// Position of its first byte.
+    /// File position of the batch's first byte.
     pub(super) file_pos: FilePos,
 }
 
-/// Sparse entries (last offset of a batch minus base, position of its first byte), both strictly increasing.
+/// A sparse index of (relative last offset, file position) pairs, one per indexed batch. Both fields strictly increase.
 ///
-/// In memory an entry is one word, offset above position, so that it is read and written whole.
+/// In memory, an entry is one word with the offset in the high half, so that it is read and written atomically.
 #[derive(Debug, Default)]
 pub(super) struct OffsetIndex {
     entries: EntryList,
 }
 
 impl OffsetIndex {
-    /// Appends an entry. One that does not increase is left out: an index may be sparse but not wrong.
+    /// Appends an entry, or skips it if it does not exceed the last one. The index may be sparse, but must stay sorted.
     pub(super) fn push(&self, relative_offset: u32, file_pos: FilePos) {
         let last = self.entries.len().checked_sub(1).and_then(|at| self.entries.get(at));
         if last.is_none_or(|last| offset_of(last) < relative_offset && file_pos_of(last) < file_pos) {
@@ -32,36 +32,35 @@ impl OffsetIndex {
         }
     }
 
-    /// The entry to walk on from when looking for `relative_offset`, which is the largest one not above it, and the next
-    /// one.
+    /// Returns the largest entry at or below `relative_offset`, from which a scan can start, and the entry after it.
     pub(super) fn lookup(&self, relative_offset: u32) -> (Option<IndexEntry>, Option<IndexEntry>) {
         let guess = self.guess(relative_offset).unwrap_or(0);
         let found = self.entries.partition_point_near(guess, |entry| offset_of(entry) <= relative_offset);
         (self.before(found), self.before(found + 1))
     }
 
-    /// About how many entries are at or below an offset. They have nearly the same distances where records have nearly the same
-    /// sizes, so that a search from here on touches few of them, whatever the index has grown to.
+    /// Estimates the number of entries at or below an offset by linear interpolation. If records are of similar size, a
+    /// search from this estimate touches few entries regardless of the index size.
     fn guess(&self, relative_offset: u32) -> Option<usize> {
-        let last_at = self.entries.len().checked_sub(1)?; // asked once: the writer may add the first entry meanwhile
+        let last_at = self.entries.len().checked_sub(1)?; // read once: the writer may add the first entry concurrently
         let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_at)?));
         let above_first = u64::from(relative_offset.checked_sub(first)?);
         Some((above_first * last_at as u64 / u64::from(last - first).max(1)) as usize + 1)
     }
 
-    /// The last entry whose batch begins at or before `file_pos`.
+    /// Returns the last entry whose batch starts at or before `file_pos`.
     pub(super) fn entry_before(&self, file_pos: FilePos) -> Option<IndexEntry> {
         self.before(self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) <= file_pos))
     }
 
-    /// The first entry whose batch begins at or behind `file_pos`.
+    /// Returns the first entry whose batch starts at or after `file_pos`.
     pub(super) fn entry_from(&self, file_pos: FilePos) -> Option<IndexEntry> {
         let before = self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) < file_pos);
         let entry = self.entries.get(before)?;
         Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
     }
 
-    /// The last entry.
+    /// Returns the last entry.
     pub(super) fn last(&self) -> Option<IndexEntry> {
         self.before(self.entries.len())
     }
@@ -71,12 +70,12 @@ impl OffsetIndex {
         Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
     }
 
-    /// The content of the index file.
+    /// Serializes the index in its file format.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         self.bytes_from(0)
     }
 
-    /// The same, without the first `known` entries.
+    /// Serializes the entries in the file format, skipping the first `known`.
     pub(super) fn bytes_from(&self, known: usize) -> Vec<u8> {
         self.entries.iter_from(known).flat_map(u64::to_be_bytes).collect()
     }
@@ -85,8 +84,8 @@ impl OffsetIndex {
         self.entries.len()
     }
 
-    /// Reads the content of an index file of a `.log` file of `log_len` bytes. `None` if it cannot be right; whether
-    /// the last entry fits the log is for the caller to see, who has the log.
+    /// Parses the index file of a `.log` file of `log_len` bytes. Returns `None` if it is malformed. The caller must
+    /// still check that the last entry matches the log.
     pub(super) fn from_bytes(bytes: &[u8], log_len: FilePos) -> Option<Self> {
         let (entries, []) = bytes.as_chunks::<ENTRY_LEN>() else { return None };
         let index = OffsetIndex::default();
@@ -98,7 +97,7 @@ impl OffsetIndex {
             let len = index.entries.len();
             index.push(offset_of(entry), file_pos_of(entry));
             if index.entries.len() == len {
-                return None; // does not increase
+                return None; // the entries are not strictly increasing
             }
         }
         Some(index)
@@ -123,13 +122,13 @@ mod tests {
         index
     }
 
-    /// The naive twin of `lookup`.
+    /// A linear-search reference implementation of `lookup`.
     fn lookup_by_walking(entries: &[(u32, FilePos)], target: u32) -> Option<FilePos> {
         entries.iter().rev().find(|(offset, _)| *offset <= target).map(|(_, file_pos)| *file_pos)
     }
 
     #[test]
-    fn lookup_finds_the_largest_entry_not_above() {
+    fn lookup_finds_largest_entry_at_or_below_offset() {
         for count in [0, 1, 2, 1023, 1024, 1025, 1026, 5000] {
             let entries: Vec<_> = (0..count).map(|at| (at * 10 + 9, at * 4096 + 100)).collect();
             let index = index_of(&entries);
@@ -144,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn entry_before_finds_the_last_batch_begin() {
+    fn entry_before_finds_last_batch_at_or_before_position() {
         let index = index_of(&[(9, 100), (19, 5000), (29, 9000)]);
         let found = |pos| index.entry_before(pos).map_or(0, |entry| entry.file_pos);
         assert_eq!([0, 99, 100, 4999, 5000, 8999, 9000, 20_000].map(found), [0, 0, 100, 100, 5000, 5000, 9000, 9000]);
     }
 
     #[test]
-    fn files_round_trip_in_kafkas_bytes() {
+    fn offset_index_round_trips_in_kafka_format() {
         let index = index_of(&[(9, 100), (19, 5000)]);
         let bytes = index.to_bytes();
         assert_eq!(bytes, [0, 0, 0, 9, 0, 0, 0, 100, 0, 0, 0, 19, 0, 0, 0x13, 0x88]);
@@ -162,10 +161,10 @@ mod tests {
     }
 
     #[test]
-    fn files_that_cannot_be_right_are_refused() {
+    fn malformed_offset_index_files_are_rejected() {
         let good = index_of(&[(9, 100), (19, 5000)]).to_bytes();
         assert!(OffsetIndex::from_bytes(&good[..15], 6000).is_none(), "not a whole number of entries");
-        assert!(OffsetIndex::from_bytes(&good, 5000).is_none(), "position behind the log");
+        assert!(OffsetIndex::from_bytes(&good, 5000).is_none(), "position beyond the end of the log");
         assert!(OffsetIndex::from_bytes(&[good.clone(), vec![0; 8]].concat(), 6000).is_none(), "zero tail");
         let swapped = [&good[8..], &good[..8]].concat();
         assert!(OffsetIndex::from_bytes(&swapped, 6000).is_none(), "out of order");
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_entry_may_come_during_a_lookup() {
+    fn lookup_tolerates_concurrent_push_of_first_entry() {
         let indexes: Vec<OffsetIndex> = (0..200).map(|_| OffsetIndex::default()).collect();
         std::thread::scope(|scope| {
             scope.spawn(|| {

@@ -1,4 +1,4 @@
-//! What a segment holds, for those who read it.
+//! Read access to a segment: offset and timestamp lookups, and loading of its indexes.
 
 use std::borrow::Cow;
 use std::io;
@@ -17,42 +17,44 @@ use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::{FileBytes, OpenMode, prefetch};
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// The bytes of a segment and its indexes. Made when somebody wants to read, given up when others are wanted
-/// more, and held by every slice of it that a reader keeps.
+/// The bytes and indexes of an open segment. Created on the first read and evicted when other segments are used more
+/// recently. Every slice that a caller holds keeps it alive.
 #[derive(Debug)]
 pub(crate) struct SegmentReader {
     place: Arc<SegmentPlace>,
     bytes: Arc<FileBytes>,
-    /// End of the segment when this was made. Nothing was appended since, unless the indexes were there before.
+    /// The segment's end when this reader was created. It is still current, unless the indexes were passed to the
+    /// constructor.
     end: End,
-    /// Loaded on the first look-up, unless the segment is written to.
+    /// Loaded on the first lookup. An active segment passes its indexes to the constructor instead.
     indexes: OnceLock<Arc<Indexes>>,
-    /// Held by the one who makes them.
+    /// Held by the thread that loads or rebuilds the indexes.
     making_indexes: Mutex<()>,
-    /// The largest timestamp of the first batch, once it was asked for: the batch never changes.
+    /// Cached maximum timestamp of the first batch, which never changes.
     first_timestamp: OnceLock<Timestamp>,
     _counted: Arc<Readers>,
 }
 
-/// Fewest bytes of a map that a thread of its own takes down.
+/// Maps of at least this many bytes are unmapped on a background thread.
 const LARGE: FilePos = 16 << 20;
 
 impl Drop for SegmentReader {
     fn drop(&mut self) {
         if self.bytes.is_mapped() && self.bytes.capacity() >= LARGE {
-            // Ours goes in a moment, before the other thread has come to it.
+            // This reader's own reference is dropped right after, normally before the background thread drops the
+            // clone.
             self.place.open_files.garbage.throw(Arc::clone(&self.bytes));
         }
     }
 }
 
-/// Shared by all readers of a segment, of which there can be several where one was given up while slices of it were held:
-/// it is there as long as one of them is.
+/// A token that exists as long as any reader of a segment does. A segment can have several readers, if one was evicted
+/// while slices of it were still held.
 #[derive(Debug)]
 pub(crate) struct Readers;
 
 impl SegmentReader {
-    /// A reader of `bytes`, which show the `.log` file in `place` up to `end` at least.
+    /// Creates a reader of `bytes`, which must cover the segment's `.log` file at least up to `end`.
     pub(super) fn new(
         place: SegmentPlace,
         readers: Arc<Readers>,
@@ -72,57 +74,59 @@ impl SegmentReader {
         }
     }
 
-    /// The segment's base offset.
+    /// Returns the segment's base offset.
     pub(crate) fn base(&self) -> Offset {
         self.place.base
     }
 
-    /// Where the segment is.
+    /// Returns the segment's location and settings.
     pub(crate) fn place(&self) -> &Arc<SegmentPlace> {
         &self.place
     }
 
-    /// Whether the bytes are mapped: then they can be [borrowed](SegmentReader::mapped) for as long as this is held.
+    /// Returns whether the bytes are mapped, so that they can be [borrowed](SegmentReader::mapped) for the lifetime of
+    /// this reader.
     #[inline]
     pub(crate) fn is_mapped(&self) -> bool {
         self.bytes.is_mapped()
     }
 
-    /// Whether it is mapped, and from this very file.
+    /// Returns whether this reader uses a map of `file`.
     #[cfg(feature = "server")]
     pub(crate) fn is_map_of(&self, file: &dyn crate::sys::DiskFile) -> bool {
         self.bytes.is_map_of(file)
     }
 
-    /// Whether one byte in every `step` bytes of `range` is known to be in memory.
+    /// Returns whether one byte in every `step` bytes of `range` is known to be in the page cache.
     #[cfg(feature = "server")]
     pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
         self.bytes.are_samples_cached(range, step)
     }
 
-    /// The mapped bytes of `range`; `None` if any of them was never written, or if nothing is mapped.
+    /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully written.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         self.bytes.mapped(range)
     }
 
-    /// The bytes of `range`: borrowed where they are mapped, else a copy.
+    /// Returns the bytes of `range`: borrowed if the file is mapped, otherwise copied.
     pub(crate) fn bytes(&self, range: Range<FilePos>) -> io::Result<Cow<'_, [u8]>> {
         self.bytes.get(range)
     }
 
-    /// The headers of the batches before `end`.
+    /// Returns a reader of the batch headers before `end`.
     #[inline]
     pub(crate) fn headers(&self, end: End) -> Headers<'_> {
         Headers::new(&self.bytes, end)
     }
 
-    /// All bytes of a batch whose header is known, as they are found now: with [`Batch::first`] it is one.
+    /// Returns the bytes of the batch at `file_pos` with the given header. They are not validated; parse them with
+    /// [`Batch::first`].
     pub(crate) fn batch_bytes(&self, file_pos: FilePos, header: &BatchHeader) -> io::Result<Cow<'_, [u8]>> {
         self.bytes(file_pos..file_pos.saturating_add(header.size() as FilePos))
     }
 
-    /// As [`find`](SegmentReader::find), and whether an entry of the index has the offset at which the batch ends.
+    /// Like [`find`](SegmentReader::find), but also returns whether an index entry confirmed the batch's last offset.
     #[inline]
     pub(crate) fn find_vouched(
         &self,
@@ -138,15 +142,16 @@ impl SegmentReader {
         Ok(self.find_from((index, entries.0), offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
     }
 
-    /// Has the processor fetch the headers that lie on the way from the entry below an offset to its batch: all at once, and
-    /// not each when the one before has told where it is. Where batches are large there is hardly any way.
+    /// Prefetches the headers between the index entry below `offset` and its batch, so that their cache misses overlap
+    /// instead of occurring one by one. Does nothing if batches are large, because there are few headers to scan then.
     #[inline]
     fn bring_near(&self, (below, above): (Option<IndexEntry>, Option<IndexEntry>), offset: Offset) {
         const MOST: FilePos = 8192;
         let (Some(below), Some(above)) = (below, above) else { return };
         let bytes = above.file_pos - below.file_pos;
         if bytes <= MOST {
-            // As far as it is if all batches between the two have one size, and that batch.
+            // Estimate the distance to the end of the target batch, assuming that all batches between the entries have
+            // the same size.
             let offsets = u64::from((above.relative_offset - below.relative_offset).max(1));
             let passed = u64::from(self.relative(offset) - below.relative_offset) + 1;
             let way = (u64::from(bytes) * passed / offsets) as FilePos;
@@ -155,10 +160,10 @@ impl SegmentReader {
         }
     }
 
-    /// The first batch before `end` that holds `offset` or a larger one: its position and its header.
+    /// Returns the position and header of the first batch before `end` that contains `offset` or a larger offset.
     ///
-    /// A base offset that is not the one to which the batch before leads is damage: checksums do not cover it. Such a
-    /// batch hides no other one, since its size leads on.
+    /// The CRC does not cover base offsets, so a base offset that does not follow from the previous batch counts as
+    /// corruption. Such a batch does not hide later ones, because its size still leads to the next batch.
     pub(crate) fn find(&self, offset: Offset, end: End) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         self.find_by(&self.indexes()?.offsets, offset, end)
     }
@@ -172,7 +177,7 @@ impl SegmentReader {
         self.find_from((index, index.lookup(self.relative(offset)).0), offset, end)
     }
 
-    /// As [`find`](SegmentReader::find), with the entry of the index that is not above `offset`.
+    /// Like [`find`](SegmentReader::find), but starts from `below`, the largest entry of `index` at or below `offset`.
     fn find_from(
         &self,
         (index, below): (&OffsetIndex, Option<IndexEntry>),
@@ -181,7 +186,8 @@ impl SegmentReader {
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let relative = self.relative(offset);
         let mut headers = self.headers(end);
-        // A batch that is not visible yet can have an entry already: then the one before it leads there.
+        // The entry may belong to a batch that is not visible yet. In that case, start from the last entry before
+        // `end`.
         let entry = below.filter(|entry| entry.file_pos < end.file_pos);
         let entry = entry.or_else(|| index.entry_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
@@ -211,7 +217,7 @@ impl SegmentReader {
             expected = next;
         }
         if let Some(damage) = astray {
-            return Err(damage.into()); // the count may be too low behind it: then the offset is there, and was passed over
+            return Err(damage.into()); // later offsets may have been miscounted, so the target may have been skipped
         }
         if offset < self.place.gaps_below {
             self.check_before_gap(passed, &mut headers)?;
@@ -219,8 +225,8 @@ impl SegmentReader {
         Ok(None)
     }
 
-    /// Compares the checksum of the batch at `file_pos`, the last one before an offset that is in no batch. Where compaction leaves
-    /// gaps, only that tells whether the batch ends where its header says, or has the offset after all.
+    /// Verifies the CRC of the batch at `file_pos`, which precedes an offset that no batch contains. In a compacted
+    /// log, only the CRC distinguishes a real gap from a corrupt last offset delta that hides the offset.
     #[cold]
     fn check_before_gap(&self, file_pos: Option<FilePos>, headers: &mut Headers<'_>) -> Result<(), ReadFailure> {
         let Some(file_pos) = file_pos else { return Ok(()) };
@@ -230,9 +236,9 @@ impl SegmentReader {
         checked.map_err(|malformed| DamageAt { file_pos, malformed }.into())
     }
 
-    /// The batch of the entry `above` an offset, if it holds the offset: so it is where batches are larger than the distance
-    /// of the entries. Then the batch `below` need not be looked at, which costs as much again where both are far from what
-    /// was read last. Where many batches lie between two entries it is hardly ever this one.
+    /// Returns the batch of the index entry `above`, if it contains `offset`. This is a shortcut for batches that are
+    /// larger than the index interval: it avoids reading the header at `below`, which doubles the cost of a random
+    /// read. It is skipped for small batches, where it would rarely succeed.
     #[inline]
     fn found_by(
         &self,
@@ -251,8 +257,8 @@ impl SegmentReader {
         Ok(batch.filter(|_| offset <= named).map(|batch| (above.file_pos, *batch)))
     }
 
-    /// The last place between two batches that is at most `limit` bytes behind the beginning of `first`, but not before
-    /// its end, not behind `end`, and not behind a batch that can be seen to be damaged.
+    /// Returns the last batch boundary at most `limit` bytes after the start of the batch `first`, which is at
+    /// `file_pos`. The result always includes `first`, and never extends past `end` or a visibly corrupt header.
     pub(crate) fn boundary(
         &self,
         (file_pos, first): (FilePos, &BatchHeader),
@@ -266,7 +272,7 @@ impl SegmentReader {
         let target = target as FilePos; // below end.file_pos, so it fits
         let first_end = End { offset: first.next_offset(), file_pos: file_pos + first.size() as FilePos };
         if target < first_end.file_pos.saturating_add(HEADER_LEN as FilePos) {
-            return Ok(first_end); // nothing else fits: no need to touch what comes behind
+            return Ok(first_end); // no other batch fits, so avoid reading further
         }
         let mut headers = self.headers(end);
         let entry = self.indexes()?.offsets.entry_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
@@ -281,25 +287,25 @@ impl SegmentReader {
         Ok(at)
     }
 
-    /// Whether the next `len` bytes from `offset` on are known to be in memory, with what is looked at on the way there: then
-    /// how many of them lie behind `end`. Looks at nothing that may have to be read.
+    /// Checks, without any device I/O, whether the `len` bytes from `offset` and the headers needed to find them are in
+    /// the page cache. If so, returns how many of the `len` bytes lie beyond `end`.
     pub(crate) fn is_cached(&self, offset: Offset, len: usize, end: End) -> Option<usize> {
         let (range, left) = self.span(self.indexes_made()?, offset, len, end);
         self.bytes.is_cached(range).then_some(left)
     }
 
-    /// Reads the next `len` bytes from `offset` on into memory, with what is looked at on the way there. Returns how many of
-    /// them lie behind `end`.
+    /// Loads the `len` bytes from `offset`, and the headers needed to find them, into the page cache. Returns how many
+    /// of the `len` bytes lie beyond `end`.
     pub(crate) fn warm_up(&self, offset: Offset, len: usize, end: End) -> io::Result<usize> {
         let (range, left) = self.span(self.indexes()?, offset, len, end);
         self.bytes.warm_up(range)?;
         Ok(left)
     }
 
-    /// Where the next `len` bytes from `offset` on are at most, as far as the index tells, with the batch that holds the
-    /// offset as a whole; and how many of them lie behind `end`.
+    /// Returns a file range that, according to the index, covers the `len` bytes from `offset` and the whole batch that
+    /// contains `offset`. Also returns how many of the `len` bytes lie beyond `end`.
     ///
-    /// The batch begins between the entries below and above the offset, and ends before the next entry behind that.
+    /// That batch starts between the index entries below and above `offset`, and ends before the entry after those.
     fn span(&self, indexes: &Indexes, offset: Offset, len: usize, end: End) -> (Range<FilePos>, usize) {
         let (below, above) = indexes.offsets.lookup(self.relative(offset));
         let seen = |entry: Option<IndexEntry>| entry.filter(|entry| entry.file_pos < end.file_pos);
@@ -307,31 +313,32 @@ impl SegmentReader {
         let latest = seen(above).map_or(end.file_pos, |entry| entry.file_pos);
         let wanted = latest.saturating_add(FilePos::try_from(len).unwrap_or(FilePos::MAX).max(1));
         let to = seen(indexes.offsets.entry_from(wanted)).map_or(end.file_pos, |entry| entry.file_pos);
-        // The header behind it is looked at as well.
+        // A fetch also reads the header of the following batch.
         let to = to.saturating_add(HEADER_LEN as FilePos).min(end.file_pos);
         (from..to, if wanted <= end.file_pos { 0 } else { len.saturating_sub((end.file_pos - latest) as usize) })
     }
 
-    /// Has the system read ahead, from `from` to `to` or the end of what was written. Returns where that ends.
+    /// Asks the kernel to read ahead from `from` to `to`, limited to the written bytes. Returns the end of the
+    /// requested range.
     pub(crate) fn read_ahead(&self, from: FilePos, to: FilePos) -> FilePos {
         let to = to.min(self.bytes.published());
         self.bytes.read_ahead(from..to);
         to
     }
 
-    /// What the index calls an offset.
+    /// Converts `offset` to the relative offset that the index uses.
     #[inline]
     fn relative(&self, offset: Offset) -> u32 {
         offset.saturating_sub(self.base()).clamp(0, Offset::from(i32::MAX)) as u32
     }
 
-    /// The place in front of the first batch.
+    /// Returns the boundary before the first batch.
     fn beginning(&self) -> End {
         End { offset: self.base(), file_pos: 0 }
     }
 
-    /// The place in front of the batch that an index entry names, if it is there with the entry's offset: an entry is a
-    /// hint, not evidence.
+    /// Returns the boundary before the batch that `entry` points to, if that batch really has the entry's offset. Index
+    /// entries are only hints and must be verified.
     #[inline]
     fn checked(&self, entry: Option<IndexEntry>, headers: &mut Headers<'_>) -> io::Result<Option<End>> {
         let Some(entry) = entry else { return Ok(None) };
@@ -341,8 +348,8 @@ impl SegmentReader {
         Ok(batch.map(|batch| End { offset: batch.base_offset(), file_pos: entry.file_pos }))
     }
 
-    /// The largest timestamp of the first batch; `None` if it has none, or cannot be seen. It is looked at once: whoever
-    /// appends asks each time.
+    /// Returns the maximum timestamp of the first batch, or `None` if it has none or cannot be read. The value is
+    /// cached, because every append asks for it.
     pub(crate) fn first_timestamp(&self, end: End) -> Option<Timestamp> {
         let first = match self.first_timestamp.get() {
             Some(first) => *first,
@@ -355,12 +362,12 @@ impl SegmentReader {
         Some(first).filter(|timestamp| 0 <= *timestamp)
     }
 
-    /// The largest timestamp before `end`, if any record has one, and the last offset (minus base) of the first batch that
-    /// carries it.
+    /// Returns the largest timestamp before `end`, if any record has one, and the relative last offset of the first
+    /// batch that has it.
     pub(super) fn largest_timestamp(&self, end: End) -> io::Result<Option<(Timestamp, u32)>> {
         let indexes = self.indexes()?;
-        // While the segment is appended to there is no final entry: what is behind the last one counts, too. The offset
-        // first: a time that is made after it is newer, and misses nothing.
+        // An active segment has no final time entry, so also scan the batches after the last index entry. Read the
+        // offset index first: a time entry that is read afterward is at least as recent, so no batch is missed.
         let mut at = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
         let mut indexer = Indexer::resume(self.place.index_interval, indexes, end.file_pos);
         let mut headers = self.headers(end);
@@ -371,8 +378,8 @@ impl SegmentReader {
         Ok(indexer.largest())
     }
 
-    /// A position from which on the first batch can be found that has `timestamp` or a larger one, and records at or behind
-    /// `offset`.
+    /// Returns a position from which a forward scan finds the first batch with a timestamp of at least `timestamp` and
+    /// with records at or after `offset`.
     pub(crate) fn before_timestamp(
         &self,
         timestamp: Timestamp,
@@ -390,7 +397,8 @@ impl SegmentReader {
         Ok(self.find(from.max(offset), end)?.map_or(end.file_pos, |(file_pos, _)| file_pos))
     }
 
-    /// Whether an entry is the last one that the time index should have: no batch behind its own is newer.
+    /// Returns whether `entry` is the correct last entry of the time index: it matches its batch, and no later batch
+    /// has a larger timestamp.
     fn is_last_time(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: End) -> io::Result<bool> {
         let offset = self.base() + Offset::from(entry.1);
         if !self.is_time_of_batch(index, entry, end)? {
@@ -407,8 +415,8 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// Whether the log has what an entry of the time index says: a batch with this timestamp at this offset. An entry is a
-    /// hint, not evidence.
+    /// Returns whether the log has a batch with the timestamp and offset of a time index entry. Index entries are only
+    /// hints and must be verified.
     fn is_time_of_batch(
         &self,
         index: &OffsetIndex,
@@ -420,7 +428,7 @@ impl SegmentReader {
         Ok(found.is_some_and(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp))
     }
 
-    /// The last batch before `end`: its position and its header.
+    /// Returns the position and header of the last batch before `end`.
     pub(crate) fn last_batch(&self, end: End) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let mut headers = self.headers(end);
         let entry = self.checked(self.indexes()?.offsets.last(), &mut headers)?;
@@ -432,7 +440,7 @@ impl SegmentReader {
         Ok(last)
     }
 
-    /// Whether the last batch is whole, has the right checksum, and ends exactly at `end`.
+    /// Returns whether the last batch is complete, has a valid CRC, and ends exactly at `end`.
     pub(crate) fn ends_with_its_last_batch(&self, end: End) -> io::Result<bool> {
         let last = match self.last_batch(end) {
             Ok(Some(last)) => last,
@@ -445,7 +453,8 @@ impl SegmentReader {
         Ok(batch.is_some_and(|batch| batch.next_offset() == end.offset && batch.verify_crc().is_ok()))
     }
 
-    /// The indexes, which are loaded or made by whoever needs them first. What cannot be read leaves none behind.
+    /// Returns the indexes, which the first caller loads or rebuilds. After an I/O error nothing is cached, so the next
+    /// call tries again.
     #[inline]
     pub(super) fn indexes(&self) -> io::Result<&Arc<Indexes>> {
         match self.indexes.get() {
@@ -454,7 +463,7 @@ impl SegmentReader {
         }
     }
 
-    /// The indexes, if they are there: a segment that is written to has them.
+    /// Returns the indexes if they are already in memory, as they always are for an active segment.
     pub(super) fn indexes_made(&self) -> Option<&Indexes> {
         self.indexes.get().map(|indexes| &**indexes)
     }
@@ -472,8 +481,8 @@ impl SegmentReader {
         Ok(self.indexes.get_or_init(|| Arc::new(indexes)))
     }
 
-    /// The indexes as their files have them, if they can be right, the last entries fit the log, and none is missing behind
-    /// them.
+    /// Loads the indexes from their files. Returns `None` unless the files are well formed, their last entries match
+    /// the log, and no entries are missing.
     fn load_indexes(&self) -> io::Result<Option<Indexes>> {
         let end = self.end;
         let Some(indexes) = self.read_indexes() else { return Ok(None) };
@@ -495,11 +504,11 @@ impl SegmentReader {
             indexer.note(self.base(), file_pos, batch, &indexes);
             file_pos += batch.size() as FilePos;
             if indexes.offsets.last() != last_entry {
-                return Ok(None); // the walk is never longer than the distance between two entries
+                return Ok(None); // an entry is missing; this also limits the scan to one index interval
             }
         }
         indexer.note_end(&indexes);
-        // The last time decides when the segment goes.
+        // Retention deletes the segment based on the last time entry, so verify it.
         let is_right = match last_time {
             Some(entry) => self.is_last_time(&indexes.offsets, entry, end)?,
             None => true,
@@ -510,21 +519,21 @@ impl SegmentReader {
         Ok(is_right.then_some(indexes))
     }
 
-    /// What the index files hold, if it can be right. They are a cache: one that cannot be read is made anew.
+    /// Parses the index files. Returns `None` if they are unreadable or malformed, so that the caller rebuilds them.
     fn read_indexes(&self) -> Option<Indexes> {
         let offsets = OffsetIndex::from_bytes(&self.read_file(SegmentFile::OffsetIndex).ok()?, self.end.file_pos)?;
         let times = TimeIndex::from_bytes(&self.read_file(SegmentFile::TimeIndex).ok()?)?;
         Some(Indexes { offsets, times })
     }
 
-    /// Builds the indexes from the batch headers. Stops where they do not hold: look-ups beyond walk on from there and
-    /// meet the damage themselves.
+    /// Builds the indexes from the batch headers. Stops at the first invalid header: a lookup beyond it scans from the
+    /// last entry and reports the corruption itself.
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.place.index_interval));
         let (mut file_pos, mut expected, mut headers) = (0, self.base(), self.headers(self.end));
         while let Some(batch) = before_damage(headers.at(file_pos))? {
             if !follows(batch, expected, self.place.gaps_below) {
-                break; // an entry for it would vouch for an offset that is not its own
+                break; // an entry for this batch would confirm a wrong offset
             }
             indexer.note(self.base(), file_pos, batch, &indexes);
             file_pos += batch.size() as FilePos;
@@ -540,18 +549,18 @@ impl SegmentReader {
         let read = file.read_at(&mut content, 0)?;
         content.truncate(read);
         if self.place.open_files.is_closed() {
-            return Err(io::ErrorKind::NotFound.into()); // it may be another broker's: the batches tell as much
+            return Err(io::ErrorKind::NotFound.into()); // the file may be another broker's; rebuild from the batches
         }
         Ok(content)
     }
 }
 
-/// Whether `batch` goes on at `expected`, or behind a gap where there may be one.
+/// Returns whether `batch` starts at offset `expected`, or after a gap if gaps are allowed there.
 pub(crate) fn follows(batch: &BatchHeader, expected: Offset, gaps_below: Offset) -> bool {
     batch.base_offset() == expected || (expected < gaps_below && expected < batch.base_offset())
 }
 
-/// What is wrong with a batch that does not follow.
+/// Returns the error for a batch whose offsets do not follow the previous batch.
 pub(crate) fn bad_offsets(batch: &BatchHeader) -> Malformed {
     Malformed::BadOffsets { base_offset: batch.base_offset(), last_offset_delta: batch.last_offset_delta() }
 }

@@ -1,11 +1,11 @@
-//! What is said to be in memory is what a fetch looks at.
+//! Tests that the range checked for page cache residency covers everything that a fetch reads.
 
 use super::*;
 use crate::record::{BatchBuilder, Compression};
 use crate::sys::{Disk, OpenFiles, RealDisk};
 use crate::types::ReadMode;
 
-/// A segment of batches with two records of `len` bytes in all.
+/// Creates a segment of `count` batches, each with two records that total `len` bytes.
 fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
@@ -44,24 +44,24 @@ fn assert_spans(len: usize, budget: impl Fn(&BatchHeader) -> usize) {
         let fetched = file_pos..file_pos + batch.size() as FilePos;
         assert!(
             range.start <= fetched.start && fetched.end <= range.end,
-            "a fetch of {} bytes at {offset} looks at {fetched:?}, and {range:?} is asked for",
+            "a fetch of {} bytes at {offset} reads {fetched:?}, but only {range:?} is checked",
             budget(&batch)
         );
     }
 }
 
 #[test]
-fn the_span_of_small_batches_is_what_a_fetch_returns() {
+fn read_range_covers_fetch_of_small_batches() {
     assert_spans(100, |batch| batch.size());
 }
 
 #[test]
-fn the_span_of_large_batches_is_what_a_fetch_returns() {
+fn read_range_covers_fetch_of_large_batches() {
     assert_spans(1 << 20, |batch| batch.size());
 }
 
-/// The first batch is returned whole, however few bytes were asked for.
+/// A fetch returns the whole first batch, however few bytes were requested.
 #[test]
-fn the_span_has_the_first_batch_whole() {
+fn read_range_covers_whole_first_batch() {
     assert_spans(6000, |_| 1);
 }

@@ -1,7 +1,7 @@
-//! A segment that is written to take the place of others.
+//! A new segment that is written to replace others, as in compaction.
 //!
-//! Its `.log` file goes through three names: `.log.cleaned` while it is written, `.log.swap` once it counts instead of those
-//! it replaces, and its own when they are gone. The indexes are made in memory and have files at the end only.
+//! Its `.log` file has three names in turn: `.log.cleaned` while it is written, `.log.swap` once it supersedes the old
+//! segments, and `.log` after they are deleted. The indexes are built in memory and written only at the end.
 
 use std::io;
 
@@ -15,29 +15,30 @@ use crate::sync::{Arc, Ordering};
 use crate::sys::{DiskFile, FileBytes, Reserve, SyncPoint, create_temporary};
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// Bytes that are collected for one write.
+/// Bytes buffered for one write.
 const PIECE: usize = 1 << 20;
 
-/// Most bytes that a segment may have, and most offsets behind its base.
+/// Maximum size of a segment in bytes.
 const LEN_MAX: u64 = i32::MAX as u64;
 
-/// A segment that is written to take the place of others. Nobody reads it before it [has](Replacement::into_segment).
+/// A segment that is being written to replace others. It is unreadable until
+/// [`into_segment`](Replacement::into_segment) is called.
 #[derive(Debug)]
 pub(crate) struct Replacement {
     place: SegmentPlace,
-    /// On a full disk it is written to room that was kept back: there is more when it has taken the place of others.
+    /// On a full disk the segment may use reserved space, because replacing the old segments frees more.
     reserve: Arc<Reserve>,
     file: Arc<dyn DiskFile>,
-    /// What is not written yet.
+    /// Batches that have not been written yet.
     buffer: Vec<u8>,
-    /// Bytes in the file.
+    /// Number of bytes written to the file.
     written: FilePos,
     indexes: Indexes,
     indexer: Indexer,
 }
 
 impl Replacement {
-    /// Begins an empty one. What another attempt left under its name is gone.
+    /// Creates an empty replacement segment. Discards any file left by an earlier attempt.
     pub(crate) fn create(place: SegmentPlace, reserve: &Arc<Reserve>) -> io::Result<Self> {
         let path = with_suffix(&place.path(SegmentFile::Log), CLEANED);
         let file = reserve.with_half_io(|| create_temporary(&*place.disk, &path))?;
@@ -47,22 +48,22 @@ impl Replacement {
         Ok(Replacement { place, reserve, file, buffer, written: 0, indexes, indexer })
     }
 
-    /// The offset that it is named after.
+    /// Returns the segment's base offset.
     pub(crate) fn base(&self) -> Offset {
         self.place.base
     }
 
-    /// Bytes of its batches.
+    /// Returns the total size of the batches in bytes.
     pub(crate) fn len(&self) -> FilePos {
         self.written + self.buffer.len() as FilePos
     }
 
-    /// Whether a batch of `size` bytes can follow that ends with `last_offset`.
+    /// Returns whether a batch of `size` bytes that ends at `last_offset` fits into the segment.
     pub(crate) fn has_room(&self, size: usize, last_offset: Offset) -> bool {
         u64::from(self.len()) + size as u64 <= LEN_MAX && last_offset - self.base() <= Offset::from(i32::MAX)
     }
 
-    /// Appends a batch, for which there is [room](Replacement::has_room).
+    /// Appends a batch, which must [fit](Replacement::has_room).
     pub(crate) fn push(&mut self, batch: &Batch<'_>) -> io::Result<()> {
         self.indexer.note(self.base(), self.len(), batch, &self.indexes);
         self.push_bytes(batch.bytes())
@@ -90,13 +91,13 @@ impl Replacement {
     fn write_now(&mut self, bytes: &[u8]) -> io::Result<()> {
         let from = u64::from(self.written);
         self.reserve.with_half_io(|| self.file.write_at(bytes, from))?;
-        self.file.begin_sync(from..from + bytes.len() as u64); // the device works while the next ones are collected
+        self.file.begin_sync(from..from + bytes.len() as u64); // overlap write-back with buffering the next batches
         self.written += bytes.len() as FilePos;
         Ok(())
     }
 
-    /// Makes the content durable. `modified` is the time of the last change of what it replaces: retention goes by it where
-    /// no record has a time. The system's cache need not keep what `is_cold`.
+    /// Flushes and syncs the file. `modified` is the modification time of the replaced segments, which retention uses
+    /// if no record has a timestamp. If `is_cold` is set, also evicts the file from the page cache.
     pub(crate) fn finish(&mut self, modified: Timestamp, is_cold: bool) -> io::Result<()> {
         self.write()?;
         self.indexer.note_end(&self.indexes);
@@ -108,14 +109,15 @@ impl Replacement {
         Ok(())
     }
 
-    /// Removes the file, which does not count yet.
+    /// Deletes the `.cleaned` file, which has not superseded any segment yet.
     pub(crate) fn discard(self) {
         let path = with_suffix(&self.place.path(SegmentFile::Log), CLEANED);
-        let _ = self.place.disk.remove_file(&path); // otherwise the next open does
+        let _ = self.place.disk.remove_file(&path); // on failure, the next open deletes it
     }
 
-    /// The segment, which goes up to `next_base`, where the next one begins. Its file has the name `.log.swap`, or gets it
-    /// before anybody else sees the segment, until it [takes its own](Segment::take_name).
+    /// Converts this into a readable segment that ends at `next_base`, the base offset of the next segment. The file
+    /// must be named `.log.swap` before the segment is published, and keeps that name until
+    /// [`take_name`](Segment::take_name).
     pub(crate) fn into_segment(self, next_base: Offset) -> io::Result<Segment> {
         let Replacement { place, file, written, indexes, .. } = self;
         let end = End { offset: next_base, file_pos: written };

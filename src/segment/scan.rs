@@ -1,4 +1,4 @@
-//! The one walk over the batches of a `.log` file, behind recovery and index rebuilding.
+//! The validating scan over the batches of a `.log` file, used by recovery and index rebuilding.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -8,48 +8,48 @@ use crate::record::{Batch, HEADER_LEN, Malformed};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
-/// Read in pieces of this size: large enough to stream, small enough to stay in the processor's cache.
+/// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
 const PIECE: usize = 256 * 1024;
 
-/// Bytes of a batch that may be stored instead of written: for larger ones a system call costs less.
+/// Maximum size of a batch that is appended through a writable map. For larger batches a system call is cheaper.
 pub(crate) const STORED_MAX: FilePos = 16 * 1024;
 
-/// What a scan found.
+/// The result of a scan.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// End of the last batch that holds: everything before it was checked, CRC included.
+    /// The end of the last valid batch. Everything before it was checked, including CRCs.
     pub(crate) valid_end: FilePos,
-    /// The offset after the last batch that holds.
+    /// The offset after the last valid batch.
     pub(crate) next_offset: Offset,
-    /// Batches that hold.
+    /// Number of valid batches.
     pub(crate) batches: u64,
     /// Why the scan stopped before the end of the file; `None` if it did not.
     pub(crate) damage: Option<Damage>,
-    /// Behind it there is nothing but zeros, up to the end of the file. Batches can end in zeros of their own, so it is not
-    /// before `valid_end`, but may lie before the end of one that does not hold.
+    /// The position after which the file has only zeros. It is never before `valid_end`, even if the last valid batch
+    /// ends in zeros, but it can lie inside an invalid batch.
     pub(crate) data_end: FilePos,
 }
 
-/// Which offsets the batches of a segment may have.
+/// The offsets that the batches of a scanned segment may have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScanOffsets {
     /// The segment's base offset.
     pub(crate) base: Offset,
-    /// The offset of the first batch.
+    /// The expected base offset of the first scanned batch.
     pub(crate) from: Offset,
-    /// Below it there may be gaps.
+    /// Offset gaps are allowed below this offset.
     pub(crate) gaps_below: Offset,
 }
 
-/// What stands where the next batch should begin.
+/// What a scan found instead of the next valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// The file ends before the batch does, or has zeros from somewhere in the batch to its end, as a write leaves it
-    /// that did not end and had room reserved, or has no size yet, as a [store](crate::record::store) leaves it that did not.
+    /// An interrupted append. The file ends inside the batch, or the batch runs into preallocated zeros, or its size
+    /// field is still zero after an interrupted [mapped append](crate::record::store).
     Torn,
-    /// Nothing but zeros up to the end of the file: space that was reserved or grown but never written.
+    /// Only zeros up to the end of the file: space that was allocated but never written.
     Zeros,
-    /// The bytes are not a batch, or not the one that was written.
+    /// The bytes are not a valid batch, or differ from the batch that was written.
     Malformed(Malformed),
 }
 
@@ -63,11 +63,11 @@ impl std::fmt::Display for Damage {
     }
 }
 
-/// Walks the batches of `file` from byte `from` to byte `end`, checking size, checksum and order, and shows each to
-/// `visit` with its position. Reads through the file, not through a map, so that a failing device is an error value.
+/// Scans the batches in a byte range of `file`, validates their size, CRC and offsets, and calls `visit` with each
+/// batch and its position. Uses `pread` instead of a map, so that a failing device causes an error and not a signal.
 ///
-/// Offsets must lie in `base ..= base + i32::MAX`, begin at `offsets.from`, and follow each other, but for gaps where
-/// `offsets` allows them.
+/// Offsets must lie in `base ..= base + i32::MAX`, start at `offsets.from`, and be contiguous, except where `offsets`
+/// allows gaps.
 pub(crate) fn scan(
     file: &dyn DiskFile,
     (from, end): (FilePos, FilePos),
@@ -87,8 +87,8 @@ pub(crate) fn scan(
     Ok(found)
 }
 
-/// As [`scan`], and does not look beyond the first batch that does not hold: `data_end` is the end of the file, and zeros
-/// are not told from other bytes that are no batch.
+/// Like [`scan`], but does not examine the bytes after the first invalid batch. `data_end` is set to the end of the
+/// range, and zeros are reported like any other invalid bytes.
 pub(crate) fn scan_whole(
     file: &dyn DiskFile,
     (from, end): (FilePos, FilePos),
@@ -101,7 +101,8 @@ pub(crate) fn scan_whole(
     })
 }
 
-/// As [`scan_whole`], and ends without damage behind the batch at which `visit` breaks.
+/// Like [`scan_whole`], but stops after the batch for which `visit` returns `Break`, and reports no damage in that
+/// case.
 pub(crate) fn scan_until(
     file: &dyn DiskFile,
     (from, end): (FilePos, FilePos),
@@ -115,7 +116,7 @@ pub(crate) fn scan_until(
         piece.fill(file, found.valid_end, left.min(PIECE as FilePos))?;
         let mut bytes = piece.bytes.as_slice();
         if bytes.is_empty() {
-            found.damage = Some(Damage::Torn); // the file is shorter than it was
+            found.damage = Some(Damage::Torn); // the file has shrunk
             break;
         }
         if let Some(size) = announced_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
@@ -131,8 +132,8 @@ pub(crate) fn scan_until(
     Ok(found)
 }
 
-/// Walks the whole batches of one piece. Goes on when the next batch reaches beyond the piece, breaks when it cannot
-/// be had from the file either; without damage when `visit` does.
+/// Scans the complete batches in one chunk. Returns `Continue` if the next batch extends beyond the chunk,
+/// `Break(Some)` on an invalid or torn batch, and `Break(None)` if `visit` breaks.
 fn walk(
     mut bytes: &[u8],
     offsets: ScanOffsets,
@@ -159,8 +160,8 @@ fn walk(
     ControlFlow::Continue(())
 }
 
-/// Whether a whole batch with the right checksum stands anywhere behind byte `from`: then the damage there is not just
-/// a batch whose end is missing.
+/// Returns whether a complete batch with a valid CRC starts anywhere in `range` after its first byte. If so, the damage
+/// at the start of the range is more than a torn tail.
 pub(crate) fn holds_batch_behind(
     file: &dyn DiskFile,
     range: (FilePos, FilePos),
@@ -169,21 +170,21 @@ pub(crate) fn holds_batch_behind(
     Ok(!matches!(search(file, range, offsets, CANDIDATE_BYTES_MAX)?, Search::Nothing))
 }
 
-/// Bytes that are read for what only looks like a batch. Whoever sends records chooses their content, and could make every
-/// byte of a torn batch look like the beginning of one: then it counts as one that may hold others.
+/// Limit on the bytes read to verify candidate batches. Producers control record content, and could make every position
+/// in a torn batch look like a batch header. If the limit is reached, valid batches are assumed to follow.
 const CANDIDATE_BYTES_MAX: u64 = 64 << 20;
 
-/// What a search came to.
+/// The result of a search for a valid batch.
 enum Search {
     Found(FilePos),
     Nothing,
     GaveUp,
 }
 
-/// Where the first whole batch with the right checksum begins behind byte `from`, of a segment at `base` and with no
-/// offset below `expected`.
+/// Returns the position of the first complete batch with a valid CRC in `range`, after its first byte. The batch must
+/// belong to the segment at `base` and have no offset below `expected`.
 ///
-/// Looks at every position for what can be a header, and at the checksum only there.
+/// Tests every position for a plausible header, and verifies the CRC only at those.
 pub(crate) fn find_batch_behind(
     file: &dyn DiskFile,
     range: (FilePos, FilePos),
@@ -224,8 +225,8 @@ fn search(
     Ok(Search::Nothing)
 }
 
-/// The size that a header announces, if its fields can be those of a batch of this segment. Strict, because reading the
-/// whole batch at each of millions of positions would take for ever.
+/// Returns the batch size from `header`, if all its fields are plausible for this segment. The checks are strict,
+/// because reading a whole candidate batch at millions of positions would take too long.
 fn plausible_size(header: &[u8], base: Offset, expected: Offset) -> Option<FilePos> {
     if header.get(16) != Some(&2) {
         return None;
@@ -253,20 +254,21 @@ fn check(bytes: &[u8], offsets: ScanOffsets, expected: Offset) -> Result<Option<
     Ok(Some(batch))
 }
 
-/// Total size that the batch at the beginning of `bytes` announces, right or wrong.
+/// Returns the total size that the batch at the start of `bytes` declares, without validating it.
 fn announced_size(bytes: &[u8]) -> Option<usize> {
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
     usize::try_from(length).ok()?.checked_add(12)
 }
 
-/// Whether something may have been written at `at`: a batch begins with its offset and its size, not with zeros only.
+/// Returns whether a batch may have been written at `position`, which means that the header there is not all zeros.
 pub(crate) fn announces_batch(file: &dyn DiskFile, at: FilePos) -> io::Result<bool> {
     let mut piece = Piece::default();
     piece.fill(file, at, HEADER_LEN as FilePos)?;
     Ok(piece.bytes.iter().any(|byte| *byte != 0))
 }
 
-/// The end of the last byte in `from..end` that is not zero; `from` if there is none. Reads from the end.
+/// Returns the position after the last nonzero byte in `from..end`, or `from` if there is none. Reads backward from the
+/// end.
 pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::Result<FilePos> {
     let mut piece = Piece::default();
     let mut at = end;
@@ -281,9 +283,9 @@ pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::
     Ok(from)
 }
 
-/// Whether the batch where a scan stopped reaches into zeros that go on to the end of the file, and at least the sector
-/// that begins there is empty: devices and systems tear writes between sectors, not within. A batch that is there to its
-/// end and is wrong elsewhere can end in zeros, too, but hardly in such.
+/// Returns whether the invalid batch at which a scan stopped extends into the file's trailing zeros, past a sector
+/// boundary. Writes are torn between sectors, not within one. A complete but corrupt batch can also end in zeros, but
+/// is unlikely to match this pattern.
 fn ends_in_room(file: &dyn DiskFile, found: &Scan) -> io::Result<bool> {
     let mut header = Piece::default();
     header.fill(file, found.valid_end, HEADER_LEN as FilePos)?;
@@ -292,13 +294,14 @@ fn ends_in_room(file: &dyn DiskFile, found: &Scan) -> io::Result<bool> {
     Ok(written_end + MISSING_MIN <= u64::from(found.valid_end) + size)
 }
 
-/// Bytes that arrive on a device together or not at all, on any device.
+/// Size of a sector, which every device writes atomically.
 const SECTOR: u64 = 512;
 
-/// Zeros that count as missing bytes: a record ends in one zero if it has no headers, and integers can end in seven.
+/// Minimum number of trailing zeros that count as missing data. A record without headers ends in one zero, and an
+/// integer value can end in seven.
 const MISSING_MIN: u64 = 8;
 
-/// A reused buffer over a part of the file.
+/// A reusable buffer for a part of the file.
 #[derive(Default)]
 struct Piece {
     bytes: Vec<u8>,
@@ -336,8 +339,8 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_file_holds() {
-        let large = vec![7; 3 * PIECE]; // larger than a piece
+    fn valid_file_scans_to_the_end() {
+        let large = vec![7; 3 * PIECE]; // larger than one chunk
         let bytes = [batch(1, b"gap before"), batch(2, &large), batch(3, b"c")].concat();
         let found = scan_bytes(&bytes);
         assert_eq!((found.valid_end, found.next_offset, found.batches), (bytes.len() as FilePos, 4, 3));
@@ -345,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_last_batch_ends_the_valid_part_at_every_length() {
+    fn scan_stops_before_last_batch_torn_at_any_length() {
         let first = batch(0, b"first");
         let bytes = [first.clone(), batch(1, b"second")].concat();
         for len in first.len() + 1..bytes.len() {
@@ -357,13 +360,13 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_batch_larger_than_a_piece_is_torn() {
+    fn truncated_batch_larger_than_a_chunk_is_reported_as_torn() {
         let bytes = batch(0, &vec![7; 3 * PIECE]);
         assert_eq!(scan_bytes(&bytes[..2 * PIECE]).damage, Some(Damage::Torn));
     }
 
     #[test]
-    fn zeros_and_garbage_are_told_apart() {
+    fn trailing_zeros_are_distinguished_from_garbage() {
         let first = batch(0, b"first");
         let zeros = [first.clone(), vec![0; 2 * PIECE]].concat();
         assert_eq!(scan_bytes(&zeros).damage, Some(Damage::Zeros));
@@ -372,9 +375,9 @@ mod tests {
         assert!(matches!(scan_bytes(&garbage).damage, Some(Damage::Malformed(_))));
     }
 
-    /// As a process that is killed leaves it, after any number of bytes.
+    /// Simulates a process that is killed at various points of a mapped append.
     #[test]
-    fn a_store_that_was_cut_short_is_torn() {
+    fn interrupted_mapped_append_is_reported_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, b"second"));
         let mut stored = vec![0; second.len()];
         crate::record::store(&mut stored, &second);
@@ -388,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_ends_in_room_is_torn() {
+    fn batch_running_into_preallocated_zeros_is_reported_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, &[7; 3000]));
         let whole = [first.clone(), second.clone()].concat();
         for written in [first.len() + 12, 512, 1024, 2048, 3000] {
@@ -402,11 +405,15 @@ mod tests {
         assert_eq!(scan_bytes(&flipped).damage, Some(Damage::Zeros));
         flipped[first.len() + 100] ^= 1;
         let found = scan_bytes(&flipped);
-        assert!(matches!(found.damage, Some(Damage::Malformed(_))), "all of it is there: {:?}", found.damage);
+        assert!(
+            matches!(found.damage, Some(Damage::Malformed(_))),
+            "a complete batch should be reported as malformed: {:?}",
+            found.damage
+        );
     }
 
     #[test]
-    fn the_end_of_data_is_behind_the_last_byte_that_is_not_zero() {
+    fn data_end_is_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let len = 3 * PIECE as FilePos;
@@ -420,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_behind_damage_is_found_wherever_it_begins() {
+    fn valid_batch_after_damage_is_found_at_any_position() {
         let holds = |bytes: &[u8]| {
             let dir = tempfile::tempdir().unwrap();
             let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
@@ -429,7 +436,7 @@ mod tests {
         };
         let good = batch(3, b"good");
         for len in [1, 60, 61, 62, PIECE - 70, PIECE - 61, PIECE - 1, PIECE, PIECE + 1, 3 * PIECE] {
-            let garbage = vec![2; len]; // every byte can be the version
+            let garbage = vec![2; len]; // every byte looks like the magic byte
             assert!(holds(&[garbage.clone(), good.clone()].concat()), "{len}");
             assert!(!holds(&[&garbage[..], &good[..good.len() - 1]].concat()), "{len}");
         }
@@ -438,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_among_headers_ends() {
+    fn search_gives_up_after_too_many_candidate_headers() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let mut header = [0; HEADER_LEN];
@@ -449,12 +456,12 @@ mod tests {
         let bytes = header.repeat(2000);
         file.write_at(&bytes, 0).unwrap();
         let found = |bytes_max| search(&*file, (0, bytes.len() as FilePos), (0, 3), bytes_max).unwrap();
-        assert!(matches!(found(1 << 20), Search::GaveUp), "a few of a thousand candidates");
+        assert!(matches!(found(1 << 20), Search::GaveUp), "the limit should cover only a few of the candidates");
         assert!(matches!(found(u64::MAX), Search::Nothing));
     }
 
     #[test]
-    fn offsets_follow_each_other_but_for_gaps_where_they_may_be() {
+    fn offsets_must_be_contiguous_except_where_gaps_are_allowed() {
         let end_of = |batches: &[Vec<u8>]| scan_bytes(&batches.concat()).next_offset;
         assert_eq!(end_of(&[batch(1, b"gap below 2"), batch(2, b"follows")]), 3);
         assert_eq!(end_of(&[batch(1, b"gap below 2"), batch(3, b"gap at 2")]), 2);

@@ -1,4 +1,4 @@
-//! A segment in memory.
+//! The in-memory state of a segment, and its writer.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,54 +16,56 @@ use crate::sys::{
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
-/// A `.log` file with its indexes. One writer appends to the active one; readers use all of them without a lock.
+/// A `.log` file with its indexes. One writer appends to the active segment, and readers access all segments without a
+/// lock.
 ///
-/// The files are opened and mapped when they are needed. A segment that is written to stays open until it is
-/// [sealed](Segment::seal); any other one is closed again when too many are open, and opened at its next use.
+/// Files are opened and mapped on demand. A segment keeps its writer state until it is [sealed](Segment::seal). When
+/// too many segments are open, the least recently used ones are closed, and reopened on their next use.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(super) place: SegmentPlace,
-    /// End of what has been written. Raised by the writer, after the bytes and their index entries.
+    /// The end of the written batches. The writer advances it after writing the bytes and their index entries.
     pub(super) written: CachePadded<AtomicEnd>,
-    /// End of what readers may see: `written`, or behind it while a sync is due. Raised by whoever moves the high
-    /// watermark. Each end has its own cache line: readers poll this one while the writer moves the other.
+    /// The end of what readers may see. It equals `written`, or lags while a sync is pending, and is advanced by the
+    /// thread that moves the high watermark. Each end has its own cache line, because readers poll this one while the
+    /// writer moves the other.
     visible: CachePadded<AtomicEnd>,
-    /// The mapped bytes and the indexes, while the segment is open. Changed under `files`; a stale value is one of the same
-    /// bytes.
+    /// The bytes and indexes, while the segment is open. Changed under the `files` lock. A stale value is harmless,
+    /// because it shows the same bytes.
     pub(super) reader: ArcSwapOption<SegmentReader>,
-    /// Whether it was read since somebody wanted to close it.
+    /// Whether the segment was read since the last eviction attempt.
     used: AtomicBool,
     pub(super) files: Mutex<Files>,
-    /// Whether the `.log` file still has the name with which it [took the place](super::Replacement) of others. Changed
-    /// under `files`, together with the name.
+    /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::Replacement). Changed
+    /// together with the file name, under the `files` lock.
     pub(super) is_swap: AtomicBool,
     /// Whether the directory entry of the `.log` file is known to be durable. Set by [`sync`](Segment::sync); a stale
-    /// `false` costs one sync more.
+    /// `false` costs one extra sync.
     entry_synced: AtomicBool,
 }
 
-/// How the files of a segment stand.
+/// The state of a segment's files.
 #[derive(Debug, Default)]
 pub(super) struct Files {
-    /// What a segment has that is written to. `None`: the content is durable and the index files say the same as the
+    /// The writer state of an unsealed segment. `None` means that the content is durable and the index files match the
     /// indexes.
     written: Option<Arc<Written>>,
-    /// Whether another process may be appending: the map has room to grow and stays.
+    /// Whether another process may be appending. The map then has spare capacity and is never evicted.
     pub(super) followed: bool,
-    /// The largest timestamp, once it was asked for, of a segment that is not written to.
+    /// The cached largest timestamp of a sealed segment.
     largest_timestamp: Option<Option<(Timestamp, u32)>>,
-    /// The file that it is, where another process may give its name to another one.
+    /// The expected inode of the `.log` file, if another process may replace that file.
     inode: Option<u64>,
-    /// Whether the names are gone. Another segment may have them by now.
+    /// Whether the segment was removed. Its file names may now belong to another segment.
     removed: bool,
-    /// The same, for those who open the `.log` file again.
+    /// A copy of `removed` that the evictable descriptor checks when it reopens the `.log` file.
     retired: Arc<AtomicBool>,
-    /// Those who can read the segment.
+    /// The token shared by all live readers of the segment.
     readers: Weak<Readers>,
 }
 
 impl Files {
-    /// What a new reader shares with those that are there.
+    /// Returns the token that all readers of the segment share, and creates it if no reader exists.
     pub(super) fn readers(&mut self) -> Arc<Readers> {
         self.readers.upgrade().unwrap_or_else(|| {
             let readers = Arc::new(Readers);
@@ -73,7 +75,7 @@ impl Files {
     }
 }
 
-/// What a segment has that is written to, whether or not somebody reads it.
+/// The file and indexes of an unsealed segment. They exist whether or not the segment is open for reading.
 #[derive(Debug)]
 struct Written {
     file: AppendFile,
@@ -81,51 +83,52 @@ struct Written {
     segment: Weak<Segment>,
 }
 
-/// What appends to a segment. There is one at a time.
+/// The exclusive handle for appending to a segment.
 #[derive(Debug)]
 pub(crate) struct SegmentWriter {
     written: Arc<Written>,
     indexer: Indexer,
-    /// The largest timestamp of the first batch, if there is one.
+    /// The maximum timestamp of the first batch, if it has one.
     first_timestamp: Option<Timestamp>,
-    /// Whether the file is to get its room before the next append.
+    /// Whether the file must be preallocated before the next append.
     wants_room: bool,
-    /// Where small batches are stored, if that is safe and none has to be synced for itself.
+    /// The writable map for small batches. Used only if that is safe and batches need not be synced individually.
     window: Option<Window>,
-    /// What the index files have by now.
+    /// How much of the indexes has been written to the index files.
     index_files: IndexFiles,
 }
 
-/// Where a segment lives and how it is indexed.
+/// The location of a segment, and the settings and shared resources needed to open it.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentPlace {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
     /// The partition's directory.
     pub(crate) dir: Arc<Path>,
-    /// The offset that the segment is named after; no record in it has a smaller one.
+    /// The base offset, which names the segment's files. No record in the segment has a smaller offset.
     pub(crate) base: Offset,
     /// `index.interval.bytes`.
     pub(crate) index_interval: u32,
-    /// Below it compaction may have left gaps in the offsets; from it on every batch follows the one before.
+    /// Compaction may have left offset gaps below this offset. From here on, batches are contiguous.
     pub(crate) gaps_below: Offset,
 }
 
-/// How far a segment may grow.
+/// The options for opening a segment for appending.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
-    /// Bytes that its `.log` file may have.
+    /// Maximum size of the `.log` file in bytes.
     pub(crate) capacity: FilePos,
-    /// `preallocate`: whether the file has all of them from the beginning.
+    /// The `preallocate` setting: whether the file is allocated at its full capacity from the start.
     pub(crate) preallocate: bool,
-    /// Whether the topic promises more than that records survive the process.
+    /// Whether the topic requires syncs, that is, guarantees more than surviving a process crash.
     pub(crate) promises: bool,
 }
 
 impl Segment {
-    /// Creates an empty segment with `room`, and what appends to it. A `.log` file of its name is
-    /// emptied: one that is in a view never has it, since the base of a new segment is the log end. After an error there
-    /// is no such file, or [`io::ErrorKind::Other`] says that it could not be removed.
+    /// Creates an empty segment and its writer.
+    ///
+    /// An existing `.log` file of that name is truncated. It cannot belong to a live segment, because a new segment's
+    /// base offset is the log end. On error the file is removed; [`io::ErrorKind::Other`] means that this failed too.
     pub(crate) fn create(place: SegmentPlace, room: Room) -> io::Result<(Arc<Self>, SegmentWriter)> {
         let path = place.path(SegmentFile::Log);
         let disk = Arc::clone(&place.disk);
@@ -143,7 +146,7 @@ impl Segment {
         let opened = created.and_then(|file| file.bytes().map(|bytes| (file, bytes)));
         let (file, bytes) = opened.map_err(|error| match disk.remove_file(&path) {
             Ok(()) => error,
-            Err(_) => io::Error::other(error), // a stray file would hide what goes to its offsets elsewhere
+            Err(_) => io::Error::other(error), // a stray file would hide records that another segment later stores at its offsets
         })?;
         let indexer = Indexer::new(place.index_interval);
         let mut segment = Segment::open(place, end);
@@ -157,7 +160,8 @@ impl Segment {
         Ok((segment, writer))
     }
 
-    /// A segment whose `.log` file holds whole batches up to `end`, all of it durable. Opens nothing.
+    /// Creates a sealed segment whose `.log` file holds complete, durable batches up to `end`. Does not open any file
+    /// yet.
     pub(crate) fn open(place: SegmentPlace, end: End) -> Self {
         Segment {
             written: AtomicEnd::new(place.base, end).into(),
@@ -171,8 +175,8 @@ impl Segment {
         }
     }
 
-    /// As [`open`](Segment::open), of a file that another process may put another one in the place of: then it cannot be
-    /// opened any more. With `is_swap` it has the name with which it took the place of others.
+    /// Like [`open`](Segment::open), for a file that another process may replace. Reads fail to open it once its inode
+    /// differs from `inode`. `is_swap` says that the file name has the `.swap` suffix.
     pub(crate) fn open_file(place: SegmentPlace, end: End, inode: u64, is_swap: bool) -> Self {
         let mut segment = Segment::open(place, end);
         segment.files.get_mut().inode = Some(inode);
@@ -180,24 +184,25 @@ impl Segment {
         segment
     }
 
-    /// The offset that the segment is named after.
+    /// Returns the segment's base offset.
     pub(crate) fn base(&self) -> Offset {
         self.place.base
     }
 
-    /// Path of the `.log` file.
+    /// Returns the current path of the `.log` file.
     pub(crate) fn path(&self) -> PathBuf {
         let path = self.place.path(SegmentFile::Log);
         if self.is_swap() { with_suffix(&path, SWAP) } else { path }
     }
 
-    /// Whether what it replaced may still be there: [`take_name`](Segment::take_name) comes when it is gone.
+    /// Returns whether the file still has the `.swap` suffix, so that the segments it replaces may still exist.
+    /// [`take_name`](Segment::take_name) is called once they are deleted.
     pub(crate) fn is_swap(&self) -> bool {
         self.is_swap.load(Ordering::Acquire)
     }
 
-    /// Gives the `.log` file of a segment that replaced others its own name, which none of them has any more. Who opens
-    /// the segment meanwhile waits. Durable when the names of the directory are synced.
+    /// Renames a replacement segment from `.log.swap` to `.log`, after the replaced segments were deleted. Concurrent
+    /// opens of the segment block meanwhile. The rename is durable once the directory is synced.
     pub(crate) fn take_name(self: &Arc<Self>) -> io::Result<()> {
         let files = self.files.lock();
         if self.is_swap() && !files.removed {
@@ -209,40 +214,41 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes the index files, if the indexes are in memory: see [`SegmentPlace::write_indexes`].
+    /// Writes the index files if the indexes are in memory. See [`SegmentPlace::write_indexes`].
     pub(crate) fn write_indexes(&self) {
         if let Some(indexes) = self.reader.load_full().as_ref().and_then(|reader| reader.indexes_made()) {
             self.place.write_indexes(indexes);
         }
     }
 
-    /// Writes the index files anew if nothing is appended: those that a killed process has left say less than the log.
+    /// Rewrites the index files of a sealed segment, because those left by a killed process may be incomplete.
     pub(crate) fn renew_indexes(self: &Arc<Self>) {
         if self.is_sealed() && self.reader().is_ok_and(|reader| reader.indexes().is_ok()) {
             self.write_indexes();
         }
     }
 
-    /// End of what has been written.
+    /// Returns the end of the written batches.
     pub(crate) fn written(&self) -> End {
         self.written.load(self.base())
     }
 
-    /// End of what readers may see.
+    /// Returns the end of what readers may see.
     pub(crate) fn visible(&self) -> End {
         self.visible.load(self.base())
     }
 
-    /// Lets readers see everything up to `end`, which has been written. Never moves back.
+    /// Makes the batches up to `end` visible to readers. They must have been written. The visible end never moves
+    /// backward.
     pub(crate) fn show(&self, end: End) {
         self.visible.raise(self.base(), end);
     }
 
-    /// The bytes and indexes, opened if they are not.
+    /// Returns the segment's reader, and opens the segment if necessary.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::NotFound`] if the segment was removed, and what the system refuses.
+    /// [`io::ErrorKind::NotFound`] if the segment was removed, or the error from opening the file.
     #[inline]
     pub(crate) fn reader(self: &Arc<Self>) -> io::Result<Arc<SegmentReader>> {
         match self.reader.load_full() {
@@ -256,7 +262,7 @@ impl Segment {
         }
     }
 
-    /// The bytes and indexes, if the segment is open.
+    /// Returns the segment's reader if the segment is open.
     pub(crate) fn reader_if_open(&self) -> Option<Arc<SegmentReader>> {
         self.reader.load_full()
     }
@@ -280,7 +286,7 @@ impl Segment {
         let file = self.place.disk.open(&self.path(), OpenMode::Read)?;
         let is_another = match files.inode {
             Some(inode) => file.inode()? != inode,
-            None => self.place.open_files.is_closed(), // what was opened may be another broker's
+            None => self.place.open_files.is_closed(), // the opened file may belong to another broker
         };
         if is_another {
             return Err(io::ErrorKind::NotFound.into());
@@ -297,19 +303,20 @@ impl Segment {
         let weak: Weak<Segment> = Arc::downgrade(self);
         let open_files = &self.place.open_files;
         let is_mapped = self.reader.load().as_ref().is_none_or(|reader| reader.is_mapped());
-        // What could not be mapped has a handle instead.
+        // A segment that could not be mapped uses a descriptor, so it counts against that limit.
         let bounded =
             if is_mapped || open_files.read_mode == ReadMode::Pread { &open_files.maps } else { &open_files.handles };
         bounded.note(weak);
     }
 
-    /// Notes what was opened for [`read_written`](Segment::read_written), when `files` is free.
+    /// Registers the map of [`read_written`](Segment::read_written) for eviction. Call it after releasing the `files`
+    /// lock.
     fn note_written(&self, written: &Arc<Written>) {
         let weak: Weak<Written> = Arc::downgrade(written);
         self.place.open_files.written_maps.note(weak);
     }
 
-    /// From here on the segment is written to.
+    /// Installs the writer state, which makes the segment active.
     fn begin_writing(
         self: &Arc<Self>,
         files: &mut Files,
@@ -323,7 +330,7 @@ impl Segment {
         written
     }
 
-    /// Opens a segment for reading that is written to.
+    /// Opens an active segment for reading.
     fn read_written(&self, files: &mut Files, written: &Written, bytes: Arc<FileBytes>) -> Arc<SegmentReader> {
         let indexes = Some(Arc::clone(&written.indexes));
         let reader = SegmentReader::new(self.place.clone(), files.readers(), bytes, self.written(), indexes);
@@ -332,14 +339,14 @@ impl Segment {
         reader
     }
 
-    /// What appends behind the present end, with `room` in all. There is none yet. The file gets its room with
-    /// [`make_room`](SegmentWriter::make_room), when it is known that something goes there.
+    /// Reopens the segment for appending at its current end. It must not have a writer yet. Preallocation is deferred
+    /// to [`make_room`](SegmentWriter::make_room), which is called once there is something to append.
     pub(crate) fn writer(self: &Arc<Self>, room: Room) -> io::Result<SegmentWriter> {
         let mut files = self.files.lock();
         let end = self.written();
         let SegmentPlace { disk, open_files, .. } = &self.place;
         if disk.entry(&self.path())?.names > 1 {
-            // A backup has it, too, which must not see what is appended here.
+            // The file is hard-linked into a backup, which must not see new appends, so replace it with a copy.
             replace_with_copy(&**disk, &self.path(), u64::from(end.file_pos), SyncPoint::UnsharedSegment)?;
             disk.sync_dir(&self.place.dir, SyncPoint::UnsharedSegmentName)?;
         }
@@ -360,7 +367,7 @@ impl Segment {
     /// Appends one finished batch.
     pub(crate) fn append(&self, writer: &mut SegmentWriter, batch: &Batch<'_>) -> Result<(), WriteFailure> {
         let appended = writer.written.file.append(batch.bytes());
-        let file_pos = appended.inspect_err(|_| writer.window = None)?; // what lies behind the end may be cut off
+        let file_pos = appended.inspect_err(|_| writer.window = None)?; // a failed append may truncate the mapped range
         writer.indexer.note(self.base(), file_pos, batch, &writer.written.indexes);
         if file_pos == 0 {
             writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
@@ -371,7 +378,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Appends one finished batch by a store into the window. Readers see it at once. Returns whether it had room there.
+    /// Appends one finished batch by copying it into the writable map, and makes it visible immediately. Returns false
+    /// if the map has no space for it.
     #[inline]
     pub(crate) fn store(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
         let SegmentWriter { written, indexer, window, .. } = writer;
@@ -382,27 +390,27 @@ impl Segment {
         let end = End { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish(end.file_pos);
         self.written.set(self.base(), end);
-        // Whoever syncs at the same time shows less.
+        // A plain store is safe: a concurrent sync can only publish an end that is not beyond this one.
         self.visible.set(self.base(), end);
         true
     }
 
-    /// Opens a window for the next [stores](Segment::store).
+    /// Opens a writable map for the next [mapped appends](Segment::store).
     pub(crate) fn open_window(&self, writer: &mut SegmentWriter) -> io::Result<()> {
-        writer.window = None; // before the next one: they count
+        writer.window = None; // unmap first: maps count against a limit
         self.note_indexes(writer, self.written());
         writer.window = Some(writer.written.file.open_window()?);
         Ok(())
     }
 
-    /// Brings the index files up to date, if they are behind.
+    /// Updates the index files if a write is due.
     fn note_indexes(&self, writer: &mut SegmentWriter, end: End) {
         if writer.index_files.are_due(end.file_pos) {
             writer.index_files.write(&self.place, &writer.written.indexes, end.file_pos);
         }
     }
 
-    /// Makes what is written now durable, the directory entry included, and returns its end.
+    /// Makes all batches written so far durable, including the file's directory entry, and returns their end.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<End> {
         let end = self.written();
         let written = self.files.lock().written.clone();
@@ -411,7 +419,8 @@ impl Segment {
         Ok(end)
     }
 
-    /// As [`sync`](Segment::sync), for segments of many logs at once. `None` for one that somebody else is syncing.
+    /// Like [`sync`](Segment::sync), but for segments of several logs concurrently. The result is `None` for a segment
+    /// that another thread is already syncing.
     pub(crate) fn sync_together(
         disk: &dyn Disk,
         segments: &[Arc<Segment>],
@@ -429,10 +438,10 @@ impl Segment {
         .collect()
     }
 
-    /// What follows the sync of the file: the name becomes durable, too.
+    /// Completes a sync by making the file's directory entry durable too.
     fn after_sync(&self, synced: io::Result<()>, has_file: bool) -> io::Result<()> {
         match synced {
-            Err(_) if self.is_removed() => return Ok(()), // nobody needs it any more
+            Err(_) if self.is_removed() => return Ok(()), // the data is no longer needed
             synced => synced?,
         }
         if has_file && !self.entry_synced.load(Ordering::Relaxed) {
@@ -442,22 +451,22 @@ impl Segment {
         Ok(())
     }
 
-    /// A sync is promised of what is written, and of what will be: see [`AppendFile::promise`].
+    /// Requires past and future appends to be synced before the descriptor is closed. See [`AppendFile::promise`].
     pub(crate) fn promise(&self) {
         if let Some(written) = &self.files.lock().written {
             written.file.promise();
         }
     }
 
-    /// Gives back the room behind the end of a finished segment. Comes before [`seal`](Segment::seal), whose sync makes it
-    /// durable together with the batches: a crash in between leaves zeros behind them, or leaves them as they are.
+    /// Truncates the preallocated tail of a rolled segment. Call it before [`seal`](Segment::seal), whose sync makes
+    /// the new length durable along with the batches. A crash in between at worst leaves zeros after the batches.
     pub(crate) fn trim(&self) -> io::Result<()> {
         let written = self.files.lock().written.clone();
         written.map_or(Ok(()), |written| written.file.trim())
     }
 
-    /// Makes a finished segment durable and writes its index files, unless that has been done. Nothing is appended
-    /// meanwhile, and afterwards only by a new [`writer`](Segment::writer).
+    /// Syncs a rolled segment and writes its index files, unless it is already sealed. No append may run concurrently,
+    /// and later appends need a new [`writer`](Segment::writer).
     pub(crate) fn seal(self: &Arc<Self>) -> io::Result<()> {
         let Some(written) = self.files.lock().written.clone() else { return Ok(()) };
         self.sync(SyncPoint::SealedSegment)?;
@@ -466,16 +475,16 @@ impl Segment {
         }
         self.files.lock().written = None;
         if self.is_mapped() {
-            self.note_open(); // among those that nothing is appended to
+            self.note_open(); // the map now counts as that of a sealed segment
         }
         Ok(())
     }
 
-    /// The largest timestamp of the segment, if any of its records has one, and the last offset of the first batch that
-    /// carries it.
+    /// Returns the segment's largest timestamp, if any record has one, and the last offset of the first batch that has
+    /// it.
     pub(crate) fn largest_timestamp(self: &Arc<Self>) -> io::Result<Option<(Timestamp, Offset)>> {
         if self.written().file_pos == 0 {
-            return Ok(None); // its files need not even be there
+            return Ok(None); // an empty segment may have no files
         }
         let known = self.files.lock().largest_timestamp;
         let largest = match known {
@@ -493,13 +502,13 @@ impl Segment {
         Ok(largest.map(|(timestamp, relative)| (timestamp, self.base() + Offset::from(relative))))
     }
 
-    /// The time of the last change of the `.log` file.
+    /// Returns the modification time of the `.log` file.
     pub(crate) fn modified(&self) -> io::Result<Timestamp> {
         self.place.disk.open(&self.path(), OpenMode::Read)?.modified()
     }
 
-    /// Has `replace` put another file with the same content in the place of the `.log` file, to which nothing is appended.
-    /// Those who read go on in the old one, and who comes later waits. Without effect if the segment was removed.
+    /// Runs `replace`, which must swap the `.log` file of a sealed segment for an identical copy. Existing readers keep
+    /// using the old file, and new readers block until it is done. Does nothing if the segment was removed.
     pub(crate) fn replace_file(&self, replace: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let files = self.files.lock();
         if !files.removed {
@@ -509,33 +518,33 @@ impl Segment {
         Ok(())
     }
 
-    /// Where it lives.
+    /// Returns the segment's location and settings.
     pub(crate) fn place(&self) -> &SegmentPlace {
         &self.place
     }
 
-    /// Whether its names are given up: another segment may have them by now.
+    /// Returns whether the segment was removed. Its file names may now belong to another segment.
     pub(crate) fn is_removed(&self) -> bool {
         self.files.lock().removed
     }
 
-    /// Whether the content is durable and the index files say the same as the indexes.
+    /// Returns whether the content is durable and the index files match the indexes.
     pub(crate) fn is_sealed(&self) -> bool {
         self.files.lock().written.is_none()
     }
 
-    /// Has the next sync make the name durable, too.
+    /// Marks the file's directory entry as unsynced, so that the next sync includes it.
     pub(crate) fn forget_entry(&self) {
         self.entry_synced.store(false, Ordering::Relaxed);
     }
 
-    /// Whether the bytes are mapped, or open, for the next reader.
+    /// Returns whether the segment is open for reading, through a map or a descriptor.
     pub(crate) fn is_mapped(&self) -> bool {
         self.reader.load().is_some()
     }
 
-    /// Gives the names of the files up, so that somebody else can have them: they are never opened again. Returns those
-    /// who still hold its bytes.
+    /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a weak
+    /// token that stays alive while any reader still holds its bytes.
     pub(crate) fn retire(&self) -> Weak<Readers> {
         let mut files = self.files.lock();
         files.removed = true;
@@ -547,7 +556,7 @@ impl Segment {
         readers
     }
 
-    /// Removes the files; the caller syncs the directory. Who holds a reader can go on reading.
+    /// Deletes the segment's files. The caller must sync the directory. Existing readers can continue to read.
     pub(crate) fn remove_files(&self) -> io::Result<()> {
         let [offsets, times] = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| self.place.path(file));
         for path in [offsets, times, self.path()] {
@@ -570,7 +579,7 @@ impl Evict for Segment {
                 self.reader.store(None); // unmapped when the last slice of it is dropped
                 Eviction::Forget
             }
-            Some(_) => Eviction::Forget, // noted again when it is sealed
+            Some(_) => Eviction::Forget, // registered again when it is sealed
             None => Eviction::Keep,
         }
     }
@@ -584,7 +593,7 @@ impl Evict for Written {
         }
         let Some(files) = segment.files.try_lock() else { return Eviction::Keep };
         if files.written.is_none() {
-            return Eviction::Forget; // sealed, and noted as such
+            return Eviction::Forget; // sealed, and registered as a sealed segment
         }
         if !self.file.prepare_for_unmapping() {
             return Eviction::Keep;
@@ -595,17 +604,17 @@ impl Evict for Written {
 }
 
 impl SegmentWriter {
-    /// The largest timestamp of the first batch, if there is one and it has a time.
+    /// Returns the maximum timestamp of the first batch, if it exists and has one.
     pub(crate) fn first_timestamp(&self) -> Option<Timestamp> {
         self.first_timestamp
     }
 
-    /// Bytes that the file may grow to.
+    /// Returns the size in bytes that the file may grow to.
     pub(crate) fn capacity(&self) -> FilePos {
         self.written.file.capacity()
     }
 
-    /// Gives the file its room, if it is to have that and nothing was appended since it was opened again.
+    /// Performs the preallocation that was deferred when the segment was reopened, if it is still pending.
     pub(crate) fn make_room(&mut self) -> io::Result<()> {
         if self.wants_room {
             self.written.file.reserve()?;
@@ -614,17 +623,18 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Whether small batches may be stored instead of written.
+    /// Returns whether small batches may be appended through a writable map.
     pub(crate) fn has_windows(&self) -> bool {
         self.written.file.has_windows()
     }
 
-    /// Lets nothing be stored until the next window is opened.
+    /// Drops the writable map, which disables mapped appends until the next one is opened.
     pub(crate) fn close_window(&mut self) {
         self.window = None;
     }
 
-    /// Time has passed: the next window has to earn its size anew, and without one now, its room goes back.
+    /// Resets the next writable map to the minimum size, and trims the unused zeros if no map is open. Called
+    /// periodically.
     pub(crate) fn slow_down(&mut self) {
         self.written.file.slow_down();
         if self.window.is_none() {
@@ -632,27 +642,28 @@ impl SegmentWriter {
         }
     }
 
-    /// Makes the final time index entry, when the segment is left.
+    /// Adds the final time index entry when the segment is rolled.
     pub(crate) fn finish(&self) {
         self.indexer.note_end(&self.written.indexes);
     }
 }
 
 impl SegmentPlace {
-    /// Path of one of the segment's files.
+    /// Returns the path of one of the segment's files.
     pub(crate) fn path(&self, file: SegmentFile) -> PathBuf {
         segment_path(&self.dir, self.base, file)
     }
 
-    /// Removes the index files, which are built again when they are needed. One that stays is looked at before it is used.
+    /// Deletes the index files, which are rebuilt on demand. Errors are ignored, because an index is validated before
+    /// use.
     pub(crate) fn remove_indexes(&self) {
         for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
             let _ = self.disk.remove_file(&self.path(file));
         }
     }
 
-    /// Writes the index files. They are a cache: not synced, looked at before they are used, and built again where they are
-    /// missing, so a full disk does no harm.
+    /// Writes the index files without syncing them. Errors such as a full disk are ignored, because indexes are
+    /// validated before use and rebuilt if missing.
     pub(crate) fn write_indexes(&self, indexes: &Indexes) {
         let create = |file| self.disk.open(&self.path(file), OpenMode::Create);
         // The offset index is emptied first and filled last, so a kill never leaves it ahead of the time index.

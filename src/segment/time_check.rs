@@ -11,7 +11,7 @@ use super::headers::{Headers, before_damage};
 use super::indexes::Indexes;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// Bytes of a segment that are checked when its indexes are loaded, in addition to the first span and the longest one.
+/// Bytes of a segment that are checked when its indexes are loaded, in addition to the first span and the longest span.
 const BUDGET: u64 = 256 << 10;
 
 /// Consecutive batches of a segment.

@@ -1,16 +1,16 @@
-//! The time index: from which offset on larger timestamps can be found.
+//! The time index, which maps timestamps to the offsets from which to search for them.
 
 use super::entry_list::EntryList;
 use crate::types::Timestamp;
 
-/// Bytes of an entry in the file (Kafka's `TimeIndex`).
+/// Size of an entry in the file, as in Kafka's `TimeIndex`.
 pub(super) const ENTRY_LEN: usize = 12;
 
-/// Entries searched first (Kafka's `AbstractIndex`: 8192 bytes).
+/// Number of trailing entries that are searched first, like the 8192-byte warm section of Kafka's `AbstractIndex`.
 const WARM_ENTRIES: usize = 8192 / ENTRY_LEN;
 
-/// Entries (timestamp, offset minus base): among all batches up to the moment the entry was made, `timestamp` is the
-/// largest, and the offset is the last one of the first batch that carried it (Kafka's `TimeIndex`). Timestamps
+/// A list of (timestamp, relative offset) entries, as in Kafka's `TimeIndex`. The timestamp is the largest of all
+/// batches up to the time of the entry, and the offset is the last offset of the first batch that has it. Timestamps
 /// strictly increase.
 #[derive(Debug, Default)]
 pub(super) struct TimeIndex {
@@ -19,7 +19,7 @@ pub(super) struct TimeIndex {
 }
 
 impl TimeIndex {
-    /// Appends an entry, unless its timestamp is not larger than the last one's.
+    /// Appends an entry if its timestamp is larger than that of the last entry.
     pub(super) fn push(&self, timestamp: Timestamp, relative_offset: u32) {
         if self.last().is_none_or(|(last, _)| last < timestamp) {
             self.timestamps.push(timestamp as u64);
@@ -27,7 +27,8 @@ impl TimeIndex {
         }
     }
 
-    /// The largest entry not above `timestamp`. Batches that end before its offset have smaller timestamps only.
+    /// Returns the largest entry at or below `timestamp`. All batches that end before its offset have smaller
+    /// timestamps.
     pub(super) fn lookup(&self, timestamp: Timestamp) -> Option<(Timestamp, u32)> {
         let below = |entry: u64| entry as Timestamp <= timestamp;
         let len = self.offsets.len();
@@ -39,7 +40,7 @@ impl TimeIndex {
         self.entry(found.checked_sub(1)?)
     }
 
-    /// The last entry: the largest timestamp of the segment, and the offset minus base that goes with it.
+    /// Returns the last entry: the largest indexed timestamp and its relative offset.
     pub(super) fn last(&self) -> Option<(Timestamp, u32)> {
         self.entry(self.offsets.len().checked_sub(1)?)
     }
@@ -53,7 +54,7 @@ impl TimeIndex {
         Some((self.timestamps.get(at)? as Timestamp, self.offsets.get(at)? as u32))
     }
 
-    /// The content of the index file.
+    /// Serializes the index in its file format.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         self.bytes_from(0)
     }
@@ -62,7 +63,7 @@ impl TimeIndex {
         self.offsets.len()
     }
 
-    /// The content of the index file, without the first `known` entries.
+    /// Serializes the entries in the file format, skipping the first `known`.
     pub(super) fn bytes_from(&self, known: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.offsets.len().saturating_sub(known) * ENTRY_LEN);
         for (timestamp, offset) in self.timestamps.iter_from(known).zip(self.offsets.iter_from(known)) {
@@ -72,7 +73,7 @@ impl TimeIndex {
         bytes
     }
 
-    /// Reads the content of an index file; `None` if it cannot be right.
+    /// Parses an index file, or returns `None` if it is malformed.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (entries, []) = bytes.as_chunks::<ENTRY_LEN>() else { return None };
         let index = TimeIndex::default();
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_and_smaller_timestamps_are_left_out() {
+    fn push_skips_timestamps_that_do_not_increase() {
         let index = TimeIndex::default();
         for (timestamp, offset) in [(5, 1), (5, 2), (4, 3), (6, 4)] {
             index.push(timestamp, offset);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_finds_the_largest_entry_not_above() {
+    fn lookup_finds_largest_entry_at_or_below_timestamp() {
         for count in [0, 1, 2, 682, 683, 684, 2000u32] {
             let index = TimeIndex::default();
             let entries: Vec<_> = (0..count).map(|at| (i64::from(at) * 10, at * 3)).collect();
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn files_round_trip_in_kafkas_bytes() {
+    fn time_index_round_trips_in_kafka_format() {
         let index = TimeIndex::default();
         index.push(1_700_000_000_000, 1);
         index.push(1_700_000_000_005, 7);

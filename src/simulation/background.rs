@@ -1,11 +1,11 @@
-//! What threads would do.
+//! Manual execution of a simulated broker's background tasks.
 
 use crate::broker::Broker;
 use crate::consumer::Consumer;
 use crate::error::Result;
 
-/// The work that threads do for any other broker, to be done at the moments that a test chooses. Nobody else does it: who
-/// waits on the same thread for a batch that is to be tried again waits for ever, unless its producer has `retries(0)`.
+/// Runs a simulated broker's background tasks at moments that the test chooses. No thread runs them otherwise, so
+/// waiting on the test's thread for a batch that needs a retry blocks forever, unless the producer has `retries(0)`.
 ///
 /// ```
 /// use thalweg::simulation::{Background, SimulatedDisk};
@@ -28,57 +28,58 @@ use crate::error::Result;
 pub struct Background<'a>(&'a Broker);
 
 impl<'a> Background<'a> {
-    /// That of a broker.
+    /// Returns the handle for the background tasks of `broker`.
     pub fn of(broker: &'a Broker) -> Self {
         Background(broker)
     }
 
-    /// Makes durable what was appended to topics that promise it, and sees to segments that were filled. What goes wrong
-    /// is what the next append or acknowledgement of the partition gets.
+    /// Syncs appended records in topics that require it, and seals full segments. Errors are reported by the
+    /// partition's next append or acknowledgement.
     pub fn flush(self) {
         self.0.flush_by_hand();
     }
 
-    /// Writes the batches that have lingered long enough by the clock.
+    /// Writes the producer batches whose linger time has expired on the simulated clock.
     pub fn run_timers(self) {
         self.0.run_timer_by_hand();
     }
 
-    /// Does what is done every `log.flush.offset.checkpoint.interval.ms`.
+    /// Runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
     pub fn tick(self) {
         self.0.tick_by_hand();
     }
 
-    /// Does what is done every `log.retention.check.interval.ms`.
+    /// Runs the periodic retention check of `log.retention.check.interval.ms`.
     ///
     /// # Errors
     ///
-    /// As [`Broker::enforce_retention`].
+    /// The same as for [`Broker::enforce_retention`].
     pub fn enforce_retention(self) -> Result<u64> {
         self.0.enforce_retention()
     }
 
-    /// Does what is done every `log.cleaner.backoff.ms`: compacts the logs that need it.
+    /// Compacts the logs that need it, as the cleaner does every `log.cleaner.backoff.ms`.
     pub fn compact(self) {
         self.0.compact_by_hand();
     }
 
-    /// Does what is done every `offsets.retention.check.interval.ms`: committed offsets go that were not used for
-    /// [`offsets.retention.minutes`](crate::BrokerConfig::offsets_retention).
+    /// Deletes committed offsets that were unused for
+    /// [`offsets.retention.minutes`](crate::BrokerConfig::offsets_retention), as the broker does every
+    /// `offsets.retention.check.interval.ms`.
     ///
     /// # Errors
     ///
-    /// The first group's whose offsets could not be forgotten. The others are seen to all the same.
+    /// The error of the first group whose offsets could not be deleted. The other groups are still processed.
     pub fn expire_offsets(self) -> Result<()> {
         self.0.expire_offsets_by_hand()
     }
 
-    /// All of it, in this order: timers, flush, tick, compaction, retention, committed offsets.
+    /// Runs all background tasks, in this order: timers, flush, tick, compaction, retention and offset expiry.
     ///
     /// # Errors
     ///
-    /// The first of [`enforce_retention`](Background::enforce_retention) and
-    /// [`expire_offsets`](Background::expire_offsets), which are done in any case.
+    /// The first error from [`enforce_retention`](Background::enforce_retention) or
+    /// [`expire_offsets`](Background::expire_offsets). Both always run.
     pub fn run(self) -> Result<()> {
         self.run_timers();
         self.flush();
@@ -88,18 +89,17 @@ impl<'a> Background<'a> {
         retention.and(self.expire_offsets())
     }
 
-    /// Ends the heartbeats of a consumer, until it joins its group anew: it is as if its machine had stopped, though nobody
-    /// has closed it.
+    /// Stops a consumer's heartbeats until it rejoins its group, as if its machine had crashed.
     pub fn stop_heartbeats(self, consumer: &Consumer) {
         consumer.stop_heartbeats();
     }
 
-    /// Creates the topic of committed offsets with fewer partitions than the 50 that the first commit would create it
-    /// with: a test that lays out thousands of directories is faster then.
+    /// Creates the offsets topic with `partitions` partitions, instead of the 50 that the first commit would create.
+    /// This speeds up tests that create thousands of data directories.
     ///
     /// # Errors
     ///
-    /// As [`Broker::create_topic`].
+    /// The same as for [`Broker::create_topic`].
     pub fn create_offsets_topic(self, partitions: i32) -> Result<()> {
         self.0.create_offsets_topic(partitions)
     }
@@ -112,7 +112,7 @@ mod tests {
     use crate::config::{BrokerConfig, CleanupPolicy, ProducerConfig, TopicConfig};
 
     #[test]
-    fn one_look_at_all_logs_is_enough_for_many_that_are_compacted_in_no_time() {
+    fn one_cleaner_pass_compacts_several_small_logs() {
         let dir = tempfile::tempdir().unwrap();
         let broker = SimulatedDisk::new().open_broker(dir.path(), BrokerConfig::new()).unwrap();
         let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(1000);

@@ -1,4 +1,4 @@
-//! The test double of a consumer.
+//! A test double for consumers.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,11 +19,12 @@ use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waker;
 
-/// The world of a [`Consumer`] under test: what there is to read, which partitions it has, and what happens while it polls.
+/// Controls the environment of a [`Consumer`] under test: the available records, its assignment, and events during its
+/// polls.
 ///
-/// The consumer is a real one, over an engine of its own in a temporary directory, which goes with the last of the two. So it
-/// does all that a consumer does, in the same way: positions, commits, rebalances, listeners, interceptors, and what a
-/// [`typed::Consumer`](crate::typed::Consumer) makes of it. Clones are the same world.
+/// The consumer is a real one. It runs on its own engine in a temporary directory, which is deleted once both the
+/// consumer and the mock are dropped. Positions, commits, rebalances, listeners, interceptors and
+/// [`typed::Consumer`](crate::typed::Consumer) therefore behave as in production. Clones share the same environment.
 ///
 /// ```
 /// use std::time::Duration;
@@ -65,19 +66,19 @@ use crate::wait::Waker;
 ///
 /// # Time
 ///
-/// No thread works for it, and nobody waits. A poll that finds nothing returns at once, whatever its timeout, and by the
-/// [`clock`](MockConsumer::clock) that has passed then, up to an hour. What threads do for other consumers is done inside its
-/// polls: a consumer that lets `max.poll.interval.ms` pass between two of them is put out of its group.
+/// The mock has no background threads and never really waits. A poll that finds no records returns immediately, and
+/// advances the [`clock`](MockConsumer::clock) by its timeout, up to one hour. Background tasks run inside polls. A
+/// consumer that lets `max.poll.interval.ms` pass between two polls is removed from its group.
 #[derive(Clone)]
 pub struct MockConsumer(Arc<Mocked>);
 
 struct Mocked {
-    /// What a consumer has to be like that joins the group.
+    /// The configuration of the temporary member that joins the group to trigger a rebalance.
     visitor: ConsumerConfig,
-    /// For the next poll, the one after that, and so on. None is added once the consumer is gone.
+    /// One task for each of the next polls, in order. None is added after the consumer is closed.
     tasks: Mutex<VecDeque<PollTask>>,
     waker: Waker,
-    /// Set once, when the consumer is gone.
+    /// Set once, when the consumer is closed or dropped.
     is_closed: AtomicBool,
     world: World,
 }
@@ -93,11 +94,11 @@ impl fmt::Debug for MockConsumer {
 }
 
 impl MockConsumer {
-    /// Makes a consumer, and the world around it, in which there is nothing yet.
+    /// Creates a consumer and the mock that controls it. No topics exist initially.
     ///
     /// # Errors
     ///
-    /// As [`Broker::consumer`], and what the system refuses.
+    /// The errors of [`Broker::consumer`], and I/O errors from creating the temporary directory.
     pub fn new(mut config: ConsumerConfig) -> Result<(Consumer, Self)> {
         let world = World::open()?;
         let mut visitor = ConsumerConfig::new().group_protocol(config.get_group_protocol());
@@ -122,8 +123,8 @@ impl MockConsumer {
         Ok((consumer, mock))
     }
 
-    /// Appends a record to its partition, and returns the offset that it got. It can be read at once. A topic or partition that
-    /// is not there is made. To have it at a certain offset, [move the end](MockConsumer::update_end_offsets) there first.
+    /// Appends a record and returns its offset. The record is readable immediately. A missing topic or partition is
+    /// created. To choose the offset, [move the end offset](MockConsumer::update_end_offsets) first.
     ///
     /// ```
     /// # use thalweg::simulation::MockConsumer;
@@ -139,24 +140,25 @@ impl MockConsumer {
     ///
     /// # Errors
     ///
-    /// As [`Producer::send`](crate::Producer::send) and its acknowledgement.
+    /// The errors of [`Producer::send`](crate::Producer::send) and of its acknowledgement.
     pub fn add_record(&self, record: ProducerRecord<'_>) -> Result<Offset> {
         self.0.world.partition(&TopicPartition::new(record.get_topic(), record.get_partition().unwrap_or(0)))?;
         Ok(self.0.world.producer.send(record)?.wait()?.offset)
     }
 
-    /// Has partitions begin at these offsets: the records before are gone. One that ends before its offset has nothing left,
-    /// and goes on there. Partitions that are not there are made.
+    /// Sets the log start offsets of partitions, deleting earlier records. A partition that ends before the given
+    /// offset becomes empty and continues at that offset. Missing partitions are created.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for an offset before the present beginning, or too far behind the end.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if an offset is below the current log start offset, or too far
+    /// beyond the end.
     pub fn update_beginning_offsets(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
         offsets.iter().try_for_each(|(name, offset)| {
             let partition = self.0.world.partition(name)?;
             let beginning = partition.log_start()?;
             if *offset < beginning {
-                let reason = format!("{name} begins at {beginning} already, and not at {offset}");
+                let reason = format!("cannot move the start of {name} back to {offset}: it is already at {beginning}");
                 return Err(Error::illegal_argument(reason));
             }
             self.0.world.extend(&partition, *offset)?;
@@ -164,26 +166,31 @@ impl MockConsumer {
         })
     }
 
-    /// Has partitions end at these offsets, as if there had been records that are compacted away: the next record gets this
-    /// offset. Partitions that are not there are made.
+    /// Sets the end offsets of partitions, as if the skipped records had been compacted away. The next record gets the
+    /// given offset. Missing partitions are created.
     ///
     /// # Errors
     ///
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for an offset before the present end, or too far behind it.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if an offset is below the current end offset, or too far beyond
+    /// it.
     pub fn update_end_offsets(&self, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
         offsets.iter().try_for_each(|(name, offset)| {
             let partition = self.0.world.partition(name)?;
             let end = partition.log_end()?;
             if *offset < end {
-                return Err(Error::illegal_argument(format!("{name} ends at {end} already, and not at {offset}")));
+                return Err(Error::illegal_argument(format!(
+                    "cannot move the end of {name} back to {offset}: it is already at {end}"
+                )));
             }
             self.0.world.extend(&partition, *offset)
         })
     }
 
-    /// Has the group share out anew: by its next poll the consumer has exactly these partitions, of the topics that it subscribes
-    /// to. Its listener is told as always. It stays like that until the next call; before the first one the consumer has all
-    /// partitions of its topics. Partitions that are not there are made.
+    /// Triggers a rebalance that assigns the consumer exactly these partitions, as far as it subscribes to their
+    /// topics. It takes effect in the next poll and calls the rebalance listener as usual.
+    ///
+    /// The assignment stays until the next call. Before the first call, the consumer gets all partitions of its topics.
+    /// Missing partitions are created.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -196,7 +203,7 @@ impl MockConsumer {
     /// mock.rebalance(&orders[..2])?;
     /// consumer.poll(Duration::ZERO)?;
     /// assert_eq!(consumer.assignment(), orders[..2]);
-    /// mock.rebalance(&orders[1..])?; // somebody else has joined, and got the first
+    /// mock.rebalance(&orders[1..])?; // as if another member had joined and taken partition 0
     /// consumer.poll(Duration::ZERO)?;
     /// assert_eq!(consumer.assignment(), orders[1..]);
     /// # Ok(())
@@ -205,21 +212,22 @@ impl MockConsumer {
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupId`](ErrorKind::InvalidGroupId) if the consumer has no `group.id`, and what
-    /// [`create_topic`](Broker::create_topic) refuses.
+    /// [`InvalidGroupId`](ErrorKind::InvalidGroupId) if the consumer has no `group.id`, and the errors of
+    /// [`create_topic`](Broker::create_topic).
     pub fn rebalance(&self, partitions: &[TopicPartition]) -> Result<()> {
         self.group()?;
         partitions.iter().try_for_each(|partition| self.0.world.partition(partition).map(drop))?;
         *self.0.world.wanted.lock() = Some(partitions.to_vec());
-        // Groups share out anew when somebody comes or goes, and nobody has made the topic that this one wants.
+        // Force a rebalance by letting a member join and leave. It subscribes to a nonexistent topic, so it gets no
+        // partitions.
         let mut visitor = self.0.world.broker.consumer(self.0.visitor.clone())?;
         visitor.subscribe(&[Uuid::new_v4().to_string()])?;
         visitor.poll(Duration::ZERO)?;
         visitor.close()
     }
 
-    /// Puts the consumer out of its group, as if it had been silent for too long. Its commits are refused from now on, its next
-    /// poll tells the listener that the partitions are lost, and joins anew.
+    /// Removes the consumer from its group, as if its session had timed out. Its commits are then rejected. Its next
+    /// poll reports the partitions as lost to the listener, and rejoins the group.
     ///
     /// # Errors
     ///
@@ -229,8 +237,8 @@ impl MockConsumer {
         self.0.world.broker.remove_group_members(self.group()?, None)
     }
 
-    /// Has `task` run at the beginning of the next poll for which none is scheduled yet: the first one in the next poll, the second
-    /// one in the poll after that. A poll whose task fails returns that error and does nothing else.
+    /// Schedules `task` to run at the start of a future poll. Each poll runs one task, in the order of scheduling. If
+    /// the task fails, the poll returns that error and does nothing else.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -257,12 +265,12 @@ impl MockConsumer {
         }
     }
 
-    /// As [`Waker::wake`] of the consumer.
+    /// Interrupts the consumer's poll, like [`Waker::wake`].
     pub fn wake(&self) {
         self.0.waker.wake();
     }
 
-    /// What the group has committed for a partition.
+    /// Returns the group's committed offset for a partition.
     ///
     /// # Errors
     ///
@@ -273,17 +281,18 @@ impl MockConsumer {
         Ok(committed.into_iter().next().flatten())
     }
 
-    /// Whether the consumer was closed or dropped.
+    /// Returns whether the consumer was closed or dropped.
     pub fn is_closed(&self) -> bool {
         self.0.is_closed.load(Ordering::Acquire)
     }
 
-    /// The clock of this world: [advance](SimulatedClock::advance) it to have time pass between two polls.
+    /// Returns the simulated clock. [Advance](SimulatedClock::advance) it to let time pass between polls.
     pub fn clock(&self) -> &SimulatedClock {
         &self.0.world.clock
     }
 
-    /// The engine below: for topics with settings of their own, for applications that also produce, and to look at the group.
+    /// Returns the underlying broker, for example to create topics with custom settings, to produce, or to inspect the
+    /// group.
     pub fn broker(&self) -> &Broker {
         &self.0.world.broker
     }
@@ -293,7 +302,7 @@ impl MockConsumer {
     }
 }
 
-/// What the consumer holds of its world.
+/// The hooks through which the consumer's polls drive the mock.
 struct Polls(MockConsumer);
 
 impl Script for Polls {
@@ -316,12 +325,13 @@ impl Drop for Polls {
     fn drop(&mut self) {
         self.0.0.is_closed.store(true, Ordering::Release);
         let tasks = std::mem::take(&mut *self.0.0.tasks.lock());
-        drop(tasks); // they may hold the world, and would never run
+        drop(tasks); // they may hold clones of the mock, and would never run
     }
 }
 
 impl Error {
-    /// An error for code under test, such as a [task](MockConsumer::schedule_poll_task) has a poll return.
+    /// Creates an error to inject into code under test, for example from a [poll
+    /// task](MockConsumer::schedule_poll_task).
     pub fn simulated(kind: ErrorKind, partition: Option<&TopicPartition>) -> Self {
         let error = Error::new(kind);
         match partition {
@@ -338,7 +348,7 @@ fn assignor(strategy: &AssignmentStrategy) -> Option<Arc<dyn PartitionAssignor>>
     }
 }
 
-/// The longest time that a poll takes: one without end has to end, too.
+/// The maximum simulated duration of a poll, so that a poll without a timeout also returns.
 const POLL_MAX: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
@@ -346,12 +356,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_goes_with_the_last_of_the_two() {
+    fn directory_is_deleted_when_both_consumer_and_mock_are_dropped() {
         for consumer_goes_first in [true, false] {
             let (consumer, mock) = MockConsumer::new(ConsumerConfig::new().group_id("g")).unwrap();
             let directory = mock.0.world.directory().to_owned();
             let own = mock.clone();
-            mock.schedule_poll_task(move |_| own.rebalance(&[])); // never runs, and holds the world
+            mock.schedule_poll_task(move |_| own.rebalance(&[])); // never runs, and holds a clone of the mock
             if consumer_goes_first {
                 drop(consumer);
                 assert!(directory.exists() && mock.is_closed());

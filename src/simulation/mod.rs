@@ -16,7 +16,7 @@
 //! let producer = broker.producer(ProducerConfig::new())?;
 //! let sent = producer.send(ProducerRecord::new("orders", "two pears"))?.wait()?;
 //!
-//! // The power goes here. What was acknowledged is there again, whatever survives of the rest.
+//! Cut the power here. Acknowledged records must survive, whatever happens to unsynced data.
 //! let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
 //! disk.cut(&cut).write(&data, &after)?;
 //! let broker = Broker::open(&after)?;
@@ -27,14 +27,14 @@
 //! # }
 //! ```
 //!
-//! No thread works in the background of such a broker, so that a test which is repeated does the same operations in the
-//! same order: [`Background`] is what the test calls instead. The broker's clock is [`SimulatedDisk::clock`]; it moves when
-//! it is told to.
+//! A simulated broker has no background threads, so a repeated test performs the same operations in the same order. The
+//! test runs background tasks through [`Background`] instead. The broker uses the manually advanced
+//! [`SimulatedDisk::clock`].
 //!
-//! A [`MockConsumer`] is for tests of what an application does with records: nothing to open, nothing to wait for.
+//! [`MockConsumer`] is for testing how an application processes records, without setting up a broker or waiting.
 //!
-//! What the simulation leaves out: the kernel's own order of things, which makes most of what it tries unlikely, and
-//! devices that lie about what they have stored.
+//! The simulation does not model the kernel's actual write ordering, which makes most of the simulated outcomes
+//! unlikely in practice. It also does not model devices that acknowledge a sync without storing the data.
 
 mod background;
 mod mock_consumer;
@@ -55,11 +55,11 @@ use crate::error::{Error, Result};
 use crate::sync::Arc;
 
 impl SimulatedDisk {
-    /// Opens a data directory on this disk. Nothing is done in its background but what [`Background`] does.
+    /// Opens a data directory on this disk. The broker has no background threads; run its tasks through [`Background`].
     ///
     /// # Errors
     ///
-    /// As [`Broker::open_with`].
+    /// The same as for [`Broker::open_with`].
     pub fn open_broker(&self, directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Broker> {
         config.check()?;
         let path = directory.as_ref();
@@ -68,8 +68,9 @@ impl SimulatedDisk {
         Broker::open_configured(&path, disk, clock, config, broker::Background::ByHand)
     }
 
-    /// Ends the process that has `broker` open, without a close: nothing that it has written is lost, and nothing is written
-    /// any more. The next one can open the directory on the same disk, once what was made from the broker is dropped, too.
+    /// Simulates killing the process that has `broker` open. Nothing already written is lost, and nothing more is
+    /// written. The directory can be reopened on this disk once all producers, consumers and other handles of the
+    /// broker are dropped too.
     pub fn kill_broker(&self, broker: Broker) {
         self.kill();
         drop(broker);

@@ -1,4 +1,4 @@
-//! An assignor that does what a test says.
+//! An assignor whose result a test can set.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::sync::{Arc, Mutex};
 use crate::types::TopicPartition;
 
-/// What a test has said: `None` as long as it says nothing.
+/// The assignment that the test has requested, or `None` if it has not requested one.
 pub(super) type Wanted = Arc<Mutex<Option<Vec<TopicPartition>>>>;
 
-/// Shares out as usual, until somebody says which partitions are wanted. It goes by the name of the usual one, and by the same
-/// protocols.
+/// An assignor that delegates to another one until the test requests specific partitions. It reports the other
+/// assignor's name and protocols.
 #[derive(Debug)]
 pub(super) struct ScriptedAssignor {
     pub(super) usual: Arc<dyn PartitionAssignor>,

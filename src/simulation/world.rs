@@ -1,4 +1,4 @@
-//! The engine of one test, and what can be done to it that no application can do.
+//! The engine behind a mock consumer, with operations that are only available to tests.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,16 +18,16 @@ use crate::sync::{Arc, Mutex};
 use crate::topic::Partition;
 use crate::types::{Durability, Offset, TopicPartition};
 
-/// An engine in a directory of its own, without threads, in which partitions are shared out and numbered as a test likes.
+/// An engine in a temporary directory, without background threads, whose assignments and offsets a test can set.
 pub(super) struct World {
     pub(super) producer: Producer,
-    /// The partitions that the consumer is to have.
+    /// The partitions that the consumer should be assigned.
     pub(super) wanted: Wanted,
-    /// Held while topics are made.
+    /// Held while topics or partitions are created.
     making: Mutex<()>,
     pub(super) clock: SimulatedClock,
     pub(super) broker: Broker,
-    /// Dropped last.
+    /// Declared last, so that the directory is deleted after the broker is closed.
     _directory: Directory,
 }
 
@@ -37,7 +37,7 @@ impl World {
         let disk = SimulatedDisk::new();
         let config = BrokerConfig::new().offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
         let broker = disk.open_broker(&directory.0, config)?;
-        // Nobody is there who could try again.
+        // No background thread exists to run retries.
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
         let (wanted, making, clock) = (Wanted::default(), Mutex::default(), disk.clock().clone());
         let world = World { producer, wanted, making, clock, broker, _directory: directory };
@@ -45,19 +45,19 @@ impl World {
         Ok(world)
     }
 
-    /// An assignor in the place of `usual` that gives the consumer what is wanted.
+    /// Wraps an assignor so that it returns the assignment that the test requested, if any.
     pub(super) fn scripted(&self, usual: Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor> {
         Arc::new(ScriptedAssignor { usual, wanted: Arc::clone(&self.wanted) })
     }
 
-    /// Does what threads do elsewhere.
+    /// Runs the timers and the flush that background threads would run.
     pub(super) fn run_background(&self) {
         let background = Background::of(&self.broker);
         background.run_timers();
         background.flush();
     }
 
-    /// The partition, which is made if it is not there.
+    /// Returns the partition, and creates it first if it does not exist.
     pub(super) fn partition(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
         let broker = &self.broker;
         let _making = self.making.lock();
@@ -74,11 +74,11 @@ impl World {
         broker.partition(name)
     }
 
-    /// Moves the end of a partition to `to`, if it is not there yet, by batches such as compaction leaves.
+    /// Advances a partition's end offset to `to` by appending empty batches, like those that compaction leaves.
     pub(super) fn extend(&self, partition: &Arc<Partition>, to: Offset) -> Result<()> {
         let mut end = partition.log_end()?;
         if GAP_MAX < to.saturating_sub(end) {
-            let reason = format!("{to} is more than {GAP_MAX} behind the end, which is {end}");
+            let reason = format!("offset {to} is more than {GAP_MAX} beyond the end offset {end}");
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
         let mut builder = BatchBuilder::new();
@@ -90,7 +90,7 @@ impl World {
             end = partition.append(batch, Durability::Os, false)?.end;
         }
         partition.wake_waiters();
-        Background::of(&self.broker).flush(); // a topic of the test's own may show durable records only
+        Background::of(&self.broker).flush(); // a topic that the test created may expose only durable records
         Ok(())
     }
 
@@ -100,16 +100,17 @@ impl World {
     }
 }
 
-/// A directory that is removed.
+/// A temporary directory that is deleted on drop.
 struct Directory(PathBuf);
 
 impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(directory = %self.0.display(), "the directory of a test could not be removed: {error}");
+            tracing::warn!(directory = %self.0.display(), "cannot remove the temporary directory of a mock consumer: {error}");
         }
     }
 }
 
-/// The longest gap: a batch spans 2^31 offsets at most, and each begins a segment.
+/// The largest allowed offset gap. It is limited because a batch spans at most 2^31 offsets, and each such batch starts
+/// a new segment.
 const GAP_MAX: Offset = 1 << 40;

@@ -1,4 +1,4 @@
-//! Compressing, with the memory and the state of the codecs used again from batch to batch.
+//! Compression, with the codecs' state reused from batch to batch.
 
 #[cfg(feature = "gzip")]
 use super::gzip;
@@ -11,8 +11,8 @@ use super::zstandard;
 use super::{Compression, Malformed};
 use crate::sync::Mutex;
 
-/// The state of codecs that compress, each made when it is first needed. Setting one up costs an allocation of up to a
-/// megabyte, which is more than compressing a small batch does.
+/// The state of each compression codec, created on first use. Creating one allocates up to a megabyte, which costs more
+/// than compressing a small batch.
 #[derive(Default)]
 pub(super) struct Deflater {
     #[cfg(feature = "gzip")]
@@ -26,16 +26,16 @@ pub(super) struct Deflater {
 }
 
 impl Deflater {
-    /// Appends the compressed `input` to `out`. `level` is the codec's own scale, cut to its range; `None` is its
-    /// default. Snappy has no levels, and of lz4's every one gives what its fast compressor does.
+    /// Compresses `input` and appends it to `out`. `level` is clamped to the codec's range, and `None` selects its
+    /// default. Snappy has no levels, and lz4 always uses its fast compressor.
     ///
     /// # Errors
     ///
-    /// `UnsupportedCompression` if this build has no such codec; `BadCompression` if the codec fails, which it has no
-    /// reason to. What is in `out` then is of no use.
+    /// `UnsupportedCompression` if this build lacks the codec, and `BadCompression` if the codec fails unexpectedly.
+    /// The content of `out` is then unspecified.
     #[cfg_attr(
         not(any(feature = "gzip", feature = "zstd")),
-        expect(unused_variables, reason = "the codecs of this build have no level")
+        expect(unused_variables, reason = "the codecs in this build have no levels")
     )]
     pub(super) fn deflate(
         &mut self,
@@ -65,13 +65,13 @@ impl Deflater {
     }
 }
 
-/// Deflaters that are kept: about as many as threads compress at the same time.
+/// Maximum number of pooled compressors: roughly the number of threads that compress concurrently.
 const KEPT: usize = 8;
 
 static SPARE: Mutex<Vec<Deflater>> = Mutex::new(Vec::new());
 
-/// As [`Deflater::deflate`], with a deflater that others have used before, and will after: once as many have been made
-/// as threads compress at a time, nothing is allocated but room in `out`.
+/// Like [`Deflater::deflate`], but uses a compressor from a global pool. Once the pool has one per concurrent thread,
+/// only `out` is allocated.
 pub(in super::super) fn deflate(
     compression: Compression,
     level: Option<i32>,
@@ -102,13 +102,13 @@ mod tests {
         CODECS.into_iter().filter(|codec| codec.is_supported())
     }
 
-    /// Text that compresses, and differs from one `seed` to the next.
+    /// Returns compressible text that differs for each `seed`.
     fn text(seed: usize, len: usize) -> Vec<u8> {
         (0..len).map(|at| b"abcdefghijklmnop"[(at * seed / 7 + at / 100) % 16]).collect()
     }
 
     #[test]
-    fn a_deflater_that_was_used_writes_what_a_new_one_does() {
+    fn reused_compressor_matches_a_fresh_one() {
         let mut used = Deflater::default();
         for (seed, len) in [(1, 100_000), (2, 10), (3, 0), (4, 70_000), (5, 0), (6, 65_536), (7, 1)] {
             for (compression, level) in
@@ -127,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn levels_make_a_difference() {
-        // Words in an order that repeats far apart only.
+    fn higher_level_compresses_better() {
+        // Use words in a pseudo-random order, so that matches are far apart.
         let mut state = 1_u32;
         let words: Vec<u8> = (0..20_000)
             .flat_map(|_| {

@@ -1,18 +1,18 @@
-//! Gzip: members (RFC 1952) in a row.
+//! Gzip, as a sequence of RFC 1952 members.
 
 use flate2::{Compress, Decompress, FlushCompress, FlushDecompress, Status};
 
 use super::{Compression, InflateBuffer, Malformed};
 
 const BAD: Malformed = Malformed::BadCompression(Compression::Gzip);
-const MAGIC: [u8; 3] = [0x1f, 0x8b, 8]; // the last of them names deflate
+const MAGIC: [u8; 3] = [0x1f, 0x8b, 8]; // the last byte selects the deflate method
 const HEADER_LEN: usize = 10;
 const HAS_HEADER_CRC: u8 = 0x02;
 const HAS_EXTRA: u8 = 0x04;
 const HAS_NAME: u8 = 0x08;
 const HAS_COMMENT: u8 = 0x10;
 const RESERVED: u8 = 0xe0;
-/// The least that is made room for at a time.
+/// Minimum number of bytes by which the output buffer grows.
 const ROOM_MIN: usize = 4096;
 
 pub(super) fn inflate(
@@ -38,7 +38,8 @@ pub(super) fn inflate(
     Ok(())
 }
 
-/// Inflates one stream, and returns how many bytes of `input` it took. `start` is where the batch begins in `out`.
+/// Decompresses one deflate stream, and returns how many bytes of `input` it consumed. `start` is where the batch's
+/// output starts in `out`.
 fn inflate_member(
     state: &mut Decompress,
     input: &[u8],
@@ -48,7 +49,7 @@ fn inflate_member(
     state.reset(false);
     let mut wanted = input.len().saturating_mul(2).max(ROOM_MIN);
     loop {
-        // One byte more than the limit tells a stream that ends there from one that goes on.
+        // Allow one byte more than the limit, to distinguish a stream that ends at the limit from one that exceeds it.
         let most = (start + 1).saturating_add(limit).saturating_sub(out.len());
         let (taken, written) = (state.total_in(), state.total_out());
         let rest = input.get(taken as usize..).unwrap_or_default();
@@ -61,7 +62,7 @@ fn inflate_member(
         }
         match status {
             Status::StreamEnd => return Ok(state.total_in() as usize),
-            _ if progress == (0, 0) => return Err(BAD), // it is cut short
+            _ if progress == (0, 0) => return Err(BAD), // the input is truncated
             _ => wanted = wanted.saturating_mul(2),
         }
     }
@@ -93,13 +94,13 @@ fn behind_header(member: &[u8]) -> Option<&[u8]> {
     Some(rest)
 }
 
-/// A compressor, and the level it was made for.
+/// A compressor, and the level that it was created with.
 pub(super) struct Deflate {
     level: u32,
     state: Box<Compress>,
 }
 
-/// Nothing but the method is said: no name, no time, an unknown system.
+/// A minimal gzip header: the deflate method, no file name, no timestamp, and an unknown operating system.
 const HEADER: [u8; HEADER_LEN] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 pub(super) fn deflate(
@@ -109,7 +110,7 @@ pub(super) fn deflate(
     out: &mut Vec<u8>,
 ) -> Result<(), Malformed> {
     let level = match level {
-        // Kafka's -1 is the library's default.
+        // In Kafka, level -1 selects the library's default.
         None | Some(-1) => flate2::Compression::default(),
         Some(level) => flate2::Compression::new(level.clamp(1, 9) as u32),
     };

@@ -1,5 +1,5 @@
-//! Lz4's frame format, as far as Kafka reads it: format version 1, independent blocks, no dictionary. It reads one frame
-//! and ignores what follows it, and so do we.
+//! The subset of the LZ4 frame format that Kafka reads: version 1, independent blocks, and no dictionary. Like Kafka,
+//! the decoder reads one frame and ignores what follows.
 
 use std::io::Write;
 
@@ -10,14 +10,14 @@ use super::{Compression, InflateBuffer, Malformed};
 
 const BAD: Malformed = Malformed::BadCompression(Compression::Lz4);
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
-/// Version 01, independent blocks, and nothing in the bits without a meaning or for a dictionary.
+/// The required frame flags: version 01, independent blocks, and the reserved and dictionary bits clear.
 const FLAGS: u8 = 0b0110_0000;
 const FLAGS_MASK: u8 = 0b1110_0011;
 const HAS_BLOCK_CHECKSUMS: u8 = 0x10;
 const HAS_CONTENT_SIZE: u8 = 0x08;
 const HAS_CONTENT_CHECKSUM: u8 = 0x04;
 const STORED: u32 = 1 << 31;
-/// More than a block can grow: each byte of a length stands for 255.
+/// Upper bound on a block's expansion ratio: each length byte encodes at most 255 bytes.
 const EXPANSION_MAX: usize = 255;
 
 pub(super) fn inflate(input: &[u8], out: &mut InflateBuffer, limit: usize) -> Result<(), Malformed> {
@@ -51,7 +51,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8; 4], Malformed> {
     Ok(word)
 }
 
-/// The flags, the largest size of a block, and what follows the header.
+/// Parses the frame header. Returns the flags, the maximum block size, and the bytes after the header.
 fn header(input: &[u8]) -> Option<(u8, usize, &[u8])> {
     let (&[flags, descriptor], _) = input.strip_prefix(&MAGIC)?.split_first_chunk()?;
     let block_max = match descriptor {
@@ -61,7 +61,7 @@ fn header(input: &[u8]) -> Option<(u8, usize, &[u8])> {
         0x70 => 4 << 20,
         _ => return None,
     };
-    // Kafka does not believe the content's size either.
+    // Skip the content size, which Kafka does not trust either.
     let content_size_len = if flags & HAS_CONTENT_SIZE == 0 { 0 } else { 8 };
     let (header, rest) = input.split_at_checked(6 + content_size_len)?;
     let (checksum, rest) = rest.split_first()?;
@@ -69,7 +69,7 @@ fn header(input: &[u8]) -> Option<(u8, usize, &[u8])> {
     (flags & FLAGS_MASK == FLAGS && *checksum == computed).then_some((flags, block_max, rest))
 }
 
-/// `start` is where the batch begins in `out`.
+/// Decompresses one block into `out`. `start` is where the batch's output starts in `out`.
 fn inflate_block(
     block: &[u8],
     stored: bool,
@@ -77,7 +77,7 @@ fn inflate_block(
     (out, start): (&mut InflateBuffer, usize),
     limit: usize,
 ) -> Result<(), Malformed> {
-    let most = limit - (out.len() - start); // never more than the limit is there
+    let most = limit - (out.len() - start); // the output so far never exceeds the limit
     if stored {
         if most < block.len() {
             return Err(Malformed::TooLarge { limit });
@@ -99,10 +99,10 @@ fn inflate_block(
     }
 }
 
-/// Writes frames, one after the other.
+/// A reusable LZ4 frame encoder.
 pub(super) type FrameWriter = FrameEncoder<Vec<u8>>;
 
-/// A frame of nothing, as Kafka's clients write it. The encoder writes one only if it is its first.
+/// An empty frame, as Kafka's clients write it. The encoder only produces one as its very first frame.
 const EMPTY: [u8; 11] = [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82, 0, 0, 0, 0];
 
 pub(super) fn deflate(state: &mut Option<FrameWriter>, input: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
@@ -111,7 +111,7 @@ pub(super) fn deflate(state: &mut Option<FrameWriter>, input: &[u8], out: &mut V
         return Ok(());
     }
     let encoder = state.get_or_insert_with(|| {
-        // Kafka cannot read linked blocks; the rest is what its own clients write.
+        // Kafka cannot read linked blocks. The other settings match Kafka's own clients.
         let info = FrameInfo::new().block_mode(BlockMode::Independent).block_size(BlockSize::Max64KB);
         FrameEncoder::with_frame_info(info, Vec::new())
     });
@@ -119,7 +119,7 @@ pub(super) fn deflate(state: &mut Option<FrameWriter>, input: &[u8], out: &mut V
     let written = encoder.write_all(input).is_ok() && encoder.try_finish().is_ok();
     std::mem::swap(encoder.get_mut(), out);
     if !written {
-        *state = None; // in the middle of a frame
+        *state = None; // the encoder is stuck in the middle of a frame
         return Err(BAD);
     }
     Ok(())

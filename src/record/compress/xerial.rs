@@ -1,5 +1,5 @@
-//! Snappy in the framing of the Java library: a header of 16 bytes, then blocks with their length in front. It is not
-//! snappy's own framing format, and has no checksums.
+//! Snappy in the framing of xerial's snappy-java: a 16-byte header followed by length-prefixed blocks. This is not
+//! snappy's own framing format, and it has no checksums.
 
 use super::{Compression, InflateBuffer, Malformed};
 use crate::types::resize_with_zeros;
@@ -7,12 +7,12 @@ use crate::types::resize_with_zeros;
 /// Magic, version 1, lowest compatible version 1.
 const HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
-/// The first four bytes of the magic, where a block's length could be: the beginning of another stream.
+/// The first four bytes of the magic. In place of a block length, they mark the start of a concatenated stream.
 const ANOTHER_HEADER: [u8; 4] = [0x82, b'S', b'N', b'A'];
-/// Bytes of input in a block, as the Java library cuts them.
+/// Uncompressed bytes per block, as in snappy-java.
 const BLOCK_LEN: usize = 32 * 1024;
 const BLOCK_LEN_MAX: i32 = 512 * 1024 * 1024;
-/// More than a raw block can grow: its densest element makes 64 bytes of 3.
+/// Upper bound on a raw block's expansion ratio: the densest element encodes 64 bytes in 3.
 const EXPANSION_MAX: usize = 22;
 
 const BAD: Malformed = Malformed::BadCompression(Compression::Snappy);
@@ -66,7 +66,7 @@ pub(super) fn deflate(encoder: &mut snap::raw::Encoder, input: &[u8], out: &mut 
         resize_with_zeros(out, start + snap::raw::max_compress_len(block.len()));
         let written = encoder.compress(block, out.get_mut(start..).unwrap_or_default()).map_err(|_| BAD)?;
         out.truncate(start + written);
-        // A block of 32 KiB takes less than 64 KiB, so the length fits.
+        // A 32 KiB block compresses to less than 64 KiB, so the length fits.
         len = (written as u32).to_be_bytes();
         if let Some(place) = out.get_mut(start - 4..start) {
             place.copy_from_slice(&len);

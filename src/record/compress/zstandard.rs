@@ -1,5 +1,5 @@
-//! Zstandard: frames (RFC 8878) in a row, each decoded at once to where it belongs. The streaming decoder would take
-//! memory for the window that a frame announces, up to 128 MiB.
+//! Zstandard, as a sequence of RFC 8878 frames that are decoded directly into the output buffer. The streaming decoder
+//! would allocate the window that a frame declares, which can be up to 128 MiB.
 
 use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
@@ -9,9 +9,10 @@ use crate::types::resize_with_zeros;
 
 const BAD: Malformed = Malformed::BadCompression(Compression::Zstd);
 const MAGIC: u32 = 0xfd2f_b528;
-const SKIPPABLE: u32 = 0x184d_2a50; // and the 15 above it
+const SKIPPABLE: u32 = 0x184d_2a50; // and the next 15 values
 const BLOCK_MAX: usize = 128 << 10;
-/// The highest levels take hundreds of megabytes for large batches. What takes more than this is not kept.
+/// A compression context that uses more bytes than this is not reused. The highest levels need hundreds of megabytes
+/// for large batches.
 const KEPT_MAX: usize = 16 << 20;
 
 pub(super) fn inflate(
@@ -25,7 +26,7 @@ pub(super) fn inflate(
         Some(state) => state,
         None => state.insert(DCtx::try_create().ok_or(BAD)?),
     };
-    // Frames need not say how much they hold, and if they do it need not be true.
+    // The content size in a frame is optional and untrusted, so start with an estimate and grow it.
     let mut wanted = input.len().saturating_mul(4);
     loop {
         let room = wanted.max(out.room_left()).min(possible).min(limit);
@@ -41,8 +42,8 @@ pub(super) fn inflate(
     }
 }
 
-/// The frame says nothing of its content's size, as those of Kafka's clients. That the codec knows it keeps the window,
-/// and the memory that reading it takes, as small as the batch.
+/// Compresses `input` into one frame without a content size, as Kafka's clients do. The codec still knows the size, so
+/// the window and the decoder's memory are no larger than the batch.
 pub(super) fn deflate(
     state: &mut Option<CCtx<'static>>,
     level: Option<i32>,
@@ -71,7 +72,8 @@ fn too_small() -> usize {
     (ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize).wrapping_neg()
 }
 
-/// More bytes than `input` can hold, from its blocks. `None` if it is not frames, all of them there.
+/// Returns an upper bound on the decompressed size of `input`, computed from its block headers. Returns `None` unless
+/// `input` consists of complete frames.
 fn bound(mut input: &[u8]) -> Option<usize> {
     let mut bound = 0_usize;
     while !input.is_empty() {
@@ -103,7 +105,7 @@ fn frame_bound(rest: &mut &[u8]) -> Option<usize> {
         let len = (block >> 3) as usize;
         let (stored, possible) = match block >> 1 & 3 {
             0 => (len, len),
-            1 => (1, len), // one byte, over and over
+            1 => (1, len), // a run of one repeated byte
             2 => (len, BLOCK_MAX),
             _ => return None,
         };
@@ -123,7 +125,7 @@ fn skip(rest: &mut &[u8], len: usize) -> Option<()> {
     Some(())
 }
 
-/// A little-endian number of up to four bytes.
+/// Reads a little-endian number of up to four bytes.
 fn take(rest: &mut &[u8], len: usize) -> Option<u32> {
     let (bytes, tail) = rest.split_at_checked(len)?;
     *rest = tail;
