@@ -1,5 +1,5 @@
-//! Writes the seeds of all targets into `corpus/`: bytes of this engine, the worked examples of the format, and some
-//! scripts. The fuzzer's own finds have other names and stay.
+//! Writes the seeds of all targets into `corpus/`: files written by this engine, the format's golden examples, and some
+//! scripts. Inputs that the fuzzer found have other names and are kept.
 
 use std::fs;
 use std::path::Path;
@@ -81,7 +81,7 @@ fn write(corpus: &Path) {
 
 const LOG: &str = "00000000000000000000.log";
 
-/// A directory with a topic and a group that reads it.
+/// Creates a directory with a topic and a group that has committed offsets for it.
 fn engine() -> Place {
     Place::new(|broker: &Broker| {
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -104,7 +104,7 @@ fn engine() -> Place {
     })
 }
 
-/// The records of a log as the target `offsets` takes them: length of the key, key, value.
+/// Returns the records of a log in the input format of the `offsets` target: key length, key, value.
 fn keys_and_values(place: &Place, log: &[u8]) -> Vec<Vec<u8>> {
     let mut files = place.files.clone();
     files.insert("log-0/00000000000000000000.log".into(), log.to_vec());
@@ -118,8 +118,8 @@ fn keys_and_values(place: &Place, log: &[u8]) -> Vec<Vec<u8>> {
     joined.collect()
 }
 
-/// Batches that other implementations wrote or checked: plain, a commit marker, thinned out by compaction, empty,
-/// and the plain one's records as lz4 and snappy.
+/// Returns batches that other implementations wrote or checked: a plain one, a commit marker, a compacted one, an empty
+/// one, and the plain one compressed with lz4 and snappy.
 fn worked_examples() -> [(&'static str, Vec<u8>); 6] {
     let plain = hex(PLAIN);
     let records = &plain[61..];
@@ -153,7 +153,7 @@ const EMPTY: &str = "
     000000000000002a 00000031 00000000 02 45830b69 0000 00000001 ffffffffffffffff 0000018bcfe56805
     00000000000003e8 0007 0000000a 00000000";
 
-/// Seven bytes of settings, then calls with what they take: see `runner::decode`.
+/// Seeds for `ops`: seven bytes of settings, then operations with their arguments. See `runner::decode`.
 const OPS: [(&str, &[u8]); 6] = [
     (
         "send-poll-commit",
@@ -182,7 +182,7 @@ const OPS: [(&str, &[u8]); 6] = [
     ("unwaited", b"\x02\x00\x00\x00\x00\x00\x01\x03\x02\x03\x02\x60\x00\x00\x02\x60\x00\x01\x02\x60\x00\x02\x02\x60\x16\x04\x00\x01\x00"),
 ];
 
-/// Four bytes of settings and the batches that are there, then calls with what they take: see
+/// Seeds for `fetch`: four bytes of settings and the initial batches, then operations with their arguments. See
 /// `runner::fetches::script`.
 const FETCH: [(&str, &[u8]); 10] = [
     ("at-once", b"\x00\x01\x00\x00\x00\x10\x20\x06\x00\x03\x00\x05\x0a\x08\x02\x00\x02\x01\x02\x02\x02\x00\x04\x0a"),
@@ -197,8 +197,8 @@ const FETCH: [(&str, &[u8]); 10] = [
     ("the-limit-of-the-broker", b"\x04\x03\x00\x00\x00\x10\xf8\x00\x11\xf8\x08\x02\x01\x02\x00\x02\x02\x02\x0b\x0b\x0b\x0c\x01\x00\x06\x02\x02\x0b\x0b\x0b\x00\x00\x02\xf8"),
 ];
 
-/// A byte of settings, then calls with what they take: see `runner::compact::script`. A record is a byte: 5 bits for
-/// its key, 3 for its value.
+/// Seeds for `compact`: one byte of settings, then operations with their arguments. See `runner::compact::script`. A
+/// record is one byte, with 5 bits for its key and 3 for its value.
 const COMPACT: [(&str, &[u8]); 5] = [
     ("superseded", b"\x00\x00\x02\x41\x42\x41\x00\x01\x83\xc3\x00\x00\xc3\x0a\x00\x02\x41\xc3\xc3\x0a"),
     (
@@ -213,7 +213,7 @@ const COMPACT: [(&str, &[u8]); 5] = [
     ("deletes-as-well", b"\x80\x00\x02\x41\x42\x41\x00\x01\xc3\xc3\x0a\x11\x02\x00\x01\xc3\xc3\x0a\x0f\x0f\x12\x16\x03\x0f\x01"),
 ];
 
-/// File, edit, and what the edit takes: see `files`.
+/// Seeds for `files`: for each edit, the file, the kind of edit and its arguments.
 const FILES: [(&str, &[u8]); 4] = [
     ("nothing", b""),
     ("flip", b"\x06\x00\x05\x01"),

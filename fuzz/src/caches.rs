@@ -1,4 +1,4 @@
-//! Files that say what the log says already: any bytes in an index, or in a checkpoint.
+//! Fuzz targets for files that are derived from the log: arbitrary bytes in an index or a checkpoint.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -15,8 +15,8 @@ const TOPIC: &str = "t";
 const CHECKPOINT: &str = "t-0/thalweg-checkpoint";
 const RECORDS: i32 = 60;
 
-/// An index is a cache: whatever its file holds, every record is found by offset and by time. The first byte chooses the
-/// file, the second whether the rest replaces it or goes over a part of it.
+/// Checks that every record is found by offset and by timestamp, whatever an index file contains. The first byte
+/// selects the file, and the second whether it is replaced, truncated or patched with the rest.
 pub fn index(bytes: &[u8]) {
     let store = &*STORE;
     let mut input = Input::new(bytes);
@@ -41,8 +41,9 @@ pub fn index(bytes: &[u8]) {
     let _ = thalweg::verify(store.place.dir()).unwrap().to_string();
 }
 
-/// Whatever the checkpoint says, no record comes out that was not sent, and none is cut that is whole. The first byte says
-/// how the broker ended; the rest is the file, once as it is and once with the checksum that would be right for it.
+/// Checks that no checkpoint content makes the engine return a record that was not sent, or truncate an intact one. The
+/// first byte selects a clean or unclean shutdown. The rest is the file's content, tried both as is and with a
+/// corrected checksum.
 pub fn checkpoint(bytes: &[u8]) {
     let Some((how, content)) = bytes.split_first() else { return };
     let text = String::from_utf8_lossy(content);
@@ -67,7 +68,7 @@ fn open_with_checkpoint(content: &[u8], clean: bool) {
         let (log, error) = data_dir::read_partition(&broker, &TopicPartition::new(TOPIC, 0));
         assert!(log.iter().all(|record| store.log.contains(record)), "records that were never sent");
         if broker.recovery().is_whole() && error.is_none() {
-            // A log start that was moved hides what lies below; nothing else may be missing.
+            // A moved log start hides earlier records, but nothing else may be missing.
             assert!(store.log.ends_with(&log), "{} of {} records", log.len(), store.log.len());
         }
         broker.close().unwrap();
@@ -104,7 +105,7 @@ fn at_time(partition: &Partition, timestamp: Timestamp) -> Option<TimestampOffse
     partition.list_offset(OffsetSpec::Timestamp(timestamp)).unwrap()
 }
 
-/// Each record is later than those before it: an entry that is there belongs to the batch that it names.
+/// Returns a record's timestamp. Timestamps strictly increase, so that each one identifies a single batch.
 fn time_of(number: i32) -> Timestamp {
     1_700_000_000_000 + 2 * i64::from(number)
 }
@@ -127,7 +128,7 @@ static STORE: LazyLock<Store> = LazyLock::new(|| {
     Store { place, indexes, log }
 });
 
-/// CRC-32 as in zlib.
+/// Computes CRC-32 as in zlib.
 fn crc32(bytes: &[u8]) -> u32 {
     !bytes
         .iter()

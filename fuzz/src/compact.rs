@@ -1,10 +1,10 @@
-//! Records, compactions and power cuts, compared with a model that holds every record: see `tests/long/model/runner/compact`.
+//! The fuzz target for compaction and power cuts, checked against the model in `tests/long/model/runner/compact`.
 
 use crate::runner::compact::{run, script::decode};
 
 const OPS_MAX: usize = 48;
 
-/// The bytes choose the topic's settings, and then the calls.
+/// Decodes the topic's settings and a compaction script from `bytes`, and runs it.
 pub fn compact(bytes: &[u8]) {
     let (setup, ops) = decode(bytes, OPS_MAX);
     run(&setup, &ops);

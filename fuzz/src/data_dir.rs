@@ -1,4 +1,4 @@
-//! Data directories that are made, damaged and read again, and what they hold.
+//! Template data directories for fuzz targets, and helpers that read their records.
 
 use std::path::Path;
 
@@ -8,39 +8,39 @@ use crate::runner::directory::{Directory, filled};
 
 pub use crate::runner::directory::Files;
 
-/// The mark of a directory that was closed in order.
+/// The file that marks a clean shutdown.
 pub const CLEAN_MARK: &str = ".kafka_cleanshutdown";
 
 /// Offset, key and value of each record.
 pub type Log = Vec<(Offset, Option<Vec<u8>>, Option<Vec<u8>>)>;
 
-/// A data directory of this process, which every input gets as it was made.
+/// A temporary data directory, with the template files that are restored for every input.
 pub struct Place {
     directory: Directory,
-    /// What it held when it was made.
+    /// The files of the template.
     pub files: Files,
 }
 
 impl Place {
-    /// Has a broker fill a directory.
+    /// Creates the template by running `fill` on a new broker.
     pub fn new(fill: impl FnOnce(&Broker)) -> Self {
         let mut files = filled(fill);
-        files.retain(|path, _| !path.to_string_lossy().starts_with("thalweg.reserve")); // their content means nothing
+        files.retain(|path, _| !path.to_string_lossy().starts_with("thalweg.reserve")); // their content is irrelevant
         Place { files, directory: Directory::create() }
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn dir(&self) -> &Path {
         self.directory.dir()
     }
 
-    /// Makes it hold `files` and nothing else.
+    /// Replaces the directory's content with `files`.
     pub fn write(&self, files: &Files) {
         self.directory.write(files);
     }
 }
 
-/// Everything a topic holds, partition by partition; the first error instead, if there is one.
+/// Returns the records of each partition of a topic, or the first error.
 pub fn read_topic(broker: &Broker, topic: &str) -> Result<Vec<Log>, String> {
     let count = broker.topic(topic).map_err(|error| error.to_string())?.partitions();
     (0..count)
@@ -51,8 +51,8 @@ pub fn read_topic(broker: &Broker, topic: &str) -> Result<Vec<Log>, String> {
         .collect()
 }
 
-/// Everything that can be read of a partition, and the first error. A batch that cannot be decoded is passed over; one
-/// that cannot be found ends the walk.
+/// Returns all readable records of a partition, and the first error. A batch that cannot be decoded is skipped, and a
+/// failed fetch ends the read.
 pub fn read_partition(broker: &Broker, name: &TopicPartition) -> (Log, Option<String>) {
     let mut reading = Reading::default();
     if let Err(error) = reading.read(broker, name) {
@@ -73,7 +73,7 @@ impl Reading {
         let (mut offset, end) = (partition.log_start()?, partition.high_watermark()?);
         assert!(offset <= end && end <= partition.log_end()?, "{offset} {end}");
         while offset < end {
-            // One batch at a time, so that one that cannot be decoded hides no other.
+            // Fetch one batch at a time, so that an undecodable batch does not hide others.
             let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?;
             let mut next_offset = fetched.next_offset();
             match fetched.decode(true) {
@@ -86,7 +86,7 @@ impl Reading {
                 }
             }
             if next_offset <= offset {
-                self.first_error.get_or_insert(format!("no way to get past offset {offset}"));
+                self.first_error.get_or_insert(format!("cannot read past offset {offset}"));
                 break;
             }
             offset = next_offset;

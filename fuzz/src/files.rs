@@ -1,4 +1,4 @@
-//! A small data directory, some of whose files are not what they were.
+//! The fuzz target that corrupts arbitrary files of a small data directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const TOPICS: [(&str, i32); 2] = [("left", 2), ("right", 1)];
 const GROUP: &str = "readers";
 const COMMITTED: i64 = 3;
 
-/// Names that may appear although the directory does not have them.
+/// Paths of files that the fuzzer may add to the directory.
 const STRANGERS: [&str; 10] = [
     ".kafka_cleanshutdown",
     "left-0/00000000000000000001.log",
@@ -31,8 +31,8 @@ const STRANGERS: [&str; 10] = [
     "thalweg.tmp",
 ];
 
-/// The bytes choose files and what happens to them. Opening does not panic, and fails only over files that belong to no
-/// topic; topics whose files are as they were are served in full, now and after another open.
+/// Applies the file edits that `bytes` select, and opens the directory twice. Opening must not panic, and may fail only
+/// if a file outside all topics was edited. Topics whose files are untouched must be fully readable both times.
 pub fn files(bytes: &[u8]) {
     let template = &*TEMPLATE;
     let (files, touched) = template.damage(&mut Input::new(bytes));
@@ -47,7 +47,7 @@ pub fn files(bytes: &[u8]) {
         };
         let _ = broker.recovery().to_string();
         template.assert_intact(&broker, &touched);
-        // Whatever these return, they return.
+        // These calls may fail, but must not panic or hang.
         let _ = use_everything(&broker, &touched);
         let _ = broker.close();
         let _ = thalweg::verify(template.place.dir()).map(|verification| verification.to_string());
@@ -58,7 +58,7 @@ pub fn files(bytes: &[u8]) {
     }
 }
 
-/// Reads all topics, and writes to those that have been touched already.
+/// Reads all topics, and appends to those whose files were edited.
 fn use_everything(broker: &Broker, touched: &BTreeSet<Option<String>>) -> Result<()> {
     let producer = broker.producer(ProducerConfig::new())?;
     for topic in broker.topics() {
@@ -85,9 +85,9 @@ fn group(broker: &Broker) -> Result<Consumer> {
 
 struct Template {
     place: Place,
-    /// What can be damaged: the directory's files, and names that may appear.
+    /// The paths that can be edited: the template's files, and the extra paths.
     paths: Vec<PathBuf>,
-    /// What the topics hold.
+    /// The records of each topic.
     logs: Vec<Vec<Log>>,
 }
 
@@ -117,7 +117,8 @@ static TEMPLATE: LazyLock<Template> = LazyLock::new(|| {
 });
 
 impl Template {
-    /// Files after some edits, and the topics they belong to; `None` stands for files of no topic.
+    /// Returns the files after the edits that `input` selects, and the affected topics. `None` stands for files outside
+    /// all topics.
     fn damage(&self, input: &mut Input<'_>) -> (Files, BTreeSet<Option<String>>) {
         let (mut files, mut touched) = (self.place.files.clone(), BTreeSet::new());
         for _ in 0..EDITS_MAX {
@@ -153,7 +154,7 @@ impl Template {
 
 const EDITS_MAX: usize = 8;
 
-/// What a file holds after an edit; `None` for a file that is not there.
+/// Returns a file's content after one edit, or `None` if the file is deleted.
 fn edit(
     content: Option<&Vec<u8>>,
     input: &mut Input<'_>,

@@ -1,12 +1,12 @@
-//! What the fuzz targets do, as functions: the fuzzer calls them, and so does the test that replays the corpus.
+//! The fuzz targets as plain functions, called by the fuzzer and by the test that replays the corpus.
 //!
 //! ```text
 //! cargo fuzz run recover
 //! cargo test -p thalweg-fuzz --no-default-features
 //! ```
 //!
-//! An input that once failed stays in `corpus/<target>/`. `cargo run -p thalweg-fuzz --example seeds` writes the seeds anew, but for those
-//! of `request`, which real clients have sent.
+//! Inputs that once failed are kept in `corpus/<target>/`. `cargo run -p thalweg-fuzz --example seeds` regenerates the
+//! seeds, except those of `request`, which were captured from real clients.
 
 mod caches;
 mod compact;
@@ -15,7 +15,7 @@ mod fetch;
 mod files;
 mod ops;
 mod recover;
-/// Shared with the tests of the crate.
+/// Shared with the model tests in `tests/long/model`.
 #[path = "../../tests/long/model/runner/mod.rs"]
 pub mod runner;
 
@@ -24,7 +24,7 @@ pub use {
     thalweg::fuzzing::batch, thalweg::fuzzing::offsets, thalweg::fuzzing::request,
 };
 
-/// What a target does with an input.
+/// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.

@@ -1,10 +1,10 @@
-//! A script of calls, compared with a model made of vectors: see `tests/long/model`.
+//! The fuzz target for general operations, checked against the model in `tests/long/model`.
 
 use crate::runner::{decode::decode, run};
 
 const OPS_MAX: usize = 48;
 
-/// The bytes choose the topic's settings and then the calls.
+/// Decodes the topic's settings and a script from `bytes`, and runs it.
 pub fn ops(bytes: &[u8]) {
     let (setup, ops) = decode(bytes, OPS_MAX);
     run(&setup, &ops);

@@ -1,4 +1,4 @@
-//! Any bytes as the log of a partition whose broker did not end in order.
+//! The fuzz target that recovers arbitrary bytes as a partition's log after an unclean shutdown.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -11,8 +11,8 @@ const TOPIC: &str = "t";
 const LOG: &str = "t-0/00000000000000000000.log";
 const CHECKPOINT: &str = "t-0/thalweg-checkpoint";
 
-/// The bytes are the only segment of a log of which nothing is known to be durable; once as they are, and once with the
-/// checksums that would be right for them, which no fuzzer guesses.
+/// Recovers `bytes` as the only segment of a log without a checkpoint. They are tried both as is and with corrected
+/// CRCs, which a fuzzer cannot guess.
 pub fn recover(bytes: &[u8]) {
     recover_log(bytes);
     let right = with_right_checksums(bytes);
@@ -21,8 +21,8 @@ pub fn recover(bytes: &[u8]) {
     }
 }
 
-/// The log opens, whatever it holds. What can be read, and a record that is sent then, are there again after a clean and
-/// after an unclean end.
+/// Checks that the log opens whatever it contains. Its readable records, and one appended afterward, must survive both
+/// a clean and an unclean restart.
 fn recover_log(bytes: &[u8]) {
     let dir = PLACE.dir();
     let mut files = PLACE.files.clone();
@@ -32,7 +32,7 @@ fn recover_log(bytes: &[u8]) {
     let broker = Broker::open(dir).unwrap();
     let recovery = broker.recovery();
     assert!(!recovery.clean && recovery.failed.is_empty(), "{recovery}");
-    let room = bytes.get(recovery.scanned_bytes() as usize..).expect("it scans what there is");
+    let room = bytes.get(recovery.scanned_bytes() as usize..).expect("recovery should not scan more bytes than the file has");
     assert!(room.iter().all(|byte| *byte == 0), "{recovery}");
     assert!(recovery.cut_bytes() <= bytes.len() as u64);
     let partition = TopicPartition::new(TOPIC, 0);
@@ -47,7 +47,7 @@ fn recover_log(bytes: &[u8]) {
             assert_eq!(sent.offset, end);
             log.push((end, Some(b"key".to_vec()), Some(b"value".to_vec())));
         }
-        Err(error) => assert!(end > i64::MAX - 2, "{error}"), // offsets have run out
+        Err(error) => assert!(end > i64::MAX - 2, "{error}"), // the offsets are exhausted
     }
     drop(producer);
     broker.close().unwrap();
@@ -65,7 +65,7 @@ fn recover_log(bytes: &[u8]) {
     }
 }
 
-/// The bytes as batches end to end, for as long as their lengths fit, each with its CRC-32C.
+/// Treats `bytes` as consecutive batches for as long as their lengths fit, and gives each a correct CRC-32C.
 fn with_right_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let mut rest = bytes.as_mut_slice();
@@ -86,7 +86,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
         .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1))))
 }
 
-/// A directory with an empty topic, as a broker leaves it that did not end in order.
+/// A directory with an empty topic, as left by an unclean shutdown.
 static PLACE: LazyLock<Place> = LazyLock::new(|| {
     let mut place = Place::new(|broker| {
         broker.create_topic(TOPIC, 1, TopicConfig::new()).unwrap();

@@ -1,4 +1,4 @@
-//! Compaction: random scripts that shrink, and negative controls.
+//! Model tests of compaction: random shrinkable scripts, and negative controls.
 
 use std::panic::catch_unwind;
 
@@ -13,15 +13,15 @@ use crate::runner::compact::{Sabotage, run, run_sabotaged};
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
 
-    /// As the fuzzer does it: the script is read out of bytes, which shrink well enough.
+    /// Like the fuzzer, this decodes the script from bytes, which shrink well enough.
     #[test]
-    fn compaction_leaves_what_the_model_leaves(bytes in vec(any::<u8>(), 0..300)) {
+    fn compaction_retains_the_same_records_as_the_model(bytes in vec(any::<u8>(), 0..300)) {
         let (setup, ops) = decode(&bytes, 60);
         run(&setup, &ops);
     }
 }
 
-/// Number of scripts; proptest's own variable overrides it.
+/// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").map_or(100, |cases| cases.parse().unwrap())
 }
@@ -34,7 +34,7 @@ fn send(keys: &[u8], value: Option<usize>) -> Op {
     Op::Send { records: keys.iter().map(|key| Sent { key: *key, value }).collect() }
 }
 
-/// A script that is right with a right model, and touches what each mistake is about.
+/// Returns a script that passes with a correct model and exercises every injected model bug.
 fn script() -> Vec<Op> {
     let filler = || send(&[9], Some(150));
     vec![
@@ -53,14 +53,14 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn the_script_passes_with_a_right_model() {
+fn compaction_control_script_passes_with_correct_model() {
     for setup in [setup(), Setup { compression: Compression::Lz4, ..setup() }] {
         run_sabotaged(&setup, &script(), Sabotage::Nothing);
     }
 }
 
 #[test]
-fn every_mistake_of_the_model_is_found() {
+fn every_injected_compaction_model_bug_is_detected() {
     for sabotage in [
         Sabotage::FirstStays,
         Sabotage::AllStays,
@@ -68,6 +68,6 @@ fn every_mistake_of_the_model_is_found() {
         Sabotage::TombstonesGo,
         Sabotage::LoseNothing,
     ] {
-        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} is not found");
+        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} was not detected");
     }
 }

@@ -1,4 +1,4 @@
-//! Fetches, at once and waiting: random scripts that shrink, and negative controls.
+//! Model tests of immediate and waiting fetches: random shrinkable scripts, and negative controls.
 
 use std::panic::catch_unwind;
 
@@ -12,15 +12,15 @@ use crate::runner::op::At;
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
 
-    /// As the fuzzer does it: the script is read out of bytes, which shrink well enough.
+    /// Like the fuzzer, this decodes the script from bytes, which shrink well enough.
     #[test]
-    fn fetches_answer_what_the_model_answers(bytes in vec(any::<u8>(), 0..400)) {
+    fn fetch_results_match_the_model(bytes in vec(any::<u8>(), 0..400)) {
         let (setup, ops) = decode(&bytes, 60);
         run(&setup, &ops);
     }
 }
 
-/// Number of scripts; proptest's own variable overrides it.
+/// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").map_or(300, |cases| cases.parse().unwrap())
 }
@@ -43,12 +43,12 @@ fn append(partition: usize, count: usize) -> Op {
     Op::Append { partition, count, value: 32, together: false }
 }
 
-/// Two places before the start is `At(0)`.
+/// Returns the position `from_start` offsets after the log start. Script offsets count from 2 below the log start.
 fn place(partition: usize, from_start: u16) -> Place {
     Place { partition, at: At(2 + from_start) }
 }
 
-/// A script that is right with a right model, and touches every rule. Its batches have 100 bytes each.
+/// Returns a script that passes with a correct model and exercises every fetch rule. Each of its batches has 100 bytes.
 fn script() -> Vec<Op> {
     let both = vec![place(1, 0), place(2, 0)];
     let wait = |places: &Vec<Place>, limits| Op::Wait { places: places.clone(), limits, time: None };
@@ -86,14 +86,14 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn the_script_passes_with_a_right_model() {
+fn fetch_control_script_passes_with_correct_model() {
     for setup in [setup(), Setup { broker_max: 1 << 20, ..setup() }, Setup { cross_segments: false, ..setup() }] {
         run_sabotaged(&setup, &script(), Sabotage::Nothing);
     }
 }
 
 #[test]
-fn every_broken_rule_is_found() {
+fn every_injected_fetch_model_bug_is_detected() {
     for sabotage in [
         Sabotage::GuaranteeForAll,
         Sabotage::GuaranteeForNone,
@@ -115,6 +115,6 @@ fn every_broken_rule_is_found() {
         Sabotage::NoGaps,
         Sabotage::NoTail,
     ] {
-        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} is not found");
+        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} was not detected");
     }
 }

@@ -1,15 +1,16 @@
-//! Scripts of calls, compared with a model made of vectors: what the runner finds, and that it can find something.
+//! Model-based tests: scripts of operations run against both the engine and a simple model made of vectors. Negative
+//! controls show that the comparison detects bugs.
 //!
 //! | variable | default | |
 //! |---|---|---|
-//! | `PROPTEST_CASES` | 150, of fetches 300 | scripts that shrink when they fail |
-//! | `THALWEG_SOAK_SECONDS` | 2 | how long longer scripts run |
-//! | `THALWEG_SOAK_SEED` | | the one script that failed |
+//! | `PROPTEST_CASES` | 150; 300 for fetches; 100 for compaction | number of random scripts, which shrink on failure |
+//! | `THALWEG_SOAK_SECONDS` | 2 | how long to run the longer scripts |
+//! | `THALWEG_SOAK_SEED` | | reruns only the script with this seed |
 //!
-//! A script that fails is printed. What the background threads do meanwhile is not in it: where they matter, it has to run
-//! more than once.
+//! A failing script is printed. It does not capture the timing of background threads, so a failure that depends on them
+//! may need several runs to reproduce.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that fails should fail at once and say where")]
+#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a failing test should panic at the failure and print its script")]
 #![expect(unreachable_pub, reason = "the fuzz crate includes the runner")]
 
 mod compact;

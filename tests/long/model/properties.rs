@@ -1,4 +1,4 @@
-//! Random scripts that shrink.
+//! Property tests that run random shrinkable scripts against the engine and the model.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
 
     #[test]
-    fn the_engine_answers_what_the_model_answers(setup in setup(), ops in vec(op(), 0..40)) {
+    fn engine_matches_model_with_mmap_reads(setup in setup(), ops in vec(op(), 0..40)) {
         run(&setup, &ops);
     }
 }
@@ -22,12 +22,12 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases().div_ceil(3)) })]
 
     #[test]
-    fn it_answers_the_same_when_nothing_is_mapped(setup in setup(), ops in vec(op(), 0..40)) {
+    fn engine_matches_model_with_pread_reads(setup in setup(), ops in vec(op(), 0..40)) {
         run(&Setup { read_mode: ReadMode::Pread, ..setup }, &ops);
     }
 }
 
-/// Number of scripts; proptest's own variable overrides it.
+/// Returns the number of scripts to run. `PROPTEST_CASES` overrides the default.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").map_or(150, |cases| cases.parse().unwrap())
 }

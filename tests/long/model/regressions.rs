@@ -1,4 +1,4 @@
-//! The smallest scripts that once failed.
+//! Regression tests: minimized scripts that the model tests once failed on.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::runner::compact::script::{Op, Sent, Setup};
 use crate::runner::directory::Directory;
 use crate::runner::op::{FUTURE, PAST};
 
-/// By size first, then by age from the oldest segment that is left.
+/// Retention deletes by size first, and then by age starting from the oldest remaining segment.
 #[test]
-fn age_is_looked_at_behind_what_goes_for_its_size() {
+fn time_retention_applies_after_size_retention() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(1000).retention_bytes(Some(2500));
@@ -25,28 +25,28 @@ fn age_is_looked_at_behind_what_goes_for_its_size() {
     }
     broker.enforce_retention().unwrap();
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-    assert_eq!(partition.log_start().unwrap(), 2, "the first goes for its size, the second for its age");
+    assert_eq!(partition.log_start().unwrap(), 2, "the first segment should be deleted by size, the second by age");
 }
 
-/// A sync makes records visible before anybody is told that they are durable.
+/// A sync must make records visible before it reports them as durable.
 #[test]
-fn what_was_flushed_is_visible() {
+fn flushed_records_are_visible() {
     let directory = Directory::create();
     let broker = Broker::open(directory.dir()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600)).batch_size(100)).unwrap();
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
     for end in 1..=20_000 {
-        producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().detach(); // full: the background thread syncs it
-        (0..end % 3000).for_each(|_| std::hint::spin_loop()); // until it is at it
+        producer.send(ProducerRecord::new("t", &[7; 100])).unwrap().detach(); // fills a batch, so the background thread syncs it
+        (0..end % 3000).for_each(|_| std::hint::spin_loop()); // vary the delay to race with that sync
         producer.flush().unwrap();
         assert_eq!(partition.high_watermark().unwrap(), end);
     }
 }
 
-/// The empty file of the next segment was removed by the first open, and is back after the second cut.
+/// The first open deletes the empty file of the next segment, and the second power cut brings it back.
 #[test]
-fn a_log_goes_on_in_an_earlier_segment_than_the_checkpoint_speaks_of() {
+fn log_recovers_when_active_segment_precedes_the_checkpointed_one() {
     let deleted = |keys: &[u8]| Op::Send { records: keys.iter().map(|key| Sent { key: *key, value: None }).collect() };
     let mut third = vec![Sent { key: 0, value: None }; 6];
     third[1] = Sent { key: 1, value: Some(0) };

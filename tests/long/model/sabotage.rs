@@ -1,4 +1,4 @@
-//! Negative controls: a model that makes a mistake is found out.
+//! Negative controls: the runner must detect every bug that is injected into the model.
 
 use std::panic::catch_unwind;
 
@@ -7,7 +7,7 @@ use thalweg::Durability;
 use crate::runner::op::{At, Behind, Loss, Op, Sabotage, Sent, Setup, Time, Wait};
 use crate::runner::run_sabotaged;
 
-/// A topic with small segments, whose records are gone after a day.
+/// Returns a setup with small segments and a retention of one day.
 fn setup() -> Setup {
     Setup {
         read_mode: thalweg::ReadMode::Mmap,
@@ -27,7 +27,7 @@ fn send_ten() -> Op {
     Op::Send { records: vec![sent; 10], wait: Wait::Flush }
 }
 
-/// A script that is right with a right model, and touches what each mistake is about.
+/// Returns a script that passes with a correct model and exercises every injected model bug.
 fn script() -> Vec<Op> {
     vec![
         send_ten(),
@@ -41,14 +41,14 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn the_script_passes_with_a_right_model() {
+fn control_script_passes_with_correct_model() {
     for preallocate in [false, true] {
         run_sabotaged(&Setup { preallocate, ..setup() }, &script(), Sabotage::Nothing);
     }
 }
 
 #[test]
-fn every_mistake_of_the_model_is_found() {
+fn every_injected_model_bug_is_detected() {
     for sabotage in [
         Sabotage::ForgetRecord,
         Sabotage::ChangeRecord,
@@ -58,6 +58,6 @@ fn every_mistake_of_the_model_is_found() {
         Sabotage::LoseNothing,
         Sabotage::ForgetCommits,
     ] {
-        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} is not found");
+        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} was not detected");
     }
 }

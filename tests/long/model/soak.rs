@@ -1,25 +1,25 @@
-//! Long random scripts, for as long as one likes.
+//! A soak test that runs long random scripts for a configurable time.
 
 use std::time::{Duration, Instant};
 
 use crate::runner::decode::decode;
 use crate::runner::run;
 
-/// How long it takes, in seconds.
+/// The environment variable with the duration in seconds.
 const SECONDS: &str = "THALWEG_SOAK_SECONDS";
 
-/// The script to run, and no other.
+/// The environment variable with the seed of a single script to rerun.
 const SEED: &str = "THALWEG_SOAK_SEED";
 
 const OPS_MAX: usize = 250;
 
 #[test]
-fn random_scripts_for_a_while() {
+fn long_random_scripts_match_the_model() {
     if let Ok(seed) = std::env::var(SEED) {
         return run_seed(seed.parse().unwrap());
     }
     let seconds = std::env::var(SECONDS).map_or(2, |seconds| seconds.parse().unwrap());
-    #[expect(clippy::disallowed_methods, reason = "how long to go on is no matter of the engine")]
+    #[expect(clippy::disallowed_methods, reason = "the test's duration needs the real clock")]
     let (now, first_seed) = (Instant::now, std::time::SystemTime::now());
     let first_seed = first_seed.duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64;
     let began = now();
@@ -41,13 +41,13 @@ fn run_seed(seed: u64) {
     drop(shown);
 }
 
-/// Names the seed if it fails.
+/// Prints the seed if the test panics.
 struct Shown(u64);
 
 impl Drop for Shown {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{SEED}={} runs it again", self.0);
+            eprintln!("rerun this script with {SEED}={}", self.0);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tries mutations, on several threads, under a watch.
+//! Runs mutation cases on several threads, and detects panics and hangs.
 
 use std::collections::BTreeMap;
 use std::panic;
@@ -14,13 +14,13 @@ use crate::content::Content;
 use crate::inspect::{Case, OUTCOMES, Outcome};
 use crate::mutation::{Extent, Mutation, mutations};
 
-/// How long one case may take before it counts as a hang: far more than any of them needs.
+/// The time after which a case counts as hung. It is far more than any case needs.
 const HANG: Duration = Duration::from_secs(20);
 
-/// Threads that try.
+/// Number of worker threads.
 const WORKERS: usize = 2;
 
-/// Numbers of outcomes, by kind of mutation and kind of file.
+/// Outcome counts, by kind of mutation and kind of file.
 #[derive(Default)]
 pub(crate) struct Table(BTreeMap<(&'static str, String), BTreeMap<Outcome, usize>>);
 
@@ -59,7 +59,7 @@ impl Table {
     }
 }
 
-/// What kind of file it is, by its name.
+/// Returns the kind of a file: its extension for segment and topic files, and otherwise its name.
 fn kind(path: &Path) -> String {
     let name = path.file_name().unwrap().to_str().unwrap();
     match name.split_once('.') {
@@ -74,11 +74,11 @@ struct Job {
     mutation: Mutation,
 }
 
-/// The cases of one directory.
+/// Returns the mutation cases for one directory.
 fn jobs(content: &Arc<Content>, extent: Extent, salt: usize) -> Vec<Job> {
     let files = &content.files.0;
     let others = |path: &Path| -> Vec<Vec<u8>> {
-        // Segments of another partition can be told from nothing: they are taken from the same directory.
+        // A segment from another partition would be undetectable, so swap in only segments from the same directory.
         let is_near = |other: &Path| kind(path) != ".log" || other.parent() == path.parent();
         let of_kind = files.iter().filter(|(other, _)| kind(other) == kind(path) && is_near(other));
         of_kind.map(|(_, bytes)| bytes.clone()).collect()
@@ -102,7 +102,7 @@ fn jobs(content: &Arc<Content>, extent: Extent, salt: usize) -> Vec<Job> {
     }
 }
 
-/// Tries every mutation of a directory. Also says what went wrong.
+/// Runs the selected mutations of a directory. Returns the outcome counts and the failures.
 pub(crate) fn run(content: Content, extent: Extent, salt: usize) -> (Table, Vec<String>) {
     let content = Arc::new(content);
     let jobs = Arc::new(jobs(&content, extent, salt));
@@ -138,12 +138,12 @@ pub(crate) fn run(content: Content, extent: Extent, salt: usize) -> (Table, Vec<
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 let current = current.lock().unwrap();
                 let names: Vec<_> = current.iter().flatten().map(|at| jobs[*at].name()).collect();
-                panic!("it hangs; one of {names:#?}");
+                panic!("one of these cases hangs: {names:#?}");
             }
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
         }
     }
-    let panics = std::mem::take(&mut *panics.lock().unwrap()); // not held: the hook takes it, too
+    let panics = std::mem::take(&mut *panics.lock().unwrap()); // unlock: the panic hook also takes this lock
     failures.extend(panics.into_iter().map(|panic| format!("a panic: {panic}")));
     assert!(done == jobs.len() || !failures.is_empty());
     (table, failures)
@@ -181,7 +181,7 @@ fn try_one(dir: &Path, job: &Job) -> Tried {
     (key, outcome, failures.collect())
 }
 
-/// Whether a byte of a segment belongs to a batch's base offset.
+/// Returns whether a byte of a segment is part of a batch's base offset.
 fn in_base_offset(log: &[u8], byte: usize) -> bool {
     let mut at = 0;
     while at + 12 <= byte {
@@ -194,7 +194,7 @@ fn in_base_offset(log: &[u8], byte: usize) -> bool {
     byte < at + 8
 }
 
-/// Takes note of every panic in the process, on whatever thread.
+/// Installs a hook that records every panic in the process, on any thread.
 fn watch_panics() -> Arc<Mutex<Vec<String>>> {
     let panics = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&panics);

@@ -1,4 +1,4 @@
-//! Groups and producers in a directory with a mutation.
+//! Checks of consumers and producers on a mutated directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use crate::content::{Row, Rows, consumer};
 use crate::inspect::{Case, Outcome};
 
 impl Case<'_> {
-    /// What the group has committed is one of its commits, and what it polls is what was sent.
+    /// Checks that each committed offset is one that the group really committed, and that polls return the records that
+    /// were sent.
     pub(crate) fn consume(&mut self, broker: &Broker, whole: &BTreeSet<TopicPartition>, report: &RecoveryReport) {
         if self.committed.is_empty() {
             return;
@@ -62,7 +63,7 @@ impl Case<'_> {
             format!("{name}: committed {got:?} of {commits:?}")
         });
         let behind = matches!((got, end), (Some(got), Ok(end)) if end < got);
-        self.check(!behind, || format!("{name}: the committed offset {got:?} lies behind the end"));
+        self.check(!behind, || format!("{name}: the committed offset {got:?} is beyond the log end"));
     }
 
     fn poll_everything(&mut self, consumer: &mut thalweg::Consumer, whole: &BTreeSet<TopicPartition>) {
@@ -88,7 +89,7 @@ impl Case<'_> {
                 break;
             }
         }
-        self.check(idle > 4, || "a consumer polls for ever".to_owned());
+        self.check(idle > 4, || "the consumer never stops returning records".to_owned());
         for (name, rows) in polled {
             let all = &self.rows[&name];
             let wrong = rows.iter().find(|(offset, row)| all.get(offset) != Some(row)).map(|(offset, _)| *offset);
@@ -98,12 +99,12 @@ impl Case<'_> {
                 format!("{name}: a consumer gets a wrong record at {wrong:?}")
             });
             self.check(complete || failed || self.unvouched || self.moved || !whole.contains(&name), || {
-                format!("{name}: a consumer passes over records")
+                format!("{name}: the consumer skips records")
             });
         }
     }
 
-    /// Appends a record.
+    /// Appends a record, and checks that it gets the end offset or fails for a reported reason.
     pub(crate) fn append(&mut self, broker: &Broker, name: &TopicPartition, report: &RecoveryReport) {
         let Ok(end) = broker.partition(name).and_then(|partition| partition.log_end()) else { return };
         let value = format!("appended at {end}");
@@ -115,7 +116,7 @@ impl Case<'_> {
         });
         match sent {
             Ok(sent) => {
-                self.check(sent.offset == end, || format!("{name}: {} instead of {end} was appended", sent.offset));
+                self.check(sent.offset == end, || format!("{name}: the record was appended at offset {} instead of {end}", sent.offset));
                 let (key, value) = (Some(b"k".to_vec()), Some(value.into_bytes()));
                 let row = Row { key, value, headers: Vec::new(), timestamp: 5_000_000 + end };
                 self.rows.get_mut(name).unwrap().insert(sent.offset, row);
@@ -125,7 +126,7 @@ impl Case<'_> {
                 self.place("append", &error);
                 let told = report.partitions.iter().any(|found| found.partition == *name && found.damage.is_some());
                 let in_the_way = matches!(error.kind(), ErrorKind::Io { .. });
-                self.check(told || !report.is_whole() || in_the_way, || format!("{name}: refuses a record: {error}"));
+                self.check(told || !report.is_whole() || in_the_way, || format!("{name}: an append fails unexpectedly: {error}"));
             }
         }
     }
@@ -140,7 +141,7 @@ impl Case<'_> {
                 Err(error) => {
                     self.place("commit", &error);
                     let refused = !report.is_whole() || self.worst != Outcome::Harmless;
-                    self.check(refused, || format!("a commit is refused: {error}"));
+                    self.check(refused, || format!("a commit fails unexpectedly: {error}"));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! What is in the directories before anything happens to them.
+//! The data directories that are mutated, and their expected content.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ pub(crate) const GROUP: &str = "g";
 const CLEAN_MARK: &str = ".kafka_cleanshutdown";
 const CHECKPOINT: &str = "thalweg-checkpoint";
 
-/// Everything that a record holds but its offset.
+/// All fields of a record except its offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) key: Option<Vec<u8>>,
@@ -39,16 +39,17 @@ impl Row {
 /// The records of a partition, by offset.
 pub(crate) type Rows = BTreeMap<Offset, Row>;
 
-/// A directory, and what is to be found in it.
+/// The files of a data directory, and the records and commits that it should contain.
 #[derive(Clone)]
 pub(crate) struct Content {
     pub(crate) name: &'static str,
     pub(crate) on_corruption: OnCorruption,
-    /// Whether nothing says how far the logs went: they came from elsewhere, or only the first checkpoint is there.
+    /// Whether no checkpoint records where the logs ended, because the checkpoints are missing or date from before any
+    /// append.
     pub(crate) vouches_for_nothing: bool,
     pub(crate) files: Files,
     pub(crate) rows: BTreeMap<TopicPartition, Rows>,
-    /// What the group committed for each partition, the last commit last.
+    /// The offsets that the group committed for each partition, in order.
     pub(crate) committed: BTreeMap<TopicPartition, Vec<Offset>>,
 }
 
@@ -57,7 +58,7 @@ pub(crate) fn consumer(broker: &Broker) -> thalweg::Result<Consumer> {
     broker.consumer(config.enable_auto_commit(false))
 }
 
-/// The row at an offset: headers, nulls, empty bytes, and times that are not in order.
+/// Returns the record for an offset. The records vary in headers, null and empty fields, and out-of-order timestamps.
 fn row(topic: &str, offset: Offset) -> Row {
     let number = offset as u8;
     let bytes = |len: usize, byte: u8| vec![byte; len];
@@ -96,7 +97,8 @@ fn send(broker: &Broker, topic: &str, batches: &[usize]) -> Rows {
     rows
 }
 
-/// A directory with two topics and a group, as a close in order leaves it, and its first checkpoints.
+/// Builds a cleanly closed directory with two topics and a group. Also returns its files from before any append, for
+/// their checkpoints.
 fn closed(dir: &Path, on_corruption: OnCorruption) -> (Content, Files) {
     let open = || Broker::open(dir).unwrap();
     let broker = open();
@@ -104,7 +106,7 @@ fn closed(dir: &Path, on_corruption: OnCorruption) -> (Content, Files) {
     broker.create_topic("a", 1, config().internal_segment_bytes(500).index_interval_bytes(100)).unwrap();
     broker.create_topic("b", 1, config().index_interval_bytes(150)).unwrap();
     Background::of(&broker).create_offsets_topic(1).unwrap();
-    // One that is refused has its partition made, and leaves it empty.
+    // A rejected commit creates the offsets partition but leaves it empty.
     consumer(&broker).unwrap().commit_sync_offsets(&[(TopicPartition::new("none", 0), 0.into())]).unwrap_err();
     broker.close().unwrap();
     let first = Files::read(dir);
@@ -126,7 +128,7 @@ fn closed(dir: &Path, on_corruption: OnCorruption) -> (Content, Files) {
     (Content { name: "closed", on_corruption, vouches_for_nothing: false, files, rows, committed }, first)
 }
 
-/// The directories of each way in which a user can leave them, for each answer to corruption.
+/// Returns directories written by this engine, for each way of shutting down and each `on.corruption` policy.
 pub(crate) fn own() -> Vec<Content> {
     let mut all = Vec::new();
     for on_corruption in [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine] {
@@ -145,8 +147,8 @@ pub(crate) fn own() -> Vec<Content> {
     all
 }
 
-/// Partitions that Kafka wrote. What is in them is what is read before anything happens to them; that this is right,
-/// other tests say.
+/// Returns a directory of partitions that Kafka wrote. The expected records are those read before any mutation; other
+/// tests check that they are correct.
 pub(crate) fn kafkas() -> Content {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/kafka-4.2.1");
     let mut files = Files::default();

@@ -1,10 +1,10 @@
-//! The files of a directory in memory.
+//! An in-memory copy of a directory's files.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Contents by path below the directory. Empty directories do not count.
+/// File contents by relative path. Empty directories are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Files(pub(crate) BTreeMap<PathBuf, Vec<u8>>);
 
@@ -16,7 +16,7 @@ impl Files {
                 if path.is_dir() {
                     collect(root, &path, files);
                 } else if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("thalweg.reserve")) {
-                    // Its content means nothing, and there is more of it than of all others together.
+                    // Skip the reserve files: their content is irrelevant, and larger than all other files together.
                 } else if let Ok(content) = fs::read(&path) {
                     files.0.insert(path.strip_prefix(root).unwrap().to_owned(), content);
                 }
@@ -27,7 +27,7 @@ impl Files {
         files
     }
 
-    /// Makes a directory hold these files and nothing else.
+    /// Replaces the content of `dir` with these files.
     pub(crate) fn lay_out(&self, dir: &Path) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -40,7 +40,7 @@ impl Files {
         }
     }
 
-    /// Those below one directory.
+    /// Returns the files below `dir`.
     pub(crate) fn below(&self, dir: &Path) -> Self {
         Files(self.0.iter().filter(|(path, _)| path.starts_with(dir)).map(|(k, v)| (k.clone(), v.clone())).collect())
     }

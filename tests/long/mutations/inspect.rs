@@ -1,4 +1,4 @@
-//! Everything that can be done with a directory, and what may come of it.
+//! The operations that are run on a mutated directory, and the outcomes that are acceptable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,20 +11,20 @@ use crate::batches::compare_batches;
 use crate::content::{Content, Row, Rows};
 use crate::files::Files;
 
-/// What a mutation led to.
+/// The effect of a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
-    /// Everything is there; a check found something all the same.
+    /// All records are intact, but `verify` reported a problem.
     Whole,
-    /// The log ends earlier, or begins later.
+    /// The log was truncated at its end or its start.
     Cut,
-    /// A partition can be read but for the damage, and takes nothing.
+    /// A partition is readable except for the damaged part, and rejects appends.
     Damaged,
-    /// A partition, a topic or the directory does not open.
+    /// A partition, a topic or the directory fails to open.
     Refused,
-    /// Opening saw nothing, reading did.
+    /// Opening succeeded, but a read reported the damage.
     FoundByReading,
-    /// Nobody noticed, and nothing is missing.
+    /// The mutation went unnoticed, and no record is missing.
     Harmless,
 }
 
@@ -37,21 +37,21 @@ pub(crate) const OUTCOMES: [(Outcome, &str); 6] = [
     (Outcome::Harmless, "harmless"),
 ];
 
-/// One directory with one mutation.
+/// A test case: one directory with one mutation.
 pub(crate) struct Case<'a> {
     dir: &'a Path,
-    /// What is there, appended records included.
+    /// The expected records, including those that the test has appended.
     pub(crate) rows: BTreeMap<TopicPartition, Rows>,
     pub(crate) committed: BTreeMap<TopicPartition, Vec<Offset>>,
-    /// Offsets that opening said were lost.
+    /// The offsets that recovery reported as lost.
     pub(crate) excused: BTreeMap<TopicPartition, BTreeSet<Offset>>,
-    /// Offsets that have been read once, and must not go any more.
+    /// The offsets that were read successfully, and must therefore stay readable.
     read: BTreeMap<TopicPartition, BTreeSet<Offset>>,
     pub(crate) worst: Outcome,
-    /// Whether nothing in the directory vouches for what was taken from it.
+    /// Whether the mutation removed data that no checkpoint covers, so that the loss cannot be detected.
     pub(crate) unvouched: bool,
-    /// Whether a base offset of a log that may have gaps is another one: such a record is at an offset that nothing
-    /// contradicts, if nothing comes behind it.
+    /// Whether the mutation changed a base offset in a log that may have gaps. If no batch follows, nothing contradicts
+    /// the new offset.
     pub(crate) moved: bool,
     pub(crate) failures: Vec<String>,
 }
@@ -71,7 +71,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Checks, prints, opens, uses, closes, opens again.
+    /// Verifies and dumps the directory. Then opens, uses and closes it, twice.
     pub(crate) fn run(&mut self) -> Outcome {
         let verified = verify(self.dir);
         self.dump_everything();
@@ -87,7 +87,7 @@ impl<'a> Case<'a> {
             Outcome::Harmless if seen => Outcome::Whole,
             Outcome::Harmless => Outcome::Harmless,
             outcome => {
-                self.check(seen || self.unvouched, || "verify found nothing".to_owned());
+                self.check(seen || self.unvouched, || "verify reported no problem".to_owned());
                 outcome
             }
         }
@@ -99,11 +99,11 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// An error names what it is about.
+    /// Checks that an error names its file and, for a corrupt record, the file position.
     pub(crate) fn place(&mut self, what: &str, error: &thalweg::Error) {
         let has_pos = !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) || error.file_pos().is_some();
         let has_file = error.file().is_some() || matches!(error.kind(), ErrorKind::NotADataDirectory { .. });
-        self.check(has_file && has_pos, || format!("{what}: the error names no place: {error}"));
+        self.check(has_file && has_pos, || format!("{what}: the error does not name the file or position: {error}"));
         self.check(!error.to_string().contains("panic"), || format!("{what}: {error}"));
     }
 
@@ -117,7 +117,7 @@ impl<'a> Case<'a> {
             if let Err(error) = dump(&path, &DumpOptions::new().records(true), &mut text) {
                 self.check(error.file().is_some(), || format!("dump: {error}"));
             }
-            self.check(text.is_ascii(), || format!("dump of {} is no text", path.display()));
+            self.check(text.is_ascii(), || format!("the dump of {} is not ASCII text", path.display()));
         }
     }
 
@@ -186,13 +186,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Reads a partition in every way. Whether all of it is there.
+    /// Reads a partition by offset and by timestamp. Returns whether all its records are present.
     fn look_at(&mut self, broker: &Broker, name: &TopicPartition, report: &RecoveryReport) -> bool {
         let partition = match broker.partition(name).and_then(|partition| partition.log_end().map(|_| partition)) {
             Ok(partition) => partition,
             Err(error) => {
                 let told = !report.failed.is_empty() || !report.ignored.is_empty();
-                self.check(told, || format!("{name} is gone, and opening said nothing: {error}"));
+                self.check(told, || format!("{name} is missing, but recovery reported nothing: {error}"));
                 self.note(Outcome::Refused);
                 return false;
             }
@@ -203,19 +203,19 @@ impl<'a> Case<'a> {
         let lost: Vec<_> = expected.iter().filter(|offset| !found.contains(offset)).collect();
         let silent: Vec<_> = lost.iter().filter(|at| !errors.contains(at) && !excused.contains(at)).collect();
         self.check(self.unvouched || self.moved || silent.is_empty(), || {
-            format!("{name}: {silent:?} are missing without a word")
+            format!("{name}: offsets {silent:?} are missing without an error")
         });
         let before = self.read.entry(name.clone()).or_default();
         let gone: Vec<_> = before.iter().filter(|offset| !found.contains(offset)).copied().collect();
         before.extend(&found);
         self.check(gone.is_empty(), || {
-            format!("{name}: {gone:?} were there at the first open and are not at the second")
+            format!("{name}: offsets {gone:?} were readable after the first open but not after the second")
         });
         self.list_by_time(name, &partition, &found, errors.is_empty());
         lost.is_empty()
     }
 
-    /// Reads from every offset on. Offsets of the records that came, and those from which on nothing did.
+    /// Fetches from every offset. Returns the offsets of the records read, and the offsets at which a fetch failed.
     fn fetch_everything(
         &mut self,
         name: &TopicPartition,
@@ -223,7 +223,7 @@ impl<'a> Case<'a> {
     ) -> (BTreeSet<Offset>, BTreeSet<Offset>) {
         let (start, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
         let (mut found, mut errors) = (BTreeSet::new(), BTreeSet::new());
-        self.check(start <= end, || format!("{name} goes from {start} to {end}"));
+        self.check(start <= end, || format!("{name}: the log start {start} is beyond the end {end}"));
         let offsets: BTreeSet<_> = self.rows[name].keys().copied().collect();
         for offset in offsets.into_iter().filter(|offset| (start..end).contains(offset)) {
             for max_bytes in [1, 250, 1 << 20] {
@@ -234,7 +234,7 @@ impl<'a> Case<'a> {
                 match fetched.and_then(|fetched| fetched.decode(true)) {
                     Ok(records) => {
                         let next = records.next_offset();
-                        self.check(offset < next, || format!("{name}: a fetch at {offset} stands still"));
+                        self.check(offset < next, || format!("{name}: a fetch at offset {offset} makes no progress"));
                         let rows: Rows = records.iter().map(|record| (record.offset(), Row::of(&record))).collect();
                         let expected = self.rows[name].range(offset..next.max(offset));
                         let expected =
@@ -257,7 +257,8 @@ impl<'a> Case<'a> {
         (found, errors)
     }
 
-    /// Looks times up: the answer is the first record that can be read and has the time, or, where some cannot, an error.
+    /// Checks lookups by timestamp. Each must find the first readable record at or after the time, or fail if some
+    /// records are unreadable.
     fn list_by_time(&mut self, name: &TopicPartition, partition: &Partition, found: &BTreeSet<Offset>, whole: bool) {
         let rows: Vec<_> = self.rows[name].iter().filter(|(offset, _)| found.contains(offset)).collect();
         let rows: Vec<_> = rows.into_iter().map(|(offset, row)| (*offset, row.timestamp)).collect();
@@ -282,7 +283,7 @@ impl<'a> Case<'a> {
         match partition.list_offset(spec) {
             Ok(listed) => {
                 let listed = listed.map(|listed| listed.offset);
-                // Behind a batch whose size is damaged, a time finds what a fetch does not.
+                // After a batch with a corrupt size, a timestamp lookup can find records that a fetch cannot.
                 let is_all = self.best(name, spec) == listed;
                 let holds = listed == expected || is_all || self.moved || self.unvouched;
                 self.check(holds, || format!("{name}: {spec:?} is at {listed:?}, not {expected:?}"));
@@ -294,7 +295,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// The answer if everything can be read.
+    /// Returns the expected lookup result if all records were readable.
     fn best(&self, name: &TopicPartition, spec: OffsetSpec) -> Option<Offset> {
         let rows = &self.rows[name];
         let time = match spec {
@@ -304,7 +305,7 @@ impl<'a> Case<'a> {
         rows.iter().find(|(_, row)| time <= row.timestamp).map(|(offset, _)| *offset)
     }
 
-    /// A partition that is damaged or did not open has the files that it had.
+    /// Checks that the files of a damaged or unopened partition were not modified.
     fn check_unchanged(&mut self, before: &Files, report: &RecoveryReport) {
         let damaged = report.partitions.iter().filter(|recovery| recovery.damage.is_some());
         let damaged = damaged.map(|recovery| recovery.partition.clone());
@@ -315,7 +316,7 @@ impl<'a> Case<'a> {
             let dir = name.to_string();
             let (before, after) = (before.below(Path::new(&dir)), after.below(Path::new(&dir)));
             let changed: Vec<_> = before.0.keys().chain(after.0.keys()).collect();
-            // The second copy of the topic's file is no part of the log: a topic that is taken over gets both.
+            // The backup copy of the topic file is not part of the log. Importing a topic creates it.
             let changed = changed.into_iter().filter(|at| !at.ends_with("thalweg-topic.copy"));
             let changed: BTreeSet<_> = changed.filter(|at| before.0.get(*at) != after.0.get(*at)).collect();
             self.check(changed.is_empty(), || format!("{name} is damaged, and {changed:?} changed"));
@@ -323,7 +324,7 @@ impl<'a> Case<'a> {
     }
 }
 
-/// All records of a partition.
+/// Reads all records of a partition.
 pub(crate) fn read_through(partition: &Partition) -> thalweg::Result<Rows> {
     let (mut offset, end) = (partition.log_start()?, partition.high_watermark()?);
     let mut rows = Rows::new();

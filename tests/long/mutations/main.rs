@@ -1,13 +1,15 @@
-//! Bad input: every file of a data directory, one at a time, changed in every way. Nothing panics or hangs, no record is
-//! wrong, none is missing without a word, and what `on.corruption=fail` finds damaged it leaves as it is.
+//! Mutation tests: each file of a data directory is corrupted in many ways, one mutation at a time. The engine must
+//! never panic, hang, return a wrong record, or lose one silently. With `on.corruption=fail`, it must leave damaged
+//! files unchanged.
 //!
-//! A sample is tried here; `THALWEG_MUTATIONS=all` tries all of them, which takes long, and prints the numbers.
+//! By default a sample of the mutations is run. `THALWEG_MUTATIONS=all` runs all of them, which is slow, and prints the
+//! outcome counts.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-#![expect(clippy::print_stdout, reason = "the numbers are the result")]
+#![expect(clippy::unwrap_used, reason = "a failing test should panic immediately")]
+#![expect(clippy::print_stdout, reason = "the outcome counts are the result")]
 
-/// Shared with the model.
-#[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
+/// Shared with the model tests.
+#[expect(unreachable_pub, reason = "the fuzz crate includes this file as a library module")]
 #[path = "../model/runner/batches.rs"]
 mod batches;
 mod campaign;
@@ -24,10 +26,10 @@ use thalweg::OnCorruption;
 
 /// Defends D6.
 #[test]
-fn no_change_of_a_file_gives_a_wrong_record() {
+fn corrupting_any_file_never_yields_a_wrong_record() {
     let all = std::env::var("THALWEG_MUTATIONS").is_ok_and(|value| value == "all");
     if is_root() {
-        println!("skipped: files without permission, since this user may read everything");
+        println!("skipped the permission mutations, because this user can read every file");
     }
     let (mut sum, mut failures) = (Table::default(), Vec::new());
     for (number, content) in content::own().into_iter().chain([content::kafkas()]).enumerate() {
@@ -48,6 +50,6 @@ fn no_change_of_a_file_gives_a_wrong_record() {
     sum.print("all directories");
     assert!(failures.is_empty(), "{} failures: {:#?}", failures.len(), failures.iter().take(20).collect::<Vec<_>>());
     for outcome in [Outcome::Cut, Outcome::Damaged, Outcome::Refused, Outcome::FoundByReading, Outcome::Harmless] {
-        assert!(sum.count(outcome) > 5, "{outcome:?} hardly happens: the mutations miss");
+        assert!(sum.count(outcome) > 5, "outcome {outcome:?} is too rare: the mutations do not exercise it");
     }
 }

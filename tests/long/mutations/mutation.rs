@@ -1,4 +1,4 @@
-//! What happens to a file.
+//! The mutations that are applied to a file.
 
 use std::fmt;
 use std::fs;
@@ -9,19 +9,19 @@ use std::path::Path;
 pub(crate) enum Mutation {
     Missing,
     Empty,
-    /// Bytes that stay.
+    /// Truncates the file to this length.
     Truncated(usize),
-    /// Bytes at the end that become zeros.
+    /// Overwrites this many trailing bytes with zeros.
     ZeroTail(usize),
-    /// Zeros behind the end.
+    /// Appends this many zeros.
     Grown(usize),
-    /// Random bytes in place of those from the first position to the second, by a seed.
+    /// Overwrites the range between two positions with random bytes from the given seed.
     Random(usize, usize, u64),
-    /// Random bytes behind the end, by a seed.
+    /// Appends this many random bytes from the given seed.
     Appended(usize, u64),
-    /// The number of the bit, counted from the beginning of the file.
+    /// Flips the bit with this index, counted from the start of the file.
     Flipped(usize),
-    /// The bytes of another file of the kind.
+    /// Replaces the content with that of another file of the same kind.
     Other(Vec<u8>),
     Directory,
     NoPermission,
@@ -34,22 +34,22 @@ impl Mutation {
             Mutation::Empty => "empty",
             Mutation::Truncated(_) => "truncated",
             Mutation::ZeroTail(_) => "zero-filled tail",
-            Mutation::Grown(_) => "zeros behind",
+            Mutation::Grown(_) => "appended zeros",
             Mutation::Random(..) => "random bytes",
-            Mutation::Appended(..) => "random bytes behind",
+            Mutation::Appended(..) => "appended noise",
             Mutation::Flipped(_) => "flipped bit",
-            Mutation::Other(_) => "another's content",
+            Mutation::Other(_) => "another file's data",
             Mutation::Directory => "a directory",
             Mutation::NoPermission => "no permission",
         }
     }
 
-    /// Whether it asks nothing of the file's content.
+    /// Returns whether the mutation is independent of the file's content.
     pub(crate) fn is_of_the_whole_file(&self) -> bool {
         matches!(self, Mutation::Missing | Mutation::Empty | Mutation::Directory | Mutation::NoPermission)
     }
 
-    /// Changes the file at `path`, which holds `good`. Whether that makes a difference.
+    /// Applies the mutation to the file at `path`, whose content is `good`. Returns whether anything changed.
     pub(crate) fn apply(&self, path: &Path, good: &[u8]) -> bool {
         let bad = match self {
             Mutation::Missing => {
@@ -99,7 +99,7 @@ impl fmt::Display for Mutation {
     }
 }
 
-/// Xorshift.
+/// Fills `bytes` from a seeded xorshift generator.
 fn fill(bytes: &mut [u8], seed: u64) {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     for byte in bytes {
@@ -113,15 +113,16 @@ fn fill(bytes: &mut [u8], seed: u64) {
 /// How many of the mutations of a file are tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Every bit, every length.
+    /// Flips every bit, and tries every truncation length.
     Full,
-    /// A bit of every byte, every length.
+    /// Flips one bit of every byte, and tries every truncation length.
     Bytes,
-    /// As many, of those.
+    /// Runs a sample of about this many of the `Bytes` mutations.
     Sampled(usize),
 }
 
-/// The mutations of a file that holds `good`, beside `others` of its kind. `salt` moves the samples.
+/// Returns the mutations of a file with content `good`. `others` are the files of the same kind, and `salt` varies the
+/// sampled positions.
 pub(crate) fn mutations(good: &[u8], others: &[Vec<u8>], extent: Extent, salt: usize) -> Vec<Mutation> {
     let len = good.len();
     let mut all = vec![Mutation::Missing, Mutation::Empty, Mutation::Directory];
@@ -149,7 +150,7 @@ pub(crate) fn mutations(good: &[u8], others: &[Vec<u8>], extent: Extent, salt: u
     all
 }
 
-/// Whether files without permission can be read all the same.
+/// Returns whether this user can read files regardless of their permissions.
 pub(crate) fn is_root() -> bool {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x");
@@ -157,7 +158,7 @@ pub(crate) fn is_root() -> bool {
     !forbid(&path) || fs::read(path).is_ok()
 }
 
-/// Takes all permissions from a file; false where there are none to take.
+/// Removes all permissions from a file. Returns false on platforms without Unix permissions.
 #[cfg(unix)]
 fn forbid(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;

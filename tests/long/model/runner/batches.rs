@@ -1,8 +1,8 @@
-//! The same records, batch by batch.
+//! A check that decoding a fetch batch by batch gives the same records as decoding it as a whole.
 
 use thalweg::{Fetched, Result};
 
-/// Compares what comes out of [`Fetched::batches`] with what [`Fetched::decode`] gives: all of it before the first error.
+/// Asserts that [`Fetched::batches`] and [`Fetched::decode`] yield the same records, up to the first error.
 pub fn compare_batches(fetched: &Fetched) {
     let mut one_by_one = Vec::new();
     let mut batches = fetched.batches(true);
@@ -11,7 +11,7 @@ pub fn compare_batches(fetched: &Fetched) {
             Ok(Some(records)) => one_by_one.extend(records.map(|record| format!("{record:?}"))),
             Ok(None) => break Ok(()),
             Err(error) => {
-                // Asked again, the same.
+                // A repeated call must return the same error.
                 assert_eq!(batches.next_batch().unwrap_err().to_string(), error.to_string());
                 break Err(error);
             }
@@ -25,6 +25,6 @@ pub fn compare_batches(fetched: &Fetched) {
             assert_eq!(batches.next_offset(), records.next_offset(), "{ended:?}");
         }
         (Err(error), Err(ended)) => assert_eq!((error.to_string(), one_by_one.len()), (ended.to_string(), 0)),
-        (Err(error), Ok(())) => panic!("{error}, and not batch by batch"),
+        (Err(error), Ok(())) => panic!("decode failed, but iterating batch by batch did not: {error}"),
     }
 }

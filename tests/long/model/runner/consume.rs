@@ -1,4 +1,4 @@
-//! Consuming as the one member of a group.
+//! The consumer operations of a script, performed as the only member of a group.
 
 use std::time::Duration;
 
@@ -23,13 +23,14 @@ impl Run {
         })
     }
 
-    /// Where a poll goes on.
+    /// Returns the offset at which the next poll of the partition continues.
     fn next(&self, number: usize) -> Offset {
         self.positions[number].or(self.committed[number]).unwrap_or(self.logs[number].start)
     }
 
-    /// A position below the log start is reset to it unless the records were fetched before they were deleted; one
-    /// behind the end is reset as well. Either may take another poll, while there is something else to return.
+    /// Polls once and checks the result. A position below the log start is reset, unless the records were fetched
+    /// before their deletion, and so is a position beyond the end. The reset may be delayed to a later poll while other
+    /// records are available.
     pub(super) fn poll(&mut self) {
         let polled = self.consumer().poll(Duration::ZERO).unwrap();
         assert!(polled.len() <= POLL_RECORDS_MAX);
@@ -38,7 +39,7 @@ impl Run {
         let is_in = |number: usize| bounds[number].start <= before[number] && before[number] <= bounds[number].end;
         let is_behind = |number: usize| bounds[number].contains(&before[number]);
         if polled.is_empty() {
-            assert!(!(0..PARTITIONS).any(is_behind), "there are records behind {before:?}");
+            assert!(!(0..PARTITIONS).any(is_behind), "the poll is empty although records are available at positions {before:?}");
         } else {
             assert!((0..PARTITIONS).any(|number| is_behind(number) || before[number] < bounds[number].start));
         }
@@ -81,7 +82,7 @@ impl Run {
         let offset = at.offset(log.start, log.end());
         let committed = OffsetAndMetadata::new(offset).with_metadata("m".repeat(metadata_len));
         let outcome = self.consumer().commit_sync_offsets(&[(name(number), committed)]);
-        // Before the first poll it has subscribed and is in no group.
+        // Before its first poll, the consumer has subscribed but not joined the group.
         let is_member = self.positions.iter().any(Option::is_some);
         assert_eq!(outcome.is_ok(), 0 <= offset && is_member, "{offset}");
         if outcome.is_ok() {

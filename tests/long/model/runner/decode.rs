@@ -1,26 +1,26 @@
-//! A script out of any bytes.
+//! Decoding of a script from arbitrary bytes.
 
 use thalweg::{Durability, ReadMode};
 
 use super::input::Input;
 use super::op::{At, Behind, Loss, Op, PARTITIONS, Sent, Setup, Time, Wait};
 
-/// Values that setups are made of.
+/// The values from which a setup is chosen.
 pub mod choices {
     use super::Durability;
 
     pub const DURABILITY: [Durability; 3] = [Durability::Os, Durability::Interval, Durability::Fsync];
     pub const SEGMENT_BYTES: [usize; 4] = [256, 1024, 512, 4096];
-    /// A week, a few seconds, and less than between any two times that differ.
+    /// A week, a few seconds, and the smallest possible interval.
     pub const SEGMENT_MS: [u64; 3] = [604_800_000, 5000, 1];
-    /// Times at which ages end, and next to those.
+    /// Timestamp offsets at and next to the `segment.ms` boundaries.
     pub const TIME_MS: [u16; 7] = [0, 5000, 1, 2, 5001, 10_000, 10_001];
     pub const INDEX_INTERVAL: [u64; 3] = [128, 0, 4096];
     pub const RETENTION_BYTES: [Option<u64>; 4] = [None, Some(1000), Some(0), Some(3000)];
     pub const BATCH_SIZE: [usize; 3] = [400, 120, 2000];
 }
 
-/// The first bytes choose the setup, the others ops until there are none, or `ops_max`.
+/// Decodes a script. The first bytes select the setup, and the remaining bytes up to `ops_max` operations.
 pub fn decode(bytes: &[u8], ops_max: usize) -> (Setup, Vec<Op>) {
     let mut input = Input::new(bytes);
     let setup = setup(&mut input);
@@ -35,7 +35,7 @@ fn setup(input: &mut Input<'_>) -> Setup {
     fn one_of<T: Copy>(input: &mut Input<'_>, choices: &[T]) -> T {
         choices[input.below(choices.len())]
     }
-    // One byte for all three, so that the scripts that are kept stay what they are.
+    // One byte encodes all three settings, so that existing corpus files still decode to the same scripts.
     let first = input.below(4 * choices::DURABILITY.len());
     Setup {
         durability: choices::DURABILITY[first % choices::DURABILITY.len()],
@@ -73,7 +73,7 @@ fn partition(input: &mut Input<'_>) -> usize {
     input.below(PARTITIONS)
 }
 
-/// One byte for most logs, two for the ends of all offsets.
+/// Decodes an offset: one byte normally, and two bytes to reach the extreme values.
 fn at(input: &mut Input<'_>) -> At {
     match input.byte() {
         0xff => At(0xff00 | u16::from(input.byte())),
@@ -89,7 +89,7 @@ fn send(input: &mut Input<'_>, count_max: usize) -> Op {
 }
 
 fn sent(input: &mut Input<'_>) -> Sent {
-    // One byte for three small numbers, so that a fuzzer has fewer to find.
+    // One byte encodes three small numbers, so that the fuzzer has fewer bytes to explore.
     let small = input.byte();
     let value = usize::from(input.byte());
     let (from, ms) = (input.byte(), input.byte());

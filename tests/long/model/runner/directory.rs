@@ -1,4 +1,4 @@
-//! Data directories that are made, copied and written again.
+//! Temporary data directories, and in-memory copies of their files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,20 +7,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use thalweg::Broker;
 
-/// The files of a directory and their content, by path below it.
+/// The contents of a directory's files, by relative path.
 pub type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// A directory of this process, in memory where that is possible. It goes when it is dropped.
+/// A temporary directory, on tmpfs if possible. It is deleted on drop.
 #[derive(Debug)]
 pub struct Directory(PathBuf);
 
 impl Directory {
-    /// Makes an empty directory.
+    /// Creates an empty directory.
     pub fn create() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let dir = memory().join(format!("{PREFIX}{}-{number}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir); // of an earlier process with this id
+        let _ = fs::remove_dir_all(&dir); // left by an earlier process with the same id
         fs::create_dir(&dir).unwrap();
         Directory(dir)
     }
@@ -29,7 +29,7 @@ impl Directory {
         &self.0
     }
 
-    /// Makes it hold `files` and nothing else.
+    /// Replaces the directory's content with `files`.
     pub fn write(&self, files: &Files) {
         fs::remove_dir_all(&self.0).unwrap();
         fs::create_dir(&self.0).unwrap();
@@ -43,11 +43,11 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0); // what stays is removed by the next process
+        let _ = fs::remove_dir_all(&self.0); // the next process removes any leftovers
     }
 }
 
-/// What a broker leaves of a directory that `fill` has filled.
+/// Runs `fill` on a new broker, closes it, and returns the files of its directory.
 pub fn filled(fill: impl FnOnce(&Broker)) -> Files {
     let directory = Directory::create();
     let broker = Broker::open(directory.dir()).unwrap();
@@ -58,8 +58,8 @@ pub fn filled(fill: impl FnOnce(&Broker)) -> Files {
     read(directory.dir())
 }
 
-/// Leaves the one partition of `__consumer_offsets` that has records, as a Kafka broker that is set to have one would:
-/// opening 50 of them takes longer than everything else. The next open adopts it.
+/// Reduces `__consumer_offsets` to the one partition that has records, as if a Kafka broker were configured with one.
+/// Opening 50 partitions would dominate the run time. The next open adopts the partition.
 fn keep_one_offsets_partition(dir: &Path) {
     let mut kept = 0;
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -75,14 +75,14 @@ fn keep_one_offsets_partition(dir: &Path) {
             kept += 1;
         }
     }
-    assert!(kept <= 1, "fill a directory with the commits of one group");
+    assert!(kept <= 1, "the template directory should contain the commits of only one group");
     if kept == 1 {
         fs::rename(dir.join("kept"), dir.join("__consumer_offsets-0")).unwrap();
     }
 }
 
-/// A file system in memory, or else the directory for temporary files. A fuzzer ends without cleaning up, so what others
-/// that have ended left behind is removed.
+/// Returns `/dev/shm` if it exists, or else the system's temporary directory. Also deletes the directories of exited
+/// processes, because a fuzzer exits without cleaning up.
 fn memory() -> PathBuf {
     let memory = Path::new("/dev/shm");
     let memory = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
@@ -91,7 +91,7 @@ fn memory() -> PathBuf {
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
         let has_ended = |pid| Path::new("/proc/self").exists() && !Path::new(&format!("/proc/{pid}")).exists();
         if pid.is_some_and(has_ended) {
-            let _ = fs::remove_dir_all(entry.path()); // another new one may have been faster
+            let _ = fs::remove_dir_all(entry.path()); // another process may have removed it first
         }
     }
     memory
@@ -99,8 +99,8 @@ fn memory() -> PathBuf {
 
 const PREFIX: &str = "thalweg-script-";
 
-/// What `dir` holds, also while a broker has it open: files that it removes meanwhile are not there, those that it
-/// replaces are.
+/// Reads all files in `dir`, which a broker may have open. Files that the broker deletes concurrently are omitted, but
+/// files that it replaces are included.
 pub fn read(dir: &Path) -> Files {
     let mut files = Files::new();
     let mut dirs = vec![dir.to_owned()];
@@ -108,13 +108,13 @@ pub fn read(dir: &Path) -> Files {
         let checkpoint = next.join(CHECKPOINT);
         let entries = fs::read_dir(&next).unwrap().map(|entry| entry.unwrap().path());
         let others = entries.filter(|path| *path != checkpoint);
-        // First, since what it speaks of is done before; by name, since a listing may pass over a file that is being
-        // replaced.
+        // Read the checkpoint first, because the data that it describes was written before it. Open it by name, because
+        // a listing can miss a file that is being replaced.
         for path in std::iter::once(checkpoint.clone()).chain(others) {
             if path.is_dir() {
                 dirs.push(path);
             } else if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("thalweg.reserve")) {
-                // Its content means nothing, and is more than that of all others.
+                // Skip the reserve files: their content is irrelevant, and larger than all other files.
             } else if let Ok(content) = fs::read(&path) {
                 files.insert(path.strip_prefix(dir).unwrap().to_owned(), content);
             }
@@ -123,5 +123,5 @@ pub fn read(dir: &Path) -> Files {
     files
 }
 
-/// The file in each partition's directory that says how far everything is durable.
+/// The file in each partition directory that records the offset up to which the log is durable.
 pub const CHECKPOINT: &str = "thalweg-checkpoint";

@@ -1,4 +1,4 @@
-//! Reading by offset.
+//! The fetch operations of a script.
 
 use thalweg::{FetchOptions, Offset};
 
@@ -8,7 +8,8 @@ use super::op::At;
 use super::run::Run;
 
 impl Run {
-    /// With the budget, and with those next to what came: one that fits to the byte, and one that does not.
+    /// Fetches with the given byte limit, and then with two boundary limits: exactly the size returned, and one byte
+    /// less.
     pub(super) fn fetch(&self, number: usize, at: At, bytes_max: usize) {
         let log = &self.logs[number];
         let offset = at.offset(log.start, log.end());
@@ -18,19 +19,19 @@ impl Run {
         }
     }
 
-    /// The answers, one behind the other, are the log.
+    /// Fetches repeatedly from the log start, and checks that the results add up to the whole log.
     pub(super) fn fetch_all(&self, number: usize, bytes_max: usize) {
         let log = &self.logs[number];
         let mut offset = log.start;
         while offset < log.end() {
             let next = self.fetch_at(number, offset, bytes_max).map_or(offset, |answer| answer.next_offset);
-            assert!(offset < next, "the first batch comes, whatever the budget");
+            assert!(offset < next, "a fetch should return the first batch regardless of the byte limit");
             offset = next;
         }
         assert_eq!(offset, log.end());
     }
 
-    /// Returns what came, unless the fetch was refused.
+    /// Fetches and compares with the model. Returns the expected result, or `None` if the fetch was expected to fail.
     fn fetch_at(&self, number: usize, offset: Offset, bytes_max: usize) -> Option<Answer> {
         let log = &self.logs[number];
         let fetched = self.partition(number).fetch(offset, &FetchOptions::new().max_bytes(bytes_max));

@@ -1,4 +1,4 @@
-//! Decisions out of bytes. When they have run out, every decision is 0.
+//! A source of decisions that consumes a byte string. Once the bytes are exhausted, every decision is 0.
 
 pub struct Input<'a>(&'a [u8]);
 
@@ -23,12 +23,12 @@ impl<'a> Input<'a> {
         u16::from_be_bytes([self.byte(), self.byte()])
     }
 
-    /// A number below `count`, which is 1 or more.
+    /// Returns a number below `count`, which must be at least 1.
     pub fn below(&mut self, count: usize) -> usize {
         usize::from(if count <= 256 { self.byte().into() } else { self.u16() }) % count
     }
 
-    /// The next `count` bytes, or what is left of them.
+    /// Returns the next `count` bytes, or all remaining bytes if there are fewer.
     pub fn take(&mut self, count: usize) -> &'a [u8] {
         self.0.split_off(..count.min(self.0.len())).unwrap_or_default()
     }

@@ -1,30 +1,30 @@
-//! The log of one partition as plain vectors.
+//! The model of one partition's log, made of plain vectors.
 
 use thalweg::{ErrorKind, Offset, Timestamp};
 
 use super::op::{Sabotage, Setup};
 use super::record::{Batch, OpenBatch, Record};
 
-/// A partition, and what its producer holds back.
+/// The model of a partition, including the records that its producer has buffered.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub setup: Setup,
     pub sabotage: Sabotage,
-    /// The first offset that can be read.
+    /// The log start offset.
     pub start: Offset,
-    /// At least one; the last one is appended to.
+    /// The segments. There is at least one, and the last one is active.
     pub segments: Vec<Segment>,
-    /// Everything below has been synced by a close, or a checkpoint has said so rightly.
+    /// All records below this offset were synced by a close or are covered by a checkpoint.
     pub synced: Offset,
-    /// Taken out of `segments` by the op before.
+    /// The segments that the previous operation removed.
     pub removed: Vec<Segment>,
-    /// Every record that was ever written and not lost in a crash, by offset, those below the start too.
+    /// Every record that was written and not lost in a crash, indexed by offset. Includes those below the log start.
     pub records: Vec<Record>,
-    /// Sent and not written.
+    /// The records that were sent but not written yet.
     pub open: OpenBatch,
 }
 
-/// A file.
+/// The model of a segment file.
 #[derive(Clone, Debug)]
 pub struct Segment {
     pub base: Offset,
@@ -40,16 +40,16 @@ impl Segment {
         self.batches.iter().map(|batch| batch.size).sum()
     }
 
-    /// The largest timestamp; `None` without records.
+    /// Returns the largest timestamp, or `None` if the segment is empty.
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         self.batches.iter().map(|batch| batch.max_timestamp).max()
     }
 }
 
-/// What a fetch answers.
+/// The expected result of a fetch.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Bytes of all batches.
+    /// Total size of the batches in bytes.
     pub len: usize,
     pub next_offset: Offset,
 }
@@ -68,7 +68,7 @@ impl Log {
         }
     }
 
-    /// The offset after the last record that was written.
+    /// Returns the offset after the last written record.
     pub fn end(&self) -> Offset {
         self.segments.last().unwrap().end()
     }
@@ -81,7 +81,7 @@ impl Log {
         self.segments.iter().flat_map(|segment| &segment.batches)
     }
 
-    /// Sends a record and returns its offset; batches that are full are written.
+    /// Sends a record and returns its offset. Writes any batch that becomes full.
     pub fn send(&mut self, record: Record) -> Offset {
         let limit = self.setup.batch_size.min(self.setup.segment_bytes);
         if self.open.size + self.open.added_by(&record) > limit {
@@ -95,7 +95,7 @@ impl Log {
         offset
     }
 
-    /// Writes what the producer holds back.
+    /// Writes the producer's buffered records as one batch.
     pub fn write(&mut self) {
         let OpenBatch { records, size } = std::mem::replace(&mut self.open, OpenBatch::new());
         let Some(max_timestamp) = records.iter().map(|record| record.timestamp).max() else { return };
@@ -113,7 +113,7 @@ impl Log {
         }
     }
 
-    /// By size and by the time of the records.
+    /// Returns whether the segment must be rolled before `batch`, because of its size or the records' timestamps.
     fn rolls_before(&self, batch: &Batch) -> bool {
         let active = self.segments.last().unwrap();
         let Some(first) = active.batches.first() else { return false };
@@ -122,7 +122,8 @@ impl Log {
         (full && self.sabotage != Sabotage::NeverRoll) || waited > self.setup.segment_ms as Timestamp
     }
 
-    /// Whole batches from the one that holds `offset` on, within the budget but one in any case.
+    /// Returns the expected fetch result: whole batches from the one that contains `offset`, up to `bytes_max` but at
+    /// least one.
     pub fn fetch(&self, offset: Offset, bytes_max: usize) -> Result<Answer, ErrorKind> {
         self.check_offset(offset, self.start)?;
         let mut answer = Answer { len: 0, next_offset: offset };
@@ -135,7 +136,7 @@ impl Log {
         Ok(answer)
     }
 
-    /// `OffsetOutOfRange` outside `from..=end`.
+    /// Fails with `OffsetOutOfRange` unless `offset` is in `from..=end`.
     pub fn check_offset(&self, offset: Offset, from: Offset) -> Result<(), ErrorKind> {
         if from <= offset && offset <= self.end() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What a crash takes from the files of a partition, and what of its log is there afterwards.
+//! Simulated crash damage to a partition's files, and its expected effect on the log.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use super::directory::{CHECKPOINT, Files};
 use super::log::Log;
 use super::op::{Behind, Sabotage};
 
-/// What the checkpoint of a partition says.
+/// The values in a partition's checkpoint file.
 #[derive(Clone, Copy, Debug)]
 pub struct Checkpoint {
     pub recovery_point: Offset,
@@ -26,7 +26,7 @@ impl Checkpoint {
 }
 
 impl Log {
-    /// Writes behind the last batch of a partition what makes no batch. Returns how many bytes recovery has to cut.
+    /// Writes invalid bytes after a partition's last batch. Returns the number of bytes that recovery should truncate.
     pub fn tear(&self, partition: &Path, files: &mut Files, bytes: &[u8]) -> usize {
         let mut torn = bytes.to_vec();
         if let Some(magic) = torn.get_mut(16) {
@@ -41,7 +41,8 @@ impl Log {
         self.cut_of(content, segment.size())
     }
 
-    /// Bytes that recovery cuts off a file whose batches end at `end`, without the zeros of the room that it had.
+    /// Returns how many bytes recovery reports as truncated from a file whose batches end at `end`. Preallocated zeros
+    /// do not count.
     fn cut_of(&self, content: &[u8], end: usize) -> usize {
         let zeros = content[end..].iter().rev().take_while(|byte| **byte == 0).count();
         match end + zeros == content.len() {
@@ -50,8 +51,8 @@ impl Log {
         }
     }
 
-    /// Puts the files of the last `count` segments back that were removed, without the index files of the first, which go
-    /// before. The log stays as it is: what lies below its start goes when it is opened.
+    /// Restores the files of the last `count` removed segments, except the index files of the first, which are deleted
+    /// earlier. The model is unchanged, because opening the log deletes everything below its start again.
     pub fn bring_back(&self, partition: &Path, files: &mut Files, before: &Files, count: usize) {
         let kept_count = self.removed.len() - count % (self.removed.len() + 1);
         for (number, segment) in self.removed[kept_count..].iter().enumerate() {
@@ -61,7 +62,7 @@ impl Log {
                 if let Some(content) = before.get(&path) {
                     let mut content = content.clone();
                     if extension == &"log" {
-                        content.truncate(segment.size()); // it was trimmed before it was removed
+                        content.truncate(segment.size()); // the segment was trimmed before it was removed
                     }
                     files.insert(path, content);
                 }
@@ -69,8 +70,8 @@ impl Log {
         }
     }
 
-    /// Takes the last bytes away, none of them of records below `promised`, and leaves the batches that are whole in front of
-    /// the first byte that is missing. Returns how many bytes of the files are no part of the log any more.
+    /// Removes the last `missing` bytes of the log, but none that belong to records below `promised`. The model keeps
+    /// the complete batches before the first missing byte. Returns the number of bytes that recovery should truncate.
     pub fn lose(
         &mut self,
         partition: &Path,
@@ -105,10 +106,10 @@ impl Log {
         let content = &files[&path(self.segments[number].base)];
         let is_hole = behind == Behind::Segments && next_bases.first().is_some_and(|next| self.end() < *next);
         cut_len += match is_hole && content[kept_len..].iter().all(|byte| *byte == 0) {
-            true => content.len() - kept_len, // no room: something is missing there
+            true => content.len() - kept_len, // these zeros are a hole, not preallocation
             false => self.cut_of(content, kept_len),
         };
-        // An empty file between others is not part of the log; one at the end may as well not have arrived.
+        // An empty file between others is not part of the log. An empty last file may also never have been created.
         let never_arrived = behind == Behind::Nothing && at.is_multiple_of(2);
         if is_empty && number > 0 && (never_arrived || (behind == Behind::Segments && !next_bases.is_empty())) {
             let segment = self.segments.pop().unwrap();
@@ -116,13 +117,13 @@ impl Log {
                 remove_segment(files, path(segment.base));
             } else {
                 let before = self.segments.last().unwrap();
-                cut_len += files[&path(before.base)].len() - before.size(); // the hole begins there, room or not
+                cut_len += files[&path(before.base)].len() - before.size(); // the hole starts here, so its zeros count too
             }
         }
         cut_len
     }
 
-    /// The segment and the position in its file of the `at`-th byte of the log.
+    /// Returns the segment index and file position of byte `at` of the log.
     fn place_of(&self, at: usize) -> (usize, usize) {
         let mut file_pos = at;
         for (number, segment) in self.segments.iter().enumerate() {
@@ -131,10 +132,11 @@ impl Log {
             }
             file_pos -= segment.size();
         }
-        unreachable!("there is a segment")
+        unreachable!("a log always has a segment")
     }
 
-    /// Ends the log in a segment of which only the first bytes are whole. Returns the length of the batches in them.
+    /// Truncates the model to the first `whole_len` bytes of segment `number`. Returns the size of the complete batches
+    /// in them.
     fn keep(&mut self, number: usize, whole_len: usize) -> usize {
         self.segments.truncate(number + 1);
         let segment = self.segments.last_mut().unwrap();
@@ -154,7 +156,7 @@ impl Log {
     }
 }
 
-/// Writes zeros over everything from `from` on. Returns how many bytes are as they were up to the first one that is not.
+/// Overwrites `content` with zeros from `from` onward. Returns the length of the prefix that is unchanged.
 fn zero(content: &mut [u8], from: usize) -> usize {
     let same_len = content[from..].iter().take_while(|byte| **byte == 0).count();
     content[from..].fill(0);
@@ -165,7 +167,7 @@ fn log_path(partition: &Path, base: Offset) -> PathBuf {
     partition.join(format!("{base:020}.log"))
 }
 
-/// Of the files of a segment.
+/// The file extensions of a segment.
 const EXTENSIONS: [&str; 3] = ["log", "index", "timeindex"];
 
 fn remove_segment(files: &mut Files, log: PathBuf) {

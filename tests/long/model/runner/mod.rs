@@ -1,24 +1,24 @@
-//! One model of the engine and one runner, for every driver: property tests, the fuzzer, the soak.
+//! The engine model and script runner shared by the property tests, the fuzzer and the soak test.
 //!
-//! A script is a [`Setup`](op::Setup) and a list of [`Op`](op::Op)s. [`run`] does each of them with the real engine and
-//! with the model, which is made of plain vectors, and compares what both answer. After a crash it compares with what was
-//! promised: at least that, at most what was sent, no gap, nothing garbled; which batches are whole in the files decides
-//! what is between.
+//! A script is a [`Setup`](op::Setup) and a list of [`Op`](op::Op)s. [`run`] executes each operation on the real engine
+//! and on a model made of plain vectors, and compares the results. After a crash, the log must contain at least the
+//! records guaranteed to be durable and at most those sent, without gaps or corruption. Within that range, the complete
+//! batches in the files determine the expected log.
 //!
 //! | file | content |
 //! |---|---|
 //! | `op` | the script as plain data |
 //! | `batches` | the records of a fetch, batch by batch |
-//! | `decode` | a script out of any bytes |
-//! | `record`, `log`, `retention`, `loss` | the model: records and batches, appends, what goes, what a crash takes |
-//! | `run` | the runner: both side by side, and what is compared after every op |
-//! | `produce`, `fetch`, `consume`, `remove`, `reopen` | the ops |
-//! | `input`, `directory` | decisions out of bytes, data directories |
+//! | `decode` | decoding of a script from bytes |
+//! | `record`, `log`, `retention`, `loss` | the model: records and batches, appends, deletions, crash damage |
+//! | `run` | the runner, and the checks after every operation |
+//! | `produce`, `fetch`, `consume`, `remove`, `reopen` | the operations |
+//! | `input`, `directory` | decisions from bytes; temporary data directories |
 //!
-//! What fetches return and how they wait has a model and scripts of its own, `fetches`, and so has compaction, `compact`.
+//! Fetch results and waiting have their own model and scripts in `fetches`, and compaction has its own in `compact`.
 //!
-//! A new op: a variant in `op`, how it comes out of bytes in `decode`, what it does in `run::step`, and in the property
-//! test how it is generated.
+//! To add an operation, add a variant in `op`, its decoding in `decode`, its execution in `run::step`, and its
+//! generator in the property test.
 
 pub mod batches;
 pub mod compact;

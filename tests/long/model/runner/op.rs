@@ -24,19 +24,20 @@ pub struct Setup {
     pub index_interval: u64,
     /// `retention.bytes`.
     pub retention_bytes: Option<u64>,
-    /// Whether `retention.ms` is a day, which is over for [`PAST`] and not for [`FUTURE`]. No script knows the time.
+    /// Whether `retention.ms` is one day, so that [`PAST`] records are expired and [`FUTURE`] records are not. Scripts
+    /// never depend on the current time.
     pub day_of_retention: bool,
     /// `batch.size` of the producer.
     pub batch_size: usize,
 }
 
 impl Setup {
-    /// Opens a directory as the script has it.
+    /// Opens a broker on `dir` with the script's read mode.
     pub fn open(&self, dir: &Path) -> Broker {
         Broker::open_with(dir, BrokerConfig::new().read_mode(self.read_mode)).unwrap()
     }
 
-    /// The topic's settings.
+    /// Returns the topic's settings.
     pub fn topic_config(&self) -> TopicConfig {
         TopicConfig::new()
             .durability(self.durability)
@@ -50,20 +51,20 @@ impl Setup {
     }
 }
 
-/// One call, or a few that belong together.
+/// One step of a script.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Sends records, one after the other.
+    /// Sends records in order.
     Send { records: Vec<Sent>, wait: Wait },
     /// Flushes the producer.
     Flush,
     /// Fetches once.
     Fetch { partition: usize, offset: At, bytes_max: usize },
-    /// Fetches from the log start to the end, each time with the same budget.
+    /// Fetches from the log start to the end, with the same byte limit each time.
     FetchAll { partition: usize, bytes_max: usize },
     /// Deletes the records below an offset.
     Delete { partition: usize, before: At },
-    /// Removes what the settings let go.
+    /// Runs a retention check.
     Retain,
     /// Polls once, as a member of the group.
     Poll,
@@ -77,12 +78,12 @@ pub enum Op {
     EndConsumer { close: bool },
     /// Closes the broker and opens it again.
     Reopen,
-    /// Opens again what is left after the process or the machine ended in the middle.
+    /// Simulates a process kill or a power loss, and reopens the broker.
     Crash { loss: Loss },
 }
 
-/// A record to be sent. The lengths count from 1: 0 stands for none, which is not the same as empty. Without key and
-/// value it gets an empty key.
+/// A record to send. `key` and `value` are the length plus one, and 0 means null. If both are null, the record gets an
+/// empty key.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     pub partition: usize,
@@ -92,30 +93,30 @@ pub struct Sent {
     pub time: Time,
 }
 
-/// What a send waits for.
+/// How a send operation waits for its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The acknowledgement of each record, before the next is sent.
+    /// Waits for each acknowledgement before sending the next record.
     Each,
-    /// A flush behind the last one.
+    /// Flushes after the last record.
     Flush,
-    /// Nothing: the next op that is not a send waits, unless it is a crash.
+    /// Does not wait. The next operation does, unless it is a send or a crash.
     Nothing,
 }
 
 /// The timestamp of a record.
 #[derive(Clone, Copy, Debug)]
 pub enum Time {
-    /// Milliseconds behind [`PAST`].
+    /// Milliseconds after [`PAST`].
     Past(u16),
-    /// Milliseconds behind [`FUTURE`].
+    /// Milliseconds after [`FUTURE`].
     Future(u16),
 }
 
-/// Long ago: 2023.
+/// A timestamp in 2023.
 pub const PAST: Timestamp = 1_700_000_000_000;
 
-/// In the year 2096.
+/// A timestamp in 2096.
 pub const FUTURE: Timestamp = 4_000_000_000_000;
 
 impl Time {
@@ -127,8 +128,8 @@ impl Time {
     }
 }
 
-/// An offset, counted from 2 below the log start and wrapped around 2 behind the log end. The two largest numbers are
-/// the two ends of all offsets.
+/// An offset relative to the log's current bounds. It counts from 2 below the log start, and wraps after 2 beyond the
+/// log end. The two largest values stand for `Offset::MIN` and `Offset::MAX`.
 #[derive(Clone, Copy, Debug)]
 pub struct At(pub u16);
 
@@ -142,39 +143,40 @@ impl At {
     }
 }
 
-/// What is lost of what was not promised, or added.
+/// The damage that a crash does to data without a durability guarantee.
 #[derive(Clone, Debug)]
 pub enum Loss {
-    /// Nothing: the process was killed.
+    /// The process was killed, and nothing was lost.
     Nothing,
-    /// The process was killed while it wrote to a partition: these bytes have arrived. They are made not to be a batch.
+    /// The process was killed during a write, of which these bytes arrived. They are altered so that they cannot be a
+    /// valid batch.
     Torn { partition: usize, bytes: Vec<u8> },
-    /// The process was killed before it had removed the files of the last segments that the op before, if it was one that
-    /// removes records, took out of a partition's log. How many of them is wrapped around.
+    /// The process was killed before it deleted the files of the last `count` segments that the previous operation
+    /// removed. `count` wraps around the number of those segments.
     Unremoved { partition: usize, count: usize },
-    /// The machine stopped: the last bytes of a partition, counted through all its segments, as far as they were not
-    /// promised. How far that is depends on what the background thread got done.
+    /// A power loss drops the last `missing` bytes of a partition, counted across segments, but only those not
+    /// guaranteed to be durable. That boundary depends on the background thread's progress.
     Cut { partition: usize, missing: usize, behind: Behind },
 }
 
-/// What the machine's end left behind the place where bytes are missing.
+/// What a power loss leaves after the point where bytes are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// Nothing.
+    /// The file ends there, and later segments are gone.
     Nothing,
-    /// The file has its size, with zeros.
+    /// The file keeps its length and is filled with zeros.
     Zeros,
-    /// The segment ends there, but the segments behind it are there.
+    /// The file ends there, but later segments survive.
     Segments,
 }
 
-/// A mistake that the model is made to make, so that the runner can be seen to find it.
+/// A bug that is injected into the model, to show that the runner detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
     Nothing,
     /// The last record sent is forgotten.
     ForgetRecord,
-    /// The last record sent has another value.
+    /// The last record sent has a different value.
     ChangeRecord,
     /// The log starts one record later after a deletion.
     ShiftStart,
@@ -182,8 +184,8 @@ pub enum Sabotage {
     NeverRoll,
     /// Nothing expires.
     NeverExpire,
-    /// A crash takes nothing.
+    /// A crash loses no records.
     LoseNothing,
-    /// A reopened group has committed nothing.
+    /// Committed offsets are forgotten on reopen.
     ForgetCommits,
 }

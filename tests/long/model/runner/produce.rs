@@ -1,4 +1,4 @@
-//! Sending.
+//! The producer operations of a script.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::run::{Run, TOPIC, name};
 impl Run {
     fn producer(&mut self) -> &Producer {
         self.producer.get_or_insert_with(|| {
-            // Time closes no batch, so that scripts know which records share one.
+            // Use a very long linger time, so that the model can predict which records share a batch.
             let config = ProducerConfig::new().batch_size(self.setup.batch_size).linger(Duration::from_secs(3600));
             self.broker.as_ref().unwrap().producer(config).unwrap()
         })
@@ -52,14 +52,14 @@ impl Run {
             return;
         }
         let offset = self.logs[number].send(record);
-        // Who has waited for the one before may have it written at once.
+        // If the caller waited for the previous record, the producer may write this one immediately.
         if std::mem::take(&mut self.has_waited) && offset < self.partition(number).log_end().unwrap() {
             self.logs[number].write();
         }
         self.acks.push((ack, number, offset));
     }
 
-    /// Waits for the record that was sent last, unless it was refused.
+    /// Waits for the last record sent, unless it was rejected.
     fn wait_for_last(&mut self) {
         let Some((ack, number, offset)) = self.acks.pop() else { return };
         self.logs[number].write();
@@ -74,7 +74,7 @@ impl Run {
         }
     }
 
-    /// Waits for everything that nobody has waited for.
+    /// Waits for all outstanding acknowledgements.
     pub(super) fn settle(&mut self) {
         if !self.acks.is_empty() {
             self.flush();

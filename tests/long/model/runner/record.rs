@@ -1,4 +1,4 @@
-//! Records, and what they take in a batch.
+//! The model's records and batches, and their encoded sizes.
 
 use thalweg::{Offset, Timestamp};
 
@@ -13,11 +13,11 @@ pub struct Record {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// Bytes in front of a batch's records.
+/// Size of a batch header in bytes.
 pub const HEADER_LEN: usize = 61;
 
 impl Record {
-    /// The `number`-th record of a script. Its value begins with the number, as far as there is room.
+    /// Creates record `number` of a script. Its value starts with as much of the number as fits.
     pub fn new(sent: &Sent, number: u64) -> Self {
         let value = sent.value.checked_sub(1).map(|len| {
             let mut value = number.to_be_bytes().to_vec();
@@ -34,7 +34,7 @@ impl Record {
         }
     }
 
-    /// The record as the engine returns it.
+    /// Converts a record that the engine returned.
     pub fn read(record: thalweg::Record<'_>) -> Self {
         let header = |header: thalweg::Header<'_>| (header.key().into_owned(), header.value().map(<[u8]>::to_vec));
         Record {
@@ -45,7 +45,7 @@ impl Record {
         }
     }
 
-    /// Bytes that it takes as the `delta`-th of a batch whose first record has `base_timestamp`.
+    /// Returns the record's encoded size at offset delta `delta` in a batch with the given base timestamp.
     pub fn size(&self, base_timestamp: Timestamp, delta: usize) -> usize {
         let field = |bytes: &Option<Vec<u8>>| match bytes {
             Some(bytes) => varint_len(bytes.len() as i64) + bytes.len(),
@@ -63,7 +63,7 @@ impl Record {
     }
 }
 
-/// Bytes of a zigzag varint.
+/// Returns the size of a zig-zag varint in bytes.
 fn varint_len(value: i64) -> usize {
     let zigzag = ((value << 1) ^ (value >> 63)) as u64;
     (1..10).find(|len| zigzag >> (7 * len) == 0).unwrap_or(10)
@@ -78,7 +78,7 @@ pub struct Batch {
     pub max_timestamp: Timestamp,
 }
 
-/// A batch that takes more records.
+/// A producer batch that still accepts records.
 #[derive(Clone, Debug)]
 pub struct OpenBatch {
     pub records: Vec<Record>,
@@ -90,7 +90,7 @@ impl OpenBatch {
         OpenBatch { records: Vec::new(), size: HEADER_LEN }
     }
 
-    /// Bytes that `record` would add.
+    /// Returns the number of bytes that `record` would add.
     pub fn added_by(&self, record: &Record) -> usize {
         let base_timestamp = self.records.first().map_or(record.timestamp, |first| first.timestamp);
         record.size(base_timestamp, self.records.len())

@@ -1,4 +1,4 @@
-//! Removing records.
+//! The deletion and retention operations of a script.
 
 use super::directory;
 use super::op::At;
@@ -22,7 +22,7 @@ impl Run {
         assert_eq!(self.broker().enforce_retention().unwrap(), expected as u64, "bytes removed");
     }
 
-    /// Keeps the segment files for a crash that comes before they are removed.
+    /// Saves the segment files, so that a following crash can restore them as if they had not been deleted yet.
     fn keep_files(&mut self) {
         for number in 0..self.logs.len() {
             let dir = partition_dir(number);

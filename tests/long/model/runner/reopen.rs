@@ -1,4 +1,4 @@
-//! Ending the broker, in order or not, and opening its directory again.
+//! The operations that close or crash the broker and reopen its directory.
 
 use thalweg::{Durability, Offset};
 
@@ -24,7 +24,7 @@ impl Run {
     }
 
     pub(super) fn crash(&mut self, loss: &Loss) {
-        // What can be seen keeps its promise: in mode fsync it is durable.
+        // In mode `Fsync`, all visible records must survive the crash.
         let visible: Vec<_> = (0..PARTITIONS).map(|number| self.visible(number)).collect();
         let mut files = directory::read(self.directory.dir());
         self.end();
@@ -48,7 +48,7 @@ impl Run {
         self.partition(number).high_watermark().unwrap()
     }
 
-    /// Ends everything that works with the directory.
+    /// Drops the clients and closes the broker.
     fn end(&mut self) {
         self.acks.clear();
         (self.producer, self.consumer) = (None, None);
@@ -56,13 +56,14 @@ impl Run {
         self.positions = Default::default();
     }
 
-    /// Takes from the files, and from the model, what a crash may take. Returns how many bytes recovery has to cut.
+    /// Applies the crash damage to the files and to the model. Returns the number of bytes that recovery should
+    /// truncate.
     fn lose(&mut self, loss: &Loss, files: &mut Files, visible: &[Offset]) -> usize {
         for (number, log) in self.logs.iter_mut().enumerate() {
             log.open = OpenBatch::new();
             let Checkpoint { recovery_point, log_start } = Checkpoint::of(&partition_dir(number), files);
             assert_eq!(log_start, log.start, "{number}: the log start is durable");
-            // What is rolled over is synced, and what a close found; in no mode more than that is called durable.
+            // The recovery point may only cover rolled segments and data synced by a close, in any durability mode.
             let synced = log.segments.last().unwrap().base.max(log.synced);
             assert!(recovery_point <= synced, "{number}: the recovery point is {recovery_point}, {synced} are synced");
             log.synced = recovery_point.max(log.synced);
@@ -85,7 +86,7 @@ impl Run {
         }
     }
 
-    /// After a crash committed offsets behind the end of a log count records that were lost. Returns how many there are.
+    /// Clamps committed offsets that lie beyond the log end after a crash, and returns how many were clamped.
     fn clamp(&mut self) -> usize {
         let mut clamped = 0;
         for (committed, log) in self.committed.iter_mut().zip(&self.logs) {

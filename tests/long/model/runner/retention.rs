@@ -1,4 +1,4 @@
-//! What goes from the beginning of a log.
+//! The model of record deletion and retention.
 
 use thalweg::{ErrorKind, Offset};
 
@@ -17,10 +17,10 @@ impl Log {
         Ok(self.start)
     }
 
-    /// Removes what the settings let go.
+    /// Removes the segments that the retention settings allow to be deleted.
     pub fn retain(&mut self) {
         self.remove_below_start();
-        // Age is looked at behind what goes for its size.
+        // Time-based retention starts after the segments deleted by size.
         let over_size = self.count_over_size();
         let count = over_size + self.count_expired(over_size);
         if 0 < count && count == self.segments.len() {
@@ -34,7 +34,8 @@ impl Log {
         self.segments.push(Segment { base: self.end(), batches: Vec::new() });
     }
 
-    /// Segments whose successor begins at or below the log start; differently from Kafka the active one as well.
+    /// Removes the segments that lie entirely below the log start. Unlike in Kafka, this can include the active
+    /// segment.
     fn remove_below_start(&mut self) {
         if self.end() <= self.start && self.segments.last().is_some_and(|active| !active.batches.is_empty()) {
             self.leave_active();
@@ -42,14 +43,14 @@ impl Log {
         self.finish_removal();
     }
 
-    /// What opening a log does too: a crash may leave nothing but removed records in the last segment, and the next record
-    /// may begin another one.
+    /// Removes the segments whose successor starts at or below the log start. Opening a log does this too, because
+    /// after a crash the last segment may hold only deleted records, and the next append may roll it.
     pub fn finish_removal(&mut self) {
         let count = self.segments.iter().skip(1).take_while(|next| next.base <= self.start).count();
         self.removed.extend(self.segments.drain(..count));
     }
 
-    /// Segments that can go so that what stays has at least `retention.bytes`.
+    /// Returns how many segments can be deleted while at least `retention.bytes` remain.
     fn count_over_size(&self) -> usize {
         let Some(limit) = self.setup.retention_bytes else { return 0 };
         let mut size = self.size() as u64;
@@ -60,7 +61,7 @@ impl Log {
         self.segments.iter().take_while(goes).count()
     }
 
-    /// Segments from number `from` on whose records are all older than `retention.ms`.
+    /// Returns how many consecutive segments, starting at index `from`, have only records older than `retention.ms`.
     fn count_expired(&self, from: usize) -> usize {
         if !self.setup.day_of_retention || self.sabotage == Sabotage::NeverExpire {
             return 0;

@@ -1,4 +1,4 @@
-//! The runner: the engine beside the model.
+//! The runner that executes scripts on the engine and the model.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -15,16 +15,16 @@ use super::record::Record;
 pub(super) const TOPIC: &str = "t";
 pub(super) const GROUP: &str = "g";
 
-/// Does the ops one after the other, in a directory of its own, and opens it twice more at the end.
+/// Runs the operations in order, in a fresh directory, and finally reopens the broker twice.
 ///
 /// # Panics
 ///
-/// If the engine answers something else than the model. Then the script is printed.
+/// If the engine's results differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
     run_sabotaged(setup, ops, Sabotage::Nothing);
 }
 
-/// As [`run`], with a model that makes a mistake.
+/// Like [`run`], but with a bug injected into the model.
 pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
     let mut script = Script { setup, ops, done: 0 };
     let mut run = Run::new(setup, sabotage);
@@ -36,7 +36,7 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
     run.step(&Op::Reopen);
 }
 
-/// Shows what was run if it fails.
+/// Prints the script and its progress if the test panics.
 struct Script<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
@@ -52,25 +52,25 @@ impl Drop for Script<'_> {
     }
 }
 
-/// The engine, and what it should answer.
+/// The state of a running script: the engine and its model.
 pub(super) struct Run {
     pub(super) setup: Setup,
     pub(super) sabotage: Sabotage,
-    /// `None` only while it is being opened again.
+    /// `None` only while the broker is being reopened.
     pub(super) broker: Option<Broker>,
     pub(super) producer: Option<Producer>,
     pub(super) consumer: Option<Consumer>,
     pub(super) directory: Directory,
     pub(super) logs: Vec<Log>,
-    /// The partitions' files before the last op, if that removed records.
+    /// The partitions' files before the last operation, if it removed records.
     pub(super) files_before: Files,
-    /// What the group has committed.
+    /// The group's committed offsets.
     pub(super) committed: [Option<Offset>; PARTITIONS],
-    /// Of the consumer, once it has polled.
+    /// The consumer's positions, once it has polled.
     pub(super) positions: [Option<Offset>; PARTITIONS],
-    /// What nobody has waited for, with what it should say.
+    /// The outstanding acknowledgements, each with its expected partition and offset.
     pub(super) acks: Vec<(Ack, usize, Offset)>,
-    /// Whether the last thing that was done with the producer was to wait for a record.
+    /// Whether the last producer call waited for a record.
     pub(super) has_waited: bool,
     /// Number of records sent.
     pub(super) sent: u64,
@@ -135,7 +135,7 @@ impl Run {
         self.broker().partition(&name(number)).unwrap()
     }
 
-    /// Where logs begin and end, and in which files. A record that nobody has waited for may not be visible yet.
+    /// Checks each log's offsets, size and segment files. Unacknowledged records may not be visible yet.
     fn compare_bounds(&self) {
         for (number, log) in self.logs.iter().enumerate() {
             let partition = self.partition(number);
@@ -150,7 +150,7 @@ impl Run {
         }
     }
 
-    /// Which segments there are, and how long their files: those that were written to may have room.
+    /// Checks the segment files and their lengths. If `allow_preallocation` is set, files may have a preallocated tail.
     pub(super) fn compare_files(&self, number: usize, room: bool) {
         let mut files = self.segment_files(number);
         let expected: Vec<_> =
@@ -173,7 +173,7 @@ impl Run {
         files
     }
 
-    /// The records are those of the model from `offset` on.
+    /// Asserts that `records` equal the model's records from `offset` onward.
     pub(super) fn compare_records(&self, number: usize, offset: Offset, records: &Records) {
         let mut next = offset;
         for record in records {
@@ -193,7 +193,7 @@ pub(super) fn partition_dir(number: usize) -> PathBuf {
     PathBuf::from(name(number).to_string())
 }
 
-/// A directory that has the topic of committed offsets already.
+/// A template directory in which the offsets topic already exists.
 static TEMPLATE: LazyLock<Files> = LazyLock::new(|| {
     directory::filled(|broker| {
         broker.create_topic("other", 1, TopicConfig::new()).unwrap();

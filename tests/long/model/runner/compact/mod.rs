@@ -1,14 +1,14 @@
-//! Compaction beside a model that holds every record that was ever sent.
+//! Compaction, checked against a model that holds every record ever sent.
 //!
-//! A script sends batches with a few keys to one partition, compacts it, lets time pass, deletes, closes, kills, and cuts
-//! the power at any operation of the call before, compactions and recoveries among them. After every op the model says which
-//! records have to be there, which must not be, and which may be either; somebody who had begun to read before the op
-//! reads on. The disk and its clock are simulated.
+//! A script sends batches with a few keys to one partition. It also compacts, advances time, deletes records, closes or
+//! kills the broker, and cuts the power at any disk operation of the previous step, including compactions and
+//! recoveries. After each step, the model determines which records must exist, must not exist, or may exist. A reader
+//! that started before the step must be able to continue. The disk and the clock are simulated.
 //!
 //! | file | content |
 //! |---|---|
-//! | `script` | the script as plain data, and out of any bytes |
-//! | `model` | what was sent, and what has to be left of it |
+//! | `script` | the script as plain data, and its decoding from bytes |
+//! | `model` | the records sent, and which of them must remain |
 //! | `run` | the runner |
 
 mod model;

@@ -1,4 +1,4 @@
-//! What was sent, and what has to be left of it.
+//! The compaction model: the records sent, and which of them must remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,44 +7,45 @@ use thalweg::{Offset, Timestamp};
 /// `delete.retention.ms`.
 pub const RETENTION_MS: Timestamp = 1000;
 
-/// A mistake that a model makes on purpose.
+/// A bug that is injected into the model as a negative control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
     Nothing,
-    /// The first record of a key stays.
+    /// The first record of each key is retained instead of the last.
     FirstStays,
-    /// Superseded records stay.
+    /// Superseded records are retained.
     AllStays,
-    /// Tombstones never go.
+    /// Tombstones are never removed.
     TombstonesStay,
-    /// They go with the first compaction.
+    /// Tombstones are removed by the first compaction.
     TombstonesGo,
-    /// What was not synced survives a power cut.
+    /// Unsynced records survive a power cut.
     LoseNothing,
 }
 
-/// A record as it was sent, or as it is found.
+/// The key and value of a record.
 pub type Record = (u8, Option<Vec<u8>>);
 
-/// When compactions met a tombstone for the first time.
+/// The times at which compaction first processed a tombstone, which start its retention period.
 #[derive(Clone, Copy, Debug)]
 struct Met {
-    /// The first one that may have left a mark on it.
+    /// The start of the first compaction that may have set its delete horizon.
     first: Timestamp,
-    /// The first one of which that is certain.
+    /// The end of the first compaction that certainly set it.
     certain: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Model {
     pub sabotage: Sabotage,
-    /// By offset.
+    /// All records sent, indexed by offset.
     pub sent: Vec<Record>,
     pub start: Offset,
-    /// All records below survive a power cut.
+    /// All records below this offset survive a power cut.
     pub durable: Offset,
     met: BTreeMap<Offset, Met>,
-    /// How far compactions may have gone. What is appended to begins before that when a power cut takes the last segment.
+    /// The highest offset that compactions may have reached. The active segment can start below it, if a power cut lost
+    /// the last segment.
     reached: Offset,
 }
 
@@ -57,7 +58,7 @@ impl Model {
         self.sent.len() as Offset
     }
 
-    /// The last record of every key, of those from `start` on and below `end`.
+    /// Returns the offset of each key's last record in `start..end`.
     fn latest(&self, end: Offset) -> BTreeMap<u8, Offset> {
         let mut latest = BTreeMap::new();
         for offset in self.start..end {
@@ -70,7 +71,7 @@ impl Model {
         latest
     }
 
-    /// A compaction begins at `now` that may go up to `end`.
+    /// Records that a compaction starts at `now` and may process offsets up to `end`.
     pub fn begin_compaction(&mut self, end: Offset, now: Timestamp) {
         self.reached = self.reached.max(end);
         for offset in self.start..end {
@@ -80,7 +81,8 @@ impl Model {
         }
     }
 
-    /// One that began and ended at these times has gone up to `end`, and what is found there has to be what stays.
+    /// Checks that `found` holds exactly the offsets that should remain after a compaction up to `end`, which ran from
+    /// `began` to `now`.
     pub fn end_compaction(&mut self, end: Offset, (began, now): (Timestamp, Timestamp), found: &BTreeSet<Offset>) {
         let latest: BTreeSet<_> = self.latest(end).into_values().collect();
         let latest_of_all: BTreeSet<_> = self.latest(self.reached).into_values().collect();
@@ -110,23 +112,25 @@ impl Model {
         self.met.get(&offset).is_some_and(|met| self.is_due(Some(met.first), now))
     }
 
-    /// Whether `found`, which somebody read from `from` on, shows the last value of every key, and no older one as the last.
+    /// Asserts that `found`, the offsets read from `from` onward, includes each key's last record. If that was an
+    /// expired tombstone, no older record of the key may remain.
     pub fn check(&self, from: Offset, found: &BTreeSet<Offset>, now: Timestamp) {
         for (key, last) in self.latest(self.end()).into_iter().filter(|(_, last)| from <= *last) {
             if found.contains(&last) {
                 continue;
             }
-            assert!(self.may_be_gone(last, now), "the last record of {key}, {last}, is not there at {now}: {found:?}");
+            assert!(self.may_be_gone(last, now), "the last record of key {key}, at offset {last}, is missing at time {now}: {found:?}");
             let older = found.iter().find(|offset| from <= **offset && self.sent[**offset as usize].0 == key);
-            assert_eq!(older, None, "{key} was deleted at {last} and is back: {found:?}");
+            assert_eq!(older, None, "key {key} was deleted at offset {last} but has reappeared: {found:?}");
         }
     }
 
-    /// The power was cut after `before`, and at the latest now. What was found ends at `end`.
+    /// Checks and adopts the log bounds recovered after a power cut that happened between the model state `before` and
+    /// now.
     pub fn cut(&mut self, before: &Model, (start, end): (Offset, Offset)) {
         let durable = if self.sabotage == Sabotage::LoseNothing { self.end() } else { before.durable };
-        assert!((durable..=self.end()).contains(&end), "it ends at {end}; {durable} were durable, {} sent", self.end());
-        assert!((before.start..=self.start).contains(&start), "it starts at {start}, not {}", self.start);
+        assert!((durable..=self.end()).contains(&end), "the log ends at {end}, but {durable} records were durable and {} were sent", self.end());
+        assert!((before.start..=self.start).contains(&start), "the log starts at {start}, expected {}", self.start);
         self.sent.truncate(end as usize);
         self.reached = self.reached.min(end);
         (self.start, self.durable) = (start, end);

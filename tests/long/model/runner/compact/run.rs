@@ -1,4 +1,4 @@
-//! The runner: the engine beside the model.
+//! The runner that executes compaction scripts on the engine and the model.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,16 +15,16 @@ use super::super::directory::Directory;
 use super::model::{Model, RETENTION_MS, Record, Sabotage};
 use super::script::{Op, Sent, Setup};
 
-/// Does the ops one after the other, in a directory of its own.
+/// Runs the operations in order, in a fresh directory.
 ///
 /// # Panics
 ///
-/// If a record is missing or there that the model says something else of. Then the script is printed.
+/// If the engine's records differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
     run_sabotaged(setup, ops, Sabotage::Nothing);
 }
 
-/// As [`run`], with a model that makes a mistake.
+/// Like [`run`], but with a bug injected into the model.
 pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
     let mut script = Script { setup, ops, done: 0 };
     let mut run = Run::new(*setup, sabotage);
@@ -34,7 +34,7 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
     }
 }
 
-/// Shows what was run if it fails.
+/// Prints the script and its progress if the test panics.
 struct Script<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
@@ -57,12 +57,12 @@ struct Run {
     producer: Option<Producer>,
     broker: Option<Broker>,
     disk: SimulatedDisk,
-    /// Of the data on this disk.
+    /// The data directory on the current simulated disk.
     dir: PathBuf,
     directory: Directory,
-    /// Power cuts so far.
+    /// Number of power cuts so far.
     cuts: usize,
-    /// How many operations there were before the last op, and what the model was.
+    /// The disk's operation count and the model state before the last script operation.
     before: (usize, Model),
 }
 
@@ -178,7 +178,7 @@ impl Run {
 
     fn compact(&mut self, all: bool) {
         let now = self.disk.clock().timestamp();
-        // Where the segment begins that is appended to: its name says so.
+        // The active segment's base offset is the largest one among the file names.
         let files = std::fs::read_dir(self.dir.join("t-0")).unwrap().map(|entry| entry.unwrap().file_name());
         let bases = files.filter_map(|name| name.to_str()?.strip_suffix(".log")?.parse::<Offset>().ok());
         let end = bases.max().unwrap();
@@ -220,7 +220,7 @@ impl Run {
         self.look(None);
     }
 
-    /// Compares what a new reader finds, and one who goes on.
+    /// Checks what a new reader sees, and what `reader` sees if it continues from its earlier fetch.
     fn look(&self, reader: Option<Fetched>) {
         let partition = self.partition();
         assert_eq!(
@@ -233,25 +233,26 @@ impl Run {
             let mut seen = BTreeSet::new();
             let next = self.note(&reader, &mut seen).max(self.model.start);
             seen.extend(self.read(next));
-            // Of what it has seen by now, a tombstone that is gone may be news to it.
+            // The reader may have seen a key's old value but missed its expired tombstone, so check only from `next`
+            // onward.
             self.model.check(next, &seen, now);
         }
     }
 
-    /// The offsets of all records from `next` on.
+    /// Returns the offsets of all records from `next` onward.
     fn read(&self, mut next: Offset) -> BTreeSet<Offset> {
         let (partition, mut found) = (self.partition(), BTreeSet::new());
         let end = partition.high_watermark().unwrap();
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new().max_bytes(1000)).unwrap();
             let after = self.note(&fetched, &mut found);
-            assert!(next < after, "nothing can be read at {next} of {end}");
+            assert!(next < after, "a fetch at offset {next} made no progress before the end offset {end}");
             next = after;
         }
         found
     }
 
-    /// Takes note of the offsets of fetched records, which are what was sent. Returns the next one.
+    /// Checks the fetched records against those sent, and adds their offsets to `found`. Returns the next offset.
     fn note(&self, fetched: &Fetched, found: &mut BTreeSet<Offset>) -> Offset {
         let records = fetched.decode(true).unwrap();
         for record in records.iter() {

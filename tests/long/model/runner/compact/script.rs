@@ -1,4 +1,4 @@
-//! Scripts as plain data, and out of any bytes.
+//! Compaction scripts as plain data, and their decoding from arbitrary bytes.
 
 use thalweg::simulation::Survival;
 use thalweg::{Compression, Durability};
@@ -16,40 +16,40 @@ pub struct Setup {
     pub deletes: bool,
 }
 
-/// One call, or a few that belong together.
+/// One step of a compaction script.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Sends records together: as a batch, unless they are too large for a segment.
+    /// Sends records as one batch, unless they are too large for a segment.
     Send { records: Vec<Sent> },
-    /// Compacts all there is.
+    /// Compacts everything that is eligible.
     Compact,
-    /// Compacts what the background thread would.
+    /// Runs one pass of the background cleaner.
     CompactInBackground,
-    /// Lets time pass.
+    /// Advances the clock.
     Pass { ms: u64 },
     /// Deletes the records before an offset, counted from the log start, if the policy allows it.
     Delete { before: usize },
-    /// Has retention look for old segments.
+    /// Runs a retention check.
     Retain,
-    /// Makes durable what was sent.
+    /// Syncs the records sent so far.
     Flush,
-    /// Closes the broker and opens it.
+    /// Closes and reopens the broker.
     Reopen,
-    /// Ends the process and opens the broker.
+    /// Simulates a process kill, and reopens the broker.
     Kill,
-    /// Cuts the power as many operations ago, as far back as the op before, and opens the broker.
+    /// Cuts the power `back` disk operations ago, but not before the previous step, and reopens the broker.
     Cut { back: usize, survival: Survival, seed: u64 },
 }
 
-/// A record.
+/// A record to send.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     pub key: u8,
-    /// Bytes of its value; `None` deletes the key.
+    /// Length of the value in bytes. `None` sends a tombstone.
     pub value: Option<usize>,
 }
 
-/// The first bytes choose the setup, the others ops until there are none, or `ops_max`.
+/// Decodes a script. The first byte selects the setup, and the remaining bytes up to `ops_max` operations.
 pub fn decode(bytes: &[u8], ops_max: usize) -> (Setup, Vec<Op>) {
     let mut input = Input::new(bytes);
     let first = input.byte();
@@ -88,7 +88,7 @@ fn op(input: &mut Input<'_>) -> Op {
     }
 }
 
-/// One byte for the key and the value.
+/// Decodes a record's key and value length from one byte.
 fn sent(byte: u8) -> Sent {
     let value = [None, Some(0), Some(10), Some(20), Some(60), Some(100), Some(150), None][usize::from(byte >> 5)];
     Sent { key: byte % 32 % 10, value }

@@ -1,18 +1,18 @@
-//! Batches as bytes, written as briefly as their format allows.
+//! A minimal, independent encoder of record batches.
 
 use thalweg::{Offset, Timestamp};
 
-/// Of every record.
+/// The timestamp of every record.
 pub const TIMESTAMP: Timestamp = 1_700_000_000_000;
 
-/// The value of a record: its number, as far as there is room.
+/// Returns a value of `len` bytes that starts with as much of `number` as fits.
 pub fn value(number: usize, len: usize) -> Vec<u8> {
     let mut value = (number as u64).to_be_bytes().to_vec();
     value.resize(len, b'v');
     value
 }
 
-/// A batch whose offsets end at `end`, and whose records follow each other from `base` on.
+/// Encodes a batch that covers the offsets `base..end`, with consecutive records starting at `base`.
 pub fn encode(base: Offset, end: Offset, epoch: i32, values: &[Vec<u8>]) -> Vec<u8> {
     let mut records = Vec::new();
     for (delta, value) in values.iter().enumerate() {
@@ -54,7 +54,7 @@ fn varint(to: &mut Vec<u8>, value: i64) {
     to.push(zigzag as u8);
 }
 
-/// Bit by bit.
+/// Computes CRC-32C bit by bit.
 fn crc32c(bytes: &[u8]) -> u32 {
     let step = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
     !bytes.iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))

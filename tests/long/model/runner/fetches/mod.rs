@@ -1,17 +1,17 @@
-//! Fetches, at once and waiting, beside a model that holds every batch in a vector.
+//! Immediate and waiting fetches, checked against a model that holds every batch in a vector.
 //!
-//! A script lays out a log, with gaps in its offsets if it likes, appends, deletes, and fetches: from one partition or
-//! several, with every limit, at once or as futures that are polled by hand. The model encodes its batches itself and
-//! knows one rule for what a fetch answers; nothing of it is the engine's. After every op those futures are ready for
-//! which there is enough, and no others. The disk and its clock are simulated, so that nothing depends on the time.
+//! A script prepares a log, optionally with offset gaps, and then appends, deletes and fetches. Fetches cover one or
+//! several partitions with every kind of limit, and run either immediately or as manually polled futures. The model
+//! encodes its own batches and shares no code with the engine. After each step, exactly those futures must be ready
+//! that have enough data. The disk and the clock are simulated, so nothing depends on real time.
 //!
 //! | file | content |
 //! |---|---|
-//! | `script` | the script as plain data, and out of any bytes |
-//! | `batch` | batches as bytes |
-//! | `model` | the partitions, and what fetches answer |
+//! | `script` | the script as plain data, and its decoding from bytes |
+//! | `batch` | the model's batch encoder |
+//! | `model` | the partitions, and the expected fetch results |
 //! | `run` | the runner |
-//! | `lay` | logs that are there before the broker is |
+//! | `prepare` | logs that exist before the broker is opened |
 //! | `wait` | fetches that wait |
 
 mod batch;

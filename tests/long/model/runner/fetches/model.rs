@@ -1,4 +1,4 @@
-//! Partitions as vectors, and what fetches answer.
+//! The fetch model: partitions as vectors of batches, and the expected fetch results.
 
 use std::ops::RangeInclusive;
 
@@ -7,7 +7,7 @@ use thalweg::{ErrorKind, Offset};
 use super::batch::encode;
 use super::script::{Limits, PARTITIONS, Sabotage, Setup};
 
-/// All partitions.
+/// The model of all partitions.
 #[derive(Debug)]
 pub struct Model {
     pub setup: Setup,
@@ -15,15 +15,15 @@ pub struct Model {
     pub logs: [Log; PARTITIONS],
 }
 
-/// A partition.
+/// The model of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// Every batch that there ever was.
+    /// Every batch ever appended, including deleted ones.
     pub batches: Vec<Batch>,
     pub start: Offset,
-    /// End of what can be seen.
+    /// The high watermark.
     pub visible: Offset,
-    /// Segments that were begun, with the number of bytes in the last one.
+    /// The number of segments started, and the size of the last one in bytes.
     pub segments: usize,
     pub segment_len: usize,
 }
@@ -37,23 +37,24 @@ pub struct Batch {
     pub segment: usize,
 }
 
-/// What a fetch answers for one partition.
+/// The expected fetch result for one partition.
 #[derive(Debug)]
 pub struct Answer {
     pub bytes: Vec<u8>,
     pub records: Vec<(Offset, Vec<u8>)>,
-    /// The offset to fetch next: behind the last batch, or behind the gap that follows if that was looked at.
+    /// The acceptable next offsets: from the end of the last batch to the end of the gap after it, which the fetch may
+    /// have skipped.
     pub next_offset: RangeInclusive<Offset>,
     pub start: Offset,
     pub visible: Offset,
 }
 
-/// What a fetch answers for all, and whether that is enough.
+/// The expected results of one fetch attempt over all its partitions, and whether they satisfy a waiting fetch.
 pub struct Look {
     pub answers: Vec<Result<Answer, ErrorKind>>,
     pub is_enough: bool,
-    /// Whether those who wait are to be told: rolls alone tell nobody, though a fetch that does not go on in the next
-    /// segment has no reason to wait behind one.
+    /// Whether a waiting fetch must be woken. A segment roll alone wakes no fetch, although a fetch that does not cross
+    /// segments would not start waiting after one.
     pub is_news: bool,
 }
 
@@ -68,7 +69,7 @@ impl Model {
         Model { setup: setup.clone(), sabotage, logs: Default::default() }
     }
 
-    /// A batch is there from `base` on; `end` is behind the last of its offsets.
+    /// Adds a batch that covers the offsets `base..end`.
     pub fn push(&mut self, partition: usize, (base, end): (Offset, Offset), values: Vec<Vec<u8>>, new_segment: bool) {
         let epoch = if self.sabotage == Sabotage::NoEpoch { -1 } else { 0 };
         let log = &mut self.logs[partition];
@@ -97,7 +98,7 @@ impl Model {
         self.logs[partition].visible = self.logs[partition].end();
     }
 
-    /// Returns the log start.
+    /// Deletes the records below `before`, and returns the new log start offset.
     pub fn delete(&mut self, partition: usize, before: Offset) -> Result<Offset, ErrorKind> {
         let log = &mut self.logs[partition];
         if before < 0 || log.visible < before {
@@ -109,13 +110,13 @@ impl Model {
             log.start = start;
         }
         if 0 < log.segment_len && log.end() <= start {
-            log.segments += 1; // the last one goes with its last record
+            log.segments += 1; // the active segment is deleted along with its last record
             log.segment_len = 0;
         }
         Ok(start)
     }
 
-    /// One look at the places, in their order.
+    /// Computes the results of one fetch attempt at the given positions, in order.
     pub fn look(&self, places: &[(usize, Offset)], limits: &Limits) -> Look {
         let broker_max = if self.sabotage == Sabotage::NoBrokerMax { usize::MAX } else { self.setup.broker_max };
         let max = limits.max.min(broker_max);
@@ -154,7 +155,7 @@ impl Model {
         batches.map(|batch| batch.bytes.len()).sum()
     }
 
-    /// What comes of one partition, and whether that is all that can be seen.
+    /// Returns the expected result for one partition, and whether it includes all visible batches.
     fn read(
         &self,
         partition: usize,

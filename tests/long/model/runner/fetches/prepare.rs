@@ -1,4 +1,4 @@
-//! Logs that are there before the broker is.
+//! Preparation of logs that exist before the broker is opened.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::model::Model;
 use super::run::topic_config;
 use super::script::Sabotage;
 
-/// Makes the first partition hold what the setup says, as one that another broker wrote.
+/// Writes the setup's initial batches into the first partition, as if another broker had written them.
 pub fn lay(dir: &Path, model: &mut Model) {
     if model.setup.laid.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! The runner: the engine beside the model.
+//! The runner that executes fetch scripts on the engine and the model.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -18,16 +18,16 @@ use super::prepare::lay;
 use super::script::{Limits, Op, PARTITIONS, Place, Sabotage, Setup};
 use super::wait::{Waiting, options};
 
-/// Does the ops one after the other, in a directory of its own, and closes the broker on those who still wait.
+/// Runs the operations in order, in a fresh directory. Finally closes the broker while fetches may still be waiting.
 ///
 /// # Panics
 ///
-/// If the engine answers something else than the model. Then the script is printed.
+/// If the engine's results differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
     run_sabotaged(setup, ops, Sabotage::Nothing);
 }
 
-/// As [`run`], with a model that breaks a rule.
+/// Like [`run`], but with a bug injected into the model.
 pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
     let mut script = Script { setup, ops, done: 0 };
     let mut run = Run::new(setup, sabotage);
@@ -42,7 +42,7 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
 
 const EVERYTHING: Limits = Limits { min: 1, max: 1 << 20, partition_max: 1 << 20, committed: false };
 
-/// Shows what was run if it fails.
+/// Prints the script and its progress if the test panics.
 struct Script<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
@@ -68,20 +68,20 @@ pub fn topic_config(setup: &Setup) -> TopicConfig {
 
 struct Run {
     model: Model,
-    /// Dropped before the broker, as everybody who works with it.
+    /// The pending fetches. Like the producers, they are dropped before the broker.
     waiting: Vec<Waiting>,
-    /// Writes each record as a batch, and those that are flushed as one.
+    /// The first producer writes each record as its own batch. The second batches records until it is flushed.
     producers: Option<[Producer; 2]>,
     broker: Option<Broker>,
     disk: SimulatedDisk,
     directory: Directory,
     /// Number of records sent.
     sent: usize,
-    /// Milliseconds that have passed.
+    /// Elapsed simulated time in milliseconds.
     now: u64,
 }
 
-/// Bytes of a batch of several records.
+/// Maximum size in bytes of a batch with several records.
 const TOGETHER_MAX: usize = 4096;
 
 impl Run {
@@ -135,8 +135,8 @@ impl Run {
             Op::Delete { place } => self.delete(place),
             Op::Wait { places, limits, time } => self.wait(places, limits, *time),
             Op::Poll => self.waiting.iter_mut().for_each(|waiting| {
-                // Nobody has a reason to be ready: those who had were polled after the op before.
-                assert!(waiting.poll().is_pending(), "it is ready and was not woken");
+                // No fetch may be ready here, because ready ones were completed after the previous step.
+                assert!(waiting.poll().is_pending(), "a fetch became ready without being woken");
             }),
             Op::Drop { index } => {
                 if !self.waiting.is_empty() {
@@ -196,7 +196,7 @@ impl Run {
     fn fetch(&self, place: &Place, limits: &Limits) {
         let places = self.places(std::slice::from_ref(place));
         let (number, offset) = places[0];
-        // With the budget, and with those next to what came.
+        // Fetch with the given limits, and then with exactly the returned size and one byte less.
         let len = self.fetch_at(number, offset, limits);
         for max in len.into_iter().flat_map(|len| [len, len.saturating_sub(1)]) {
             self.fetch_at(number, offset, &Limits { max, ..*limits });
@@ -204,7 +204,7 @@ impl Run {
         }
     }
 
-    /// Returns how much came.
+    /// Fetches and compares with the model. Returns the number of bytes, unless the fetch was expected to fail.
     fn fetch_at(&self, number: usize, offset: Offset, limits: &Limits) -> Option<usize> {
         let mut look = self.model.look(&[(number, offset)], limits);
         let answer = look.answers.remove(0);
@@ -238,20 +238,20 @@ impl Run {
         }
     }
 
-    /// The answers, one behind the other, are the log.
+    /// Fetches repeatedly from the log start, and checks that the results add up to the whole log.
     fn drain(&self, number: usize, limits: &Limits) {
         let log = &self.model.logs[number];
         let mut offset = log.start;
         let mut bytes = Vec::new();
         while offset < log.visible {
             let fetched = self.partition(number).fetch(offset, &options(limits)).unwrap();
-            assert!(offset < fetched.next_offset(), "the first batch comes, whatever the limits");
+            assert!(offset < fetched.next_offset(), "a fetch should return the first batch regardless of the limits");
             fetched.slices().for_each(|slice| bytes.extend_from_slice(&slice));
             compare(Ok(fetched.clone()), self.model.look(&[(number, offset)], limits).answers.remove(0));
             offset = fetched.next_offset();
         }
         let batches = log.batches.iter().filter(|batch| log.start < batch.end && batch.end <= log.visible);
-        assert!(bytes.iter().eq(batches.flat_map(|batch| &batch.bytes)), "{number}: the bytes that were appended");
+        assert!(bytes.iter().eq(batches.flat_map(|batch| &batch.bytes)), "partition {number}: the fetched bytes should equal the appended bytes");
     }
 
     fn delete(&mut self, place: &Place) {
@@ -269,42 +269,43 @@ impl Run {
         let look = self.model.look(&waiting.places, limits);
         match waiting.poll() {
             Poll::Ready(answers) => {
-                assert!(look.is_enough || time == Some(0), "it does not wait");
+                assert!(look.is_enough || time == Some(0), "the fetch returned although it should have waited");
                 compare_all(answers, look.answers);
             }
             Poll::Pending => {
-                assert!(!look.is_enough, "there is enough");
+                assert!(!look.is_enough, "the fetch waits although enough data is available");
                 self.waiting.push(waiting);
             }
         }
     }
 
-    /// Those who have enough, or no time left, are ready; the others are not, though they may have been woken.
+    /// Checks that the pending fetches with enough data or an expired timeout are ready. The others must stay pending,
+    /// even if they were woken.
     fn settle(&mut self) {
         let (model, now) = (&self.model, self.now);
         self.waiting.retain_mut(|waiting| {
             let look = model.look(&waiting.places, &waiting.limits);
             let is_over = waiting.until.is_some_and(|until| until <= now) && model.sabotage != Sabotage::NoTime;
             if look.is_news || is_over || (look.is_enough && waiting.is_woken()) {
-                assert!(waiting.is_woken(), "nobody has woken it: {:?} {:?}", waiting.places, waiting.limits);
-                let Poll::Ready(answers) = waiting.poll() else { panic!("it still waits, with enough there") };
+                assert!(waiting.is_woken(), "the fetch was not woken: {:?} {:?}", waiting.places, waiting.limits);
+                let Poll::Ready(answers) = waiting.poll() else { panic!("the fetch still waits although it should be ready") };
                 compare_all(answers, look.answers);
                 return false;
             }
-            assert!(!waiting.is_woken() || waiting.poll().is_pending(), "it was ready too early");
+            assert!(!waiting.is_woken() || waiting.poll().is_pending(), "the fetch was ready too early");
             true
         });
     }
 
-    /// Nobody waits any more when the broker is closed: there is what is there, or the news.
+    /// Closes and reopens the broker. Every pending fetch must complete, with the available data or a `Closed` error.
     fn reopen(&mut self) {
-        // What is not synced is by the close.
+        // Closing syncs all remaining data.
         self.producers = None;
         self.broker.take().unwrap().close().unwrap();
         (0..PARTITIONS).for_each(|number| self.model.sync(number));
         for mut waiting in std::mem::take(&mut self.waiting) {
-            assert!(waiting.is_woken(), "nobody has told it of the close");
-            let Poll::Ready(answers) = waiting.poll() else { panic!("it waits for what will not come") };
+            assert!(waiting.is_woken(), "closing the broker did not wake the fetch");
+            let Poll::Ready(answers) = waiting.poll() else { panic!("the fetch still waits after the broker was closed") };
             if cfg!(any(not(unix), thalweg_portable)) {
                 continue; // without maps nothing can be read after a close
             }
@@ -313,7 +314,7 @@ impl Run {
                 match answer {
                     Err(error) if error.kind() == &ErrorKind::Closed => {
                         let is_empty = expected.is_ok_and(|answer| answer.bytes.is_empty());
-                        assert!(is_empty && !look.is_enough, "there is something to return");
+                        assert!(is_empty && !look.is_enough, "the fetch failed with Closed although data was available");
                     }
                     answer => compare(answer, expected),
                 }
@@ -345,19 +346,19 @@ fn compare(fetched: thalweg::Result<Fetched>, expected: Result<Answer, ErrorKind
     let (fetched, expected) = match (fetched, expected) {
         (Ok(fetched), Ok(expected)) => (fetched, expected),
         (Err(error), Err(expected)) => return assert_eq!(error.kind(), &expected),
-        (fetched, expected) => panic!("{fetched:?}, and not {expected:?}"),
+        (fetched, expected) => panic!("got {fetched:?}, expected {expected:?}"),
     };
     let bytes: Vec<u8> = fetched.slices().flat_map(|slice| slice.to_vec()).collect();
     assert_eq!((fetched.len(), fetched.is_empty()), (bytes.len(), bytes.is_empty()));
     assert_eq!(bytes.len(), expected.bytes.len());
-    assert!(expected.next_offset.contains(&fetched.next_offset()), "{fetched:?}, and not {:?}", expected.next_offset);
-    assert!(bytes == expected.bytes, "the bytes are others");
+    assert!(expected.next_offset.contains(&fetched.next_offset()), "got {fetched:?}, expected {:?}", expected.next_offset);
+    assert!(bytes == expected.bytes, "the fetched bytes differ from the model's");
     assert_eq!((fetched.log_start(), fetched.high_watermark()), (expected.start, expected.visible));
     compare_batches(&fetched);
     let records = fetched.decode(true).unwrap();
     let found: Vec<_> =
         records.iter().map(|record| (record.offset(), record.value().unwrap_or_default().to_vec())).collect();
     assert_eq!(found, expected.records);
-    assert!(expected.next_offset.contains(&records.next_offset()), "{records:?}, and not {:?}", expected.next_offset);
+    assert!(expected.next_offset.contains(&records.next_offset()), "got {records:?}, expected {:?}", expected.next_offset);
     assert!(records.iter().all(|record| record.timestamp() == TIMESTAMP && record.key().is_none()));
 }

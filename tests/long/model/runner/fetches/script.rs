@@ -1,4 +1,4 @@
-//! Scripts as plain data, and out of any bytes.
+//! Fetch scripts as plain data, and their decoding from arbitrary bytes.
 
 use super::super::input::Input;
 use super::super::op::At;
@@ -6,58 +6,58 @@ use super::super::op::At;
 /// Number of partitions of the topic that scripts work with.
 pub const PARTITIONS: usize = 3;
 
-/// The settings of a script, and what is there before it.
+/// The settings of a script, and the initial content of its log.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// `internal.segment.bytes`.
     pub segment_bytes: usize,
     /// `index.interval.bytes`.
     pub index_interval: u64,
-    /// Whether records are visible when they are synced, and not at once.
+    /// Whether records become visible only when they are synced.
     pub fsync: bool,
     /// `fetch.cross.segments`.
     pub cross_segments: bool,
     /// `fetch.max.bytes` of the broker.
     pub broker_max: usize,
-    /// What the first partition holds.
+    /// The initial batches of the first partition.
     pub laid: Vec<Laid>,
 }
 
-/// A batch that others have left, as compaction leaves them.
+/// A batch that exists before the script starts. It can have offset gaps, as compaction leaves them.
 #[derive(Clone, Copy, Debug)]
 pub struct Laid {
-    /// Offsets that are missing before it.
+    /// Number of offsets missing before the batch.
     pub gap: i64,
-    /// Whether a segment begins before the gap.
+    /// Whether a new segment starts before the gap.
     pub new_segment: bool,
     pub count: usize,
     pub value: usize,
-    /// Offsets that are missing at its end.
+    /// Number of offsets missing at the end of the batch.
     pub tail: i64,
 }
 
-/// One call, or a few that belong together.
+/// One step of a fetch script.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Appends records: as a batch each, or `together` as one that is synced.
+    /// Appends records, either as one batch each or `together` as a single batch that is synced.
     Append { partition: usize, count: usize, value: usize, together: bool },
     /// Syncs what was appended.
     Sync,
     /// Fetches from one partition, once.
     Fetch { place: Place, limits: Limits },
-    /// Fetches from several partitions, three times: those that gave something go to the end of the order.
+    /// Fetches from several partitions three times. Partitions that returned data move to the end of the order.
     FetchMany { places: Vec<Place>, limits: Limits },
     /// Fetches from the log start to the end.
     Drain { partition: usize, limits: Limits },
     /// Deletes the records below an offset.
     Delete { place: Place },
-    /// Begins to wait, in one partition or with one fetch in several.
+    /// Starts a waiting fetch on one or several partitions.
     Wait { places: Vec<Place>, limits: Limits, time: Option<u64> },
-    /// Polls everybody who waits.
+    /// Polls all pending fetches.
     Poll,
-    /// Drops one who waits.
+    /// Drops one pending fetch.
     Drop { index: usize },
-    /// Lets time pass.
+    /// Advances the clock.
     Pass { ms: u64 },
     /// Closes the broker and opens it again.
     Reopen,
@@ -70,7 +70,7 @@ pub struct Place {
     pub at: At,
 }
 
-/// What a fetch may return.
+/// The size limits and isolation level of a fetch.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub min: usize,
@@ -79,63 +79,64 @@ pub struct Limits {
     pub committed: bool,
 }
 
-/// A rule that the model is made to break, so that the runner can be seen to find it.
+/// A bug that is injected into the model, to show that the runner detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
     Nothing,
-    /// Every partition gets one batch, however large.
+    /// Every partition returns at least one batch, however large.
     GuaranteeForAll,
-    /// No partition gets a batch that is too large.
+    /// No partition returns a batch that exceeds the limit.
     GuaranteeForNone,
-    /// The limit of the fetch means nothing.
+    /// The fetch's byte limit is ignored.
     NoMax,
-    /// The limit of a partition means nothing.
+    /// The per-partition byte limit is ignored.
     NoPartitionMax,
-    /// The broker's limit means nothing.
+    /// The broker's byte limit is ignored.
     NoBrokerMax,
-    /// The part of a batch that fits is returned.
+    /// A batch that exceeds the limit is returned in part.
     CutBatches,
-    /// An answer goes on in the next segment where it should not, or ends where it should go on.
+    /// The `fetch.cross.segments` setting is inverted.
     OtherSegments,
-    /// What is not synced can be seen.
+    /// Unsynced records are visible.
     SeeAll,
-    /// A byte less is enough.
+    /// One byte less than the minimum ends a wait.
     OneLess,
-    /// A byte more is needed.
+    /// One byte more than the minimum is needed to end a wait.
     OneMore,
-    /// What does not fit is waited for.
+    /// A fetch keeps waiting although it has reached its byte limit.
     WaitForMax,
-    /// Each partition has to have the minimum alone.
+    /// The minimum must be reached within a single partition.
     EachAlone,
     /// An error does not end the wait.
     ErrorsWait,
     /// A deletion does not move the log start.
     KeepStart,
-    /// The time does not end a wait.
+    /// A timeout does not end a wait.
     NoTime,
-    /// Who gave something keeps its place in the order.
+    /// Partitions that returned data do not move to the end of the order.
     NoTurns,
-    /// Batches keep the epoch of no leader.
+    /// Batches have the leader epoch -1.
     NoEpoch,
-    /// Records follow each other without a gap.
+    /// Offset gaps between batches are ignored.
     NoGaps,
-    /// The next offset is the one behind the last record, not behind its batch.
+    /// The next offset follows the last record instead of the end of its batch.
     NoTail,
 }
 
-/// Values that setups are made of.
+/// The values from which a setup is chosen.
 pub mod choices {
     pub const SEGMENT_BYTES: [usize; 4] = [1000, 300, 4096, 100_000];
     pub const INDEX_INTERVAL: [u64; 3] = [128, 0, 4096];
     pub const BROKER_MAX: [usize; 2] = [57_671_680, 1024];
-    /// Sizes of batches of one record without a value of more than 63 bytes, and next to those.
+    /// Byte limits at and around the sizes of small single-record batches, and some extreme values.
     pub const LIMITS: [usize; 12] = [1, 0, 70, 100, 200, 201, 300, 500, 1000, 1500, 100_000, usize::MAX];
 }
 
-/// The simulated clock moves a little with every look at it: times are multiples of more than that comes to in a script.
+/// The time unit of scripts in milliseconds. It is larger than the total drift of the simulated clock, which advances
+/// on every read.
 const TIME: u64 = 100_000;
 
-/// The first bytes choose the setup, the others ops until there are none, or `ops_max`.
+/// Decodes a script. The first bytes select the setup, and the remaining bytes up to `ops_max` operations.
 pub fn decode(bytes: &[u8], ops_max: usize) -> (Setup, Vec<Op>) {
     let mut input = Input::new(bytes);
     let setup = setup(&mut input);
@@ -211,7 +212,7 @@ fn place(input: &mut Input<'_>) -> Place {
     Place { partition, at: At(at) }
 }
 
-/// One to all of the partitions, in any order.
+/// Decodes positions in one or more distinct partitions, in any order.
 fn places(input: &mut Input<'_>) -> Vec<Place> {
     let mut places: Vec<Place> = Vec::new();
     for _ in 0..=input.below(PARTITIONS) {

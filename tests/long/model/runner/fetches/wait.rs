@@ -1,4 +1,4 @@
-//! Fetches that wait: futures that are polled by hand, and those that count how often they are woken.
+//! Waiting fetches as manually polled futures, with wakers that count their wake-ups.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,15 +13,15 @@ use super::script::Limits;
 
 type Answers = Vec<thalweg::Result<Fetched>>;
 
-/// One who waits.
+/// A fetch that is waiting for data.
 pub struct Waiting {
     pub places: Vec<(usize, Offset)>,
     pub limits: Limits,
-    /// When the time is up, in milliseconds of the script.
+    /// The deadline in milliseconds of script time.
     pub until: Option<u64>,
     future: Pin<Box<dyn Future<Output = Answers>>>,
     wakes: Arc<Wakes>,
-    /// Wake-ups before the last poll.
+    /// The number of wake-ups at the time of the last poll.
     seen: usize,
 }
 
@@ -44,7 +44,7 @@ pub fn options(limits: &Limits) -> FetchOptions {
 }
 
 impl Waiting {
-    /// `time` in milliseconds, and `until` the same in the script's time.
+    /// Starts a fetch with a timeout of `time` milliseconds. `until` is the resulting deadline in script time.
     pub fn new(
         places: Vec<(usize, Offset)>,
         partitions: Vec<Arc<Partition>>,
