@@ -1,14 +1,15 @@
-//! Commits that nobody waits for, tried again where that is safe.
+//! Asynchronous commits with safe retries.
 
 use super::commit_ack::CommitAck;
 use super::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
 
-/// Commits without waiting, and tries again what has failed for a reason that can pass, unless something newer was committed
-/// meanwhile: an old commit that comes late would undo the newer one.
+/// Commits without waiting, and retries a commit that failed with a transient error. It never retries after a newer
+/// commit has been sent, because the late retry would undo that commit.
 ///
-/// Kafka's users write this by hand, and two mistakes are common: comparing with the last commit that succeeded, though a
-/// newer one may be under way; and trying again with the positions of the moment instead of those that failed.
+/// Kafka applications often implement this by hand, with two common mistakes. They compare with the last successful
+/// commit, although a newer one may be in flight. Or they retry with the current positions instead of the offsets that
+/// failed.
 ///
 /// ```
 /// use std::time::Duration;
@@ -27,22 +28,22 @@ use crate::error::{Error, ErrorKind, Result};
 ///     }
 ///     committer.commit(&mut consumer)?;
 /// }
-/// committer.finish(&mut consumer)?; // the last one has nothing behind it that would make up for it
+/// committer.finish(&mut consumer)?; // no later commit would cover a failure of this one
 /// consumer.close()
 /// # }
 /// ```
 #[derive(Debug, Default)]
 pub struct AsyncCommitter {
-    /// The newest commit, until it is known to have succeeded, and the moment when it was made. Older ones do not matter any
-    /// more.
+    /// The newest commit, and the consumer's state when it was sent. Older commits no longer matter.
     newest: Option<(CommitAck, Moment)>,
 }
 
-/// The generation of the group, and the number of commits that the consumer has sent, whoever asked for them.
+/// The group generation and the total number of commits that the consumer has sent. A retry is safe only if neither has
+/// changed.
 type Moment = (Option<i32>, u64);
 
 impl AsyncCommitter {
-    /// One that has committed nothing yet.
+    /// Creates a committer.
     pub fn new() -> Self {
         AsyncCommitter::default()
     }
@@ -51,28 +52,29 @@ impl AsyncCommitter {
     ///
     /// # Errors
     ///
-    /// What an earlier commit has failed with for good.
+    /// The error of the previous commit, if it failed permanently.
     pub fn commit(&mut self, consumer: &mut Consumer) -> Result<()> {
         let failed = self.failure();
-        self.newest = Some((consumer.commit_async(), consumer.moment()));
+        self.newest = Some((consumer.commit_async(), consumer.commit_token()));
         failed.filter(|error| !is_passing(error)).map_or(Ok(()), Err)
     }
 
-    /// Tries the newest commit again, if it has failed for a reason that can pass. For loops that do not commit each time.
+    /// Retries the newest commit if it failed with a transient error. Use this in loops that do not commit on every
+    /// iteration.
     ///
-    /// After a rebalance it does not: somebody else may have come further in the partitions since.
+    /// It does not retry after a rebalance, because another member may have committed higher offsets since.
     ///
     /// # Errors
     ///
-    /// What it has failed with for good.
+    /// The error of the newest commit, if it failed permanently.
     pub fn check(&mut self, consumer: &mut Consumer) -> Result<()> {
         let Some(error) = self.failure() else { return Ok(()) };
         let Some((failed, made)) = self.newest.take() else { return Ok(()) };
         if !is_passing(&error) {
             return Err(error);
         }
-        if made == consumer.moment() {
-            self.newest = Some((consumer.commit_async_offsets(failed.offsets()), consumer.moment()));
+        if made == consumer.commit_token() {
+            self.newest = Some((consumer.commit_async_offsets(failed.offsets()), consumer.commit_token()));
         }
         Ok(())
     }
@@ -81,12 +83,12 @@ impl AsyncCommitter {
     ///
     /// # Errors
     ///
-    /// As [`Consumer::commit_sync`].
+    /// The same as [`Consumer::commit_sync`].
     pub fn finish(self, consumer: &mut Consumer) -> Result<()> {
         consumer.commit_sync()
     }
 
-    /// Why the newest commit has failed, if it has.
+    /// Returns the error of the newest commit, if it has failed.
     fn failure(&self) -> Option<Error> {
         self.newest.as_ref()?.0.try_wait()?.err()
     }

@@ -1,13 +1,13 @@
-//! When a consumer commits by itself.
+//! The schedule of automatic offset commits.
 
 use std::time::{Duration, Instant};
 
-/// The clockwork of automatic commits.
+/// Tracks when the next automatic commit is due.
 #[derive(Debug)]
 pub(super) struct AutoCommit {
-    /// `None` if the application commits.
+    /// `None` if automatic commits are off.
     interval: Option<Duration>,
-    /// Time after which positions are committed again that have not moved: the group would forget them otherwise.
+    /// Interval at which unchanged positions are committed again, so that they do not expire.
     repeat_after: Duration,
     due: Instant,
     /// Whether a position has moved since the last automatic commit.
@@ -15,43 +15,44 @@ pub(super) struct AutoCommit {
 }
 
 impl AutoCommit {
-    /// Begins at `now`.
+    /// Creates a schedule whose first interval starts at `now`.
     pub(super) fn new(interval: Option<Duration>, offsets_retention: Duration, now: Instant) -> Self {
         let due = now + interval.unwrap_or_default();
         AutoCommit { interval, repeat_after: offsets_retention / 8, due, has_moved: false }
     }
 
-    /// Time between two of them; `None` if there are none.
+    /// Returns the commit interval, or `None` if automatic commits are off.
     pub(super) fn interval(&self) -> Option<Duration> {
         self.interval
     }
 
-    /// A position has moved.
+    /// Records that a position has changed.
     pub(super) fn note_moved(&mut self) {
         self.has_moved = true;
     }
 
-    /// Whether one has since the last commit that counts.
+    /// Returns whether a position has changed since the last successful commit.
     pub(super) fn has_moved(&self) -> bool {
         self.has_moved
     }
 
-    /// A commit of all positions has failed, or has not.
+    /// Records the result of committing all positions. After a failure, they still count as changed.
     pub(super) fn note_committed(&mut self, has_failed: bool) {
         self.has_moved = has_failed;
     }
 
-    /// Has the next one come a whole interval after `now`.
+    /// Schedules the next commit a full interval after `now`.
     pub(super) fn restart(&mut self, now: Instant) {
         self.due = now + self.interval.unwrap_or_default();
     }
 
-    /// Has the next one come at `due`.
+    /// Schedules the next commit for `due`.
     pub(super) fn set_due(&mut self, due: Instant) {
         self.due = due;
     }
 
-    /// When the next one is due. A consumer with assigned partitions may wait for records for longer than the group remembers it.
+    /// Returns when the next commit is due. Unchanged positions are due too, eventually, because a consumer with
+    /// manually assigned partitions may be idle for longer than the offset retention time.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.interval?;
         self.due.checked_add(if self.has_moved { Duration::ZERO } else { self.repeat_after })

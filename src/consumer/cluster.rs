@@ -1,7 +1,7 @@
-//! The consumer of a cluster: what does not depend on how the cluster is talked to.
+//! The consumer for a Kafka cluster, independent of the client library that talks to it.
 //!
-//! Positions are found out here, by the rules that there are for a broker in this process, and handed down with each change: the
-//! other side never chooses where to read.
+//! Positions are resolved here, by the same rules as for a local broker, and passed to the library with every change.
+//! The library never chooses where to read.
 
 mod commits;
 mod lookups;
@@ -42,77 +42,80 @@ use crate::wait::{Completion, Outcome, Ticket, Waiter, Waker};
 
 pub(crate) use reader::{Reader, Received, StillValid, Taken};
 
-/// Time between two looks in any case: the group takes a consumer for dead that never looks.
+/// Maximum time that a waiting poll sleeps between calls to the client library. The group removes a consumer that stops
+/// calling it.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Time that the commits of a consumer have which is dropped.
+/// How long dropping a consumer waits for its commits.
 const DROP_MAX: Duration = Duration::from_millis(500);
 
-/// Time that commits have to go out before their partitions are given up.
+/// How long a rebalance waits for in-flight commits before it releases their partitions.
 const COMMITS_MAX: Duration = Duration::from_secs(10);
 
-/// Most bytes of a poll, but for its last record: a batch has less than 2 GiB.
+/// Maximum bytes per poll, not counting the last record. The records are copied into batches, which must be smaller
+/// than 2 GiB.
 const BYTES_MAX: usize = 1 << 30;
 
-/// Time between two looks for topics that match a pattern.
+/// Interval between checks for topics that match a pattern subscription.
 const MATCH: Duration = Duration::from_secs(30);
 
-/// Time after which a group may forget what was committed: Kafka's default.
+/// Kafka's default for `offsets.retention.minutes`, after which committed offsets may expire.
 const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Reads from a cluster.
+/// A consumer that reads from a Kafka cluster.
 pub(super) struct RemoteConsumer {
     reader: Arc<dyn Reader>,
     config: ConsumerConfig,
     mode: Mode,
     topics: Vec<Arc<str>>,
-    /// When to look for topics that match a pattern.
+    /// When to check next for topics that match the pattern.
     next_match: Option<Instant>,
     places: BTreeMap<TopicPartition, Place>,
-    /// What a look has brought behind records, or what waits for commits.
+    /// An event that has not been handled yet, because it arrived after records or must wait for in-flight commits.
     next: Option<Taken>,
-    /// Whether the group waits for an answer to the partitions that it has given.
+    /// Whether the assignment must be passed to the client library even if no position is new. The group waits for that
+    /// after assigning partitions.
     must_read: bool,
-    /// Those that were paused when they were given up to a rebalance which may bring them back.
+    /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: BTreeSet<TopicPartition>,
-    /// Counts the times that partitions have come or gone.
+    /// Incremented whenever the group assigns or revokes partitions.
     generation: Arc<AtomicU64>,
     listener: Option<Box<dyn RebalanceListener>>,
     is_telling: bool,
     waiter: Arc<Waiter>,
-    /// Wakes a task in time.
+    /// The timer that wakes an async poll at its next deadline.
     ticket: Option<Arc<Ticket>>,
     failures: Failures,
     auto_commit: AutoCommit,
     commits: SentCommits,
-    /// The last one that was sent.
+    /// The result of the last commit that was sent.
     last_commit: Option<Arc<Outcome<Result<()>>>>,
-    /// Until when the rebalance in `next` waits for it.
+    /// The time until which the rebalance in `pending_event` waits for the last commit.
     commits_until: Option<Instant>,
-    /// The last automatic one, until its outcome is known.
+    /// The last automatic commit, until its result has been seen.
     last_auto_commit: Option<Arc<Outcome<Result<()>>>>,
     interceptors: Interceptors,
     is_closing: Arc<AtomicBool>,
     closed: bool,
-    /// Whether the last automatic commit was made.
+    /// Whether the final automatic commit before closing has succeeded.
     has_committed: bool,
     counters: Counters,
 }
 
-/// A partition that is read.
+/// The state of an assigned partition.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     position: Wanted,
-    /// Whether the reader knows the position.
+    /// Whether the client library is fetching from the current position.
     is_read: bool,
     is_paused: bool,
     records: u64,
 }
 
-/// Where a partition is read on.
+/// The position of a partition, or how to find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wanted {
-    /// Where the group has committed, else where the policy leads.
+    /// Use the committed offset, or the reset policy if there is none.
     Unknown,
     Reset(AutoOffsetReset),
     At(Offset),
@@ -138,7 +141,8 @@ impl fmt::Debug for RemoteConsumer {
 }
 
 impl Consumer {
-    /// A consumer that reads by way of `reader`, which wakes `waiter` when something has come. `config` was checked.
+    /// Creates a consumer that reads through `reader`, which wakes `waiter` when records or events arrive. `config`
+    /// must already be validated.
     pub(crate) fn remote(config: ConsumerConfig, reader: Arc<dyn Reader>, waiter: Arc<Waiter>) -> Self {
         Consumer { backend: ConsumerBackend::Cluster(Box::new(RemoteConsumer::new(config, reader, waiter))) }
     }
@@ -199,7 +203,7 @@ impl RemoteConsumer {
     }
 
     pub(super) fn subscribe_group_pattern(&mut self, _: &str, _: Box<dyn RebalanceListener>) -> Result<()> {
-        Err(Error::illegal_state("on a cluster the group compares no patterns: use subscribe_pattern"))
+        Err(Error::illegal_state("subscribe_group_pattern is not supported on a Kafka cluster: use subscribe_pattern"))
     }
 
     fn matching(&self, pattern: &TopicPattern) -> Result<Vec<Arc<str>>> {
@@ -223,7 +227,8 @@ impl RemoteConsumer {
         if self.topics.is_empty() { self.leave_group() } else { Ok(()) }
     }
 
-    /// Gives all partitions up while a pattern has no match: the cluster's client cannot subscribe to nothing.
+    /// Revokes all partitions and leaves the group while the pattern matches no topic, because the client library
+    /// rejects an empty subscription.
     fn leave_group(&mut self) -> Result<()> {
         let told = if self.places.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
         self.end_generation(COMMITS_MAX);
@@ -232,7 +237,7 @@ impl RemoteConsumer {
         self.reader.unsubscribe().and(told)
     }
 
-    /// Follows topics that have come or gone since, if it is by a pattern.
+    /// Updates a pattern subscription with created and deleted topics, if a check is due.
     fn match_again(&mut self) -> Result<()> {
         let Mode::Pattern(pattern) = &self.mode else { return Ok(()) };
         if self.next_match.is_none_or(|next| now() < next) {
@@ -286,7 +291,7 @@ impl RemoteConsumer {
         told.and(self.reader.unsubscribe())
     }
 
-    /// Wants nothing any more, and tells the listener. Commits get `time` to go out.
+    /// Notifies the listener, and clears the subscription and the assignment. Waits up to `time` for in-flight commits.
     fn forget(&mut self, time: Duration) -> Result<()> {
         let mut told = Ok(());
         if !matches!(self.mode, Mode::None | Mode::Assigned) && !self.places.is_empty() {
@@ -306,9 +311,9 @@ impl RemoteConsumer {
     pub(super) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
         self.check_open()?;
         if matches!(self.mode, Mode::None | Mode::Assigned) {
-            return Err(Error::illegal_state("there is no group to share out anew: the consumer has not subscribed"));
+            return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
-        tracing::warn!(reason, "on a cluster a rebalance cannot be enforced");
+        tracing::warn!(reason, "enforce_rebalance has no effect on a Kafka cluster");
         Ok(())
     }
 
@@ -354,7 +359,7 @@ impl RemoteConsumer {
 
     fn go_on_as_task(&mut self, context: &Context<'_>, deadline: Option<Instant>) -> Poll<Result<ConsumerRecords>> {
         loop {
-            while self.waiter.poll(context.waker()) {} // what has come is seen now
+            while self.waiter.poll(context.waker()) {} // clear earlier wake-ups, which this attempt covers
             if let Some(polled) = self.go_on(deadline) {
                 self.ticket = None;
                 return Poll::Ready(polled);
@@ -366,7 +371,7 @@ impl RemoteConsumer {
         }
     }
 
-    /// `None` if there is nothing yet, and time to wait for it.
+    /// Makes one poll attempt. Returns `None` if there are no records yet and `deadline` has not passed.
     fn go_on(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
         let polled = match self.look() {
             Ok(records) if !records.has_moved() && deadline.is_none_or(|deadline| now() < deadline) => return None,
@@ -382,7 +387,7 @@ impl RemoteConsumer {
         self.check_wakeup()?;
         self.failures.check_fatal()?;
         self.tell_commits();
-        self.check_reads()?; // a callback of a commit may have unsubscribed
+        self.check_reads()?; // a commit callback may have unsubscribed
         self.match_again()?;
         self.auto_commit_if_due();
         if let Some(error) = self.failures.take() {
@@ -404,7 +409,7 @@ impl RemoteConsumer {
                 }
                 Some(Taken::OutOfRange) => self.reset_lost()?,
                 Some(Taken::Assigned(_) | Taken::Revoked(..)) if matches!(self.mode, Mode::Assigned) => {
-                    self.must_read = true; // an old group's, whose answer has ended all reading
+                    self.must_read = true; // a stale group event, whose handling stopped all fetches
                 }
                 Some(event) if self.is_behind_commits(&event) && self.waits_for_commits() => {
                     self.next = Some(event);
@@ -417,7 +422,7 @@ impl RemoteConsumer {
         }
     }
 
-    /// Takes records up to `max.poll.records`, and leaves what else has come in `next`.
+    /// Takes up to `max.poll.records` records from the client library. Any other event is left in `pending_event`.
     fn take_records(&mut self) -> Result<ConsumerRecords> {
         if self.next.is_none() {
             self.next = self.reader.event();
@@ -456,11 +461,11 @@ impl RemoteConsumer {
         Ok(records)
     }
 
-    /// Whether the commits that are under way go out before the consumer acts on `event`.
+    /// Returns whether in-flight commits must complete before `event` is handled.
     fn is_behind_commits(&self, event: &Taken) -> bool {
         match event {
             Taken::Assigned(_) => !self.places.is_empty(),
-            Taken::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // its commit would block behind them
+            Taken::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // its commit would queue after them
             Taken::Released(_) => true,
             _ => false,
         }
@@ -490,13 +495,14 @@ impl RemoteConsumer {
         self.release(&partitions).and(told)
     }
 
-    /// Lets the group have the partitions.
+    /// Tells the group that the revoked partitions can be reassigned.
     fn release(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.end_generation(Duration::ZERO);
         self.reader.give_back(partitions)
     }
 
-    /// Commits, tells the listener, and forgets the partitions.
+    /// Removes partitions from the assignment and notifies the listener. Unless they are lost, an automatic commit
+    /// comes first.
     fn revoke(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
         self.counters.group.begin_rebalance(now());
         if is_lost {
@@ -504,9 +510,9 @@ impl RemoteConsumer {
             self.tell_listener(Event::Lost, partitions)
         } else {
             if self.auto_commit.interval().is_some()
-                && let Err(error) = self.commit_kept()
+                && let Err(error) = self.commit_uninterruptibly()
             {
-                tracing::warn!("what was read before a rebalance could not be committed: {error}");
+                tracing::warn!("the automatic commit before a rebalance failed: {error}");
             }
             let told = self.tell_listener(Event::Revoked, partitions);
             let is_paused = |name: &&TopicPartition| self.places.get(*name).is_some_and(|place| place.is_paused);
@@ -523,7 +529,7 @@ impl RemoteConsumer {
         told
     }
 
-    pub(super) fn hold_back(&mut self, error: Error) {
+    pub(super) fn defer_error(&mut self, error: Error) {
         self.failures.keep(error);
     }
 
@@ -562,7 +568,7 @@ impl RemoteConsumer {
             self.has_committed = committed.is_ok();
         }
         if let Some(commit) = self.commits.last().map(Arc::clone) {
-            let _ = CommitAck::new(commit).await; // each is told its own outcome
+            let _ = CommitAck::new(commit).await; // each commit reports its own result
         }
         committed.and(self.close_now(CloseOptions::new()))
     }
@@ -581,11 +587,11 @@ impl RemoteConsumer {
         if !options.timeout.is_zero() {
             self.await_commits();
         } else if let Some(last) = &self.last_commit {
-            last.wait_until(Some(now() + DROP_MAX)); // they are sent one after the other
+            last.wait_until(Some(now() + DROP_MAX)); // commits complete in order
         }
         self.tell_commits();
         let left = self.forget(options.timeout.min(COMMITS_MAX));
-        self.tell_commits(); // those of the listener
+        self.tell_commits(); // commits that the listener made
         self.reader.end();
         self.interceptors.close();
         committed.and(left)
@@ -619,27 +625,28 @@ impl Tells for RemoteConsumer {
 }
 
 impl Drop for RemoteConsumer {
-    /// A panicking thread commits nothing, since it may not have processed what it got, and tells nobody.
+    /// A panicking thread does not commit, because it may not have processed its records. It does not call the listener
+    /// either.
     fn drop(&mut self) {
         if thread::panicking() && !self.closed {
             self.is_closing.store(true, Ordering::Release);
             self.reader.end();
         } else if let Err(error) = self.close_now(CloseOptions::new().timeout(Duration::ZERO)) {
-            tracing::warn!("a consumer was dropped and could not be closed in order: {error}");
+            tracing::warn!("closing a dropped consumer failed: {error}");
         }
     }
 }
 
-/// The records of a poll, by partition.
+/// Collects the records of one poll by partition.
 struct Parts<'a> {
     places: &'a mut BTreeMap<TopicPartition, Place>,
     parts: Vec<ReceivedRecords>,
-    /// Why a record cannot be returned. It comes again until the application seeks past it.
+    /// The error of a record that cannot be returned. It repeats until the application seeks past the record.
     unreadable: Option<Error>,
 }
 
 impl Parts<'_> {
-    /// Adds a record, unless its partition has gone, is paused, or was read from another place when this one was sent.
+    /// Adds a record, unless its partition is unassigned or paused, or the record was fetched for an outdated position.
     fn push(&mut self, record: &Received<'_>) {
         let is_same = |name: &TopicPartition| name.partition() == record.partition && name.topic() == record.topic;
         let found = self.parts.iter().rposition(|part| is_same(part.partition()) && part.takes(record.offset));
@@ -654,7 +661,7 @@ impl Parts<'_> {
         let Some(headers) = &record.headers else {
             place.is_read = false;
             place.position = Wanted::At(record.offset);
-            let reason = "a header has a name that is no text".to_owned();
+            let reason = "a header name is not valid UTF-8".to_owned();
             let kind = ErrorKind::CorruptRecord { offset: record.offset, reason };
             self.unreadable = Some(Error::new(kind).in_partition(&name));
             return;
@@ -671,12 +678,12 @@ impl Parts<'_> {
     }
 }
 
-/// What the cluster answered; `None` where it could not, and will be asked again.
+/// Logs a retriable cluster error and turns it into `Ok(None)`, so that the caller tries again later.
 fn unless_passing<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
         Err(error) if matches!(error.kind(), ErrorKind::Cluster { is_retriable: true, .. }) => {
-            tracing::warn!("the cluster is asked again: {error}");
+            tracing::warn!("a request to the cluster failed and will be retried: {error}");
             Ok(None)
         }
         Err(error) => Err(error),

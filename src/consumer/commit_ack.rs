@@ -1,4 +1,4 @@
-//! What becomes of a commit that nobody waits for.
+//! The acknowledgement of an asynchronous offset commit.
 
 use std::fmt;
 use std::future::Future;
@@ -18,34 +18,34 @@ use crate::types::TopicPartition;
 use crate::wait::Outcome;
 use crate::wait::{Completion, CompletionFuture, Waiter};
 
-/// The acknowledgement of a commit: [`wait`](CommitAck::wait) for it, `await` it, [look](CommitAck::try_wait) at it, have a
-/// [function called](CommitAck::on_complete), or drop it.
+/// The acknowledgement of an offset commit. You can [`wait`](CommitAck::wait) for it, `await` it, [check
+/// it](CommitAck::try_wait) without blocking, [attach a callback](CommitAck::on_complete), or drop it.
 ///
-/// A failure that nobody learns of in one of these ways is logged.
+/// A failure is logged unless you wait for the acknowledgement, await it or attach a callback.
 #[derive(Debug)]
 pub struct CommitAck {
     commit: CompletionFuture<Arc<Commit>>,
 }
 
-/// A commit on its way, as its consumer keeps it.
+/// An asynchronous commit, shared between the consumer and its [`CommitAck`].
 pub(super) struct Commit {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     sent: Result<Underway>,
     /// The error for offsets of deleted topics, which are not in `offsets`. It is reported once the others are durable.
     left_out: Option<Error>,
     told: Mutex<Told>,
-    /// Whether the consumer that made it is being closed, or was.
+    /// Whether the consumer that sent the commit is closing or closed.
     is_closing: Arc<AtomicBool>,
 }
 
-/// What a commit that was sent waits for.
+/// The operation that completes a commit after it was sent.
 #[derive(Debug)]
 pub(super) enum Underway {
     /// There was nothing to commit.
     Nothing,
-    /// The log of the group.
+    /// The write to the offsets topic becoming durable.
     Local(PendingWrite),
-    /// The cluster's answer.
+    /// The cluster's response.
     #[cfg(feature = "kafka")]
     Cluster(Arc<Outcome<Result<()>>>),
 }
@@ -76,22 +76,23 @@ impl Underway {
     }
 }
 
-/// What a commit that nobody waits for fails with: whether to try again is for the application to decide.
+/// Wraps a retriable error of an asynchronous commit in `RetriableCommitFailed`, leaving the decision to retry to the
+/// application.
 pub(super) fn retriable_commit_failed(error: Error) -> Error {
     if error.is_retriable() { Error::new(ErrorKind::RetriableCommitFailed).caused_by(error) } else { error }
 }
 
 type Callback = Box<dyn FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send>;
 
-/// Who learns of the outcome.
+/// Whether and how a commit's result is reported to the application.
 #[derive(Default)]
 enum Told {
-    /// Nobody yet.
+    /// The result has not been reported, and there is no callback.
     #[default]
     Nobody,
-    /// This function will, when the consumer is next called.
+    /// This callback receives the result during a later call of the consumer.
     Callback(Callback),
-    /// Somebody has.
+    /// The result has been reported.
     Somebody,
 }
 
@@ -125,12 +126,12 @@ impl Commit {
         &self.offsets
     }
 
-    /// Why it was not sent, as whoever asks by now has to know it.
+    /// Returns `error` as the application should see it now. It becomes permanent once the consumer is closing.
     fn refusal(&self, error: &Error) -> Error {
         if self.is_closing.load(Ordering::Acquire) { for_closed(error) } else { error.clone() }
     }
 
-    /// Blocks until it is known what has become of it.
+    /// Blocks until the commit has succeeded or failed.
     pub(super) fn wait(&self) -> Result<()> {
         self.sent.as_ref().map_err(|error| self.refusal(error))?.wait()?;
         self.check_complete()
@@ -140,16 +141,17 @@ impl Commit {
         self.left_out.as_ref().map_or(Ok(()), |error| Err(self.refusal(error)))
     }
 
-    /// Whether there are [offsets](Commit::offsets) that are durable although others were left out.
+    /// Returns whether some [offsets](Commit::offsets) are durable although others were left out.
     pub(super) fn is_partly_committed(&self) -> bool {
         let is_durable = || self.sent.as_ref().is_ok_and(|underway| matches!(underway.try_get(), Some(Ok(()))));
         self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
-    /// Calls the function that is to know, on the thread that uses the consumer. A panic ends it and nothing else. False if
-    /// there is none, and somebody has the acknowledgement who can still give one.
+    /// Reports `outcome` to the commit's callback, or logs a failure if there is none. Must run on the consumer's
+    /// thread. A panic in the callback is logged. Returns `false`, without reporting, if there is no callback but a
+    /// `CommitAck` still exists that could attach one.
     pub(super) fn tell(self: &Arc<Self>, consumer: &mut impl Tells, outcome: &Result<()>) -> bool {
-        let is_held = Arc::strong_count(self) > 1; // asked first: who lets go of it changes nothing any more
+        let is_held = Arc::strong_count(self) > 1; // read first: a dropped ack can no longer add a callback
         let callback = match &mut *self.told.lock() {
             Told::Nobody if is_held => return false,
             told => std::mem::replace(told, Told::Somebody),
@@ -157,7 +159,7 @@ impl Commit {
         match (callback, outcome) {
             (Told::Callback(callback), outcome) => {
                 let called = consumer.lend(|consumer| callback(consumer, &self.offsets, outcome.clone()));
-                called.unwrap_or_else(|_| tracing::error!("a callback of a commit panicked"));
+                called.unwrap_or_else(|_| tracing::error!("a commit callback panicked"));
             }
             (Told::Nobody, Err(error)) => tracing::warn!("a commit failed: {error}"),
             _ => {}
@@ -211,7 +213,7 @@ impl CommitAck {
         self.commit.completion()
     }
 
-    /// The offsets that were committed. Those of deleted topics are left out.
+    /// Returns the offsets of this commit. Those of deleted topics are left out.
     pub fn offsets(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
         self.commit().offsets()
     }
@@ -220,9 +222,9 @@ impl CommitAck {
     ///
     /// # Errors
     ///
-    /// As [`Consumer::commit_sync`]; what is retriable is wrapped in
-    /// [`RetriableCommitFailed`](crate::ErrorKind::RetriableCommitFailed). What another poll would have helped against is
-    /// [`CommitFailed`](crate::ErrorKind::CommitFailed) once the consumer is closed.
+    /// The errors of [`Consumer::commit_sync`]. A retriable error is wrapped in
+    /// [`RetriableCommitFailed`](crate::ErrorKind::RetriableCommitFailed). Once the consumer is closed, an error that
+    /// another poll would have resolved becomes [`CommitFailed`](crate::ErrorKind::CommitFailed).
     pub fn wait(self) -> Result<()> {
         self.commit().note_told();
         self.commit().wait()
@@ -243,14 +245,15 @@ impl CommitAck {
     /// Discards the acknowledgement. The commit still completes, and a failure is logged.
     pub fn detach(self) {}
 
-    /// What has become of the commit, if that is known by now.
+    /// Returns the commit's result, or `None` if it is not known yet. The call does not block.
     pub fn try_wait(&self) -> Option<Result<()>> {
         self.commit().try_get()
     }
 
-    /// Has `callback` called with the consumer, the offsets and what has become of them. That happens inside a later call of
-    /// the consumer, `poll`, a commit or `close`, on the thread that calls, and in the order of the commits. A panic in there
-    /// is logged.
+    /// Registers a callback that receives the consumer, the offsets and the result.
+    ///
+    /// Callbacks run in commit order on the consumer's thread, inside a later `poll`, commit or `close`. A panic in a
+    /// callback is logged.
     ///
     /// ```
     /// # use thalweg::{Broker, ConsumerConfig, TopicConfig, TopicPartition};
@@ -276,7 +279,7 @@ impl CommitAck {
     }
 }
 
-/// The future never blocks on the disk's sync: the broker's background thread does that.
+/// The future never blocks on a sync. The broker's background thread performs the sync.
 impl Future for CommitAck {
     type Output = Result<()>;
 
@@ -295,9 +298,9 @@ mod tests {
     use super::*;
     use crate::error::ErrorKind;
 
-    /// A failure that nobody learns of is logged.
+    /// This matters because an unreported failure is logged.
     #[test]
-    fn whoever_awaits_an_acknowledgement_is_told() {
+    fn awaiting_ack_marks_result_as_reported() {
         let commit = Commit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
         let is_told = |commit: &Commit| matches!(*commit.told.lock(), Told::Somebody);
         let ack = CommitAck::new(Arc::clone(&commit));

@@ -1,4 +1,4 @@
-//! Committing, as the application asks for it.
+//! The public commit methods of `Consumer`.
 
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, dispatch};

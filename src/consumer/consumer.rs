@@ -1,4 +1,4 @@
-//! The consumer, as its users see it: whatever it reads from.
+//! The public `Consumer`, which dispatches to a local broker or a Kafka cluster.
 
 use std::fmt;
 use std::time::Duration;
@@ -38,8 +38,11 @@ pub struct Consumer {
     pub(super) backend: ConsumerBackend,
 }
 
-/// What a consumer reads from.
-#[cfg_attr(feature = "kafka", expect(clippy::large_enum_variant, reason = "what most use is a step nearer"))]
+/// The implementation behind a [`Consumer`].
+#[cfg_attr(
+    feature = "kafka",
+    expect(clippy::large_enum_variant, reason = "boxing the common, local variant would add an indirection")
+)]
 pub(super) enum ConsumerBackend {
     /// A broker in this process.
     Local(LocalConsumer),
@@ -48,7 +51,7 @@ pub(super) enum ConsumerBackend {
     Cluster(Box<RemoteConsumer>),
 }
 
-/// Calls the method of the side that there is.
+/// Calls a method on whichever backend the consumer has.
 macro_rules! dispatch {
     ($backend:expr, $method:ident($($argument:expr),*)) => {
         match $backend {
@@ -115,12 +118,13 @@ impl Consumer {
             return self.unsubscribe();
         }
         if topics.iter().any(|topic| topic.as_ref().trim().is_empty()) {
-            return Err(Error::illegal_argument("a topic to subscribe to has an empty name"));
+            return Err(Error::illegal_argument("cannot subscribe to a topic with an empty name"));
         }
         let mut names: Vec<Arc<str>> = topics.iter().map(|topic| topic.as_ref().into()).collect();
         names.sort();
         names.dedup();
-        // With others among them, which can be read, the first poll tells: programs count on that.
+        // Fail here only if all names are invalid. Otherwise the first poll reports the invalid ones, which existing
+        // programs rely on.
         names.iter().map(|name| check_topic_name(name)).reduce(Result::or).unwrap_or(Ok(()))?;
         dispatch!(&mut self.backend, subscribe(names, Box::new(listener)))
     }
@@ -382,7 +386,7 @@ impl Consumer {
     /// let mut consumer = broker.consumer(ConsumerConfig::new().group_id("billing"))?;
     /// consumer.subscribe(&["orders"])?;
     /// let waker = consumer.waker();
-    /// on_ctrl_c(move || waker.wake()); // a signal crate's, which calls it in a thread
+    /// on_ctrl_c(move || waker.wake()); // from a signal crate that runs handlers on a thread
     /// loop {
     ///     match consumer.poll(Duration::from_secs(60)) {
     ///         Ok(records) => records.iter().for_each(|record| println!("{record:?}")),
@@ -390,7 +394,7 @@ impl Consumer {
     ///         Err(error) => return Err(error),
     ///     }
     /// }
-    /// consumer.close() // commits what was processed, and leaves the group at once
+    /// consumer.close() // commits what was processed, and leaves the group immediately
     /// # }
     /// ```
     pub fn waker(&self) -> Waker {
@@ -439,42 +443,42 @@ impl Consumer {
         match &self.backend {
             ConsumerBackend::Local(consumer) => consumer,
             #[cfg(feature = "kafka")]
-            ConsumerBackend::Cluster(_) => unreachable!("made by a broker"),
+            ConsumerBackend::Cluster(_) => unreachable!("the test created a local consumer"),
         }
     }
 
-    /// Where the schemas of records are kept.
+    /// Returns the schema registry of the consumer's broker or cluster.
     pub(crate) fn schemas(&self) -> Arc<dyn Schemas> {
         dispatch!(&self.backend, schemas())
     }
 
-    /// Keeps an error for the next poll, unless the partition that it concerns is sought first. The first one counts: others
-    /// come again.
+    /// Stores an error for the next poll to return. Seeking in the affected partition discards it. Only the first error
+    /// is stored, because the others will occur again.
     pub(crate) fn hold_back(&mut self, error: Error) {
-        dispatch!(&mut self.backend, hold_back(error));
+        dispatch!(&mut self.backend, defer_error(error));
     }
 
-    /// The generation of the group that the assignment belongs to, or its epoch, and the number of commits sent.
-    pub(super) fn moment(&self) -> (Option<i32>, u64) {
-        dispatch!(&self.backend, moment())
+    /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
+    pub(super) fn commit_token(&self) -> (Option<i32>, u64) {
+        dispatch!(&self.backend, commit_token())
     }
 
-    /// Commits what polls have returned, for a listener.
-    pub(super) fn commit_kept(&mut self) -> Result<()> {
-        dispatch!(&mut self.backend, commit_kept())
+    /// Commits the current positions and waits, ignoring wake-ups. Used by rebalance listeners.
+    pub(super) fn commit_uninterruptibly(&mut self) -> Result<()> {
+        dispatch!(&mut self.backend, commit_uninterruptibly())
     }
 
-    /// Why a commit is refused after the partitions were lost.
-    pub(super) fn lost(&self) -> Error {
-        dispatch!(&self.backend, lost())
+    /// Returns the error for a commit of partitions that were lost.
+    pub(super) fn partitions_lost_error(&self) -> Error {
+        dispatch!(&self.backend, partitions_lost_error())
     }
 }
 
-/// The pattern that the application has written.
+/// Compiles a subscription pattern.
 pub(super) fn understand(pattern: &str) -> Result<TopicPattern> {
     if pattern.is_empty() {
-        return Err(Error::illegal_argument("a pattern to subscribe to is empty"));
+        return Err(Error::illegal_argument("cannot subscribe to an empty pattern"));
     }
     TopicPattern::new(pattern)
-        .map_err(|reason| Error::illegal_argument(format!("\"{pattern}\" is no pattern: {reason}")))
+        .map_err(|reason| Error::illegal_argument(format!("invalid topic pattern \"{pattern}\": {reason}")))
 }

@@ -1,26 +1,27 @@
-//! What an application is told when its group refuses something.
+//! The errors that an application gets when its commit is rejected.
 
 use std::error::Error as StdError;
 use std::fmt;
 
 use crate::error::{Error, ErrorKind};
 
-/// Why a commit is refused for good: the source of [`CommitFailed`](ErrorKind::CommitFailed) or [`Closed`](ErrorKind::Closed).
+/// Why a commit failed permanently. It is the source of [`CommitFailed`](ErrorKind::CommitFailed) or
+/// [`Closed`](ErrorKind::Closed).
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Why {
-    /// The consumer has assigned itself partitions, and the group has members.
+    /// The consumer uses manual assignment, and the group has active members.
     Outsider,
-    /// It has subscribed, and has not polled since.
+    /// The consumer has subscribed, but has not polled since.
     HasNotJoined,
-    /// It was put out because it has not polled for too long.
+    /// The consumer was removed from the group for exceeding `max.poll.interval.ms`.
     Overdue,
-    /// It was put out for another reason.
+    /// The consumer was removed from the group for another reason.
     Out,
-    /// The listener is just being told that the partitions are lost.
+    /// The commit was made from `on_partitions_lost`.
     Lost,
-    /// The group is between two generations, and the consumer will not be in the next one.
+    /// The group is rebalancing, and the consumer will not be in the next generation.
     Leaving,
-    /// There is nobody to commit to.
+    /// The broker has been closed.
     BrokerClosed,
 }
 
@@ -28,23 +29,23 @@ impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Why::Outsider => {
-                "the group has members, and this consumer, which assigns its partitions itself, is none; give it a \
-                 group.id of its own, or have it subscribe"
+                "the group has members, and this consumer is not one of them because it assigns its partitions \
+                 manually; give it its own group.id, or subscribe instead"
             }
             Why::HasNotJoined => "the consumer has not polled since it subscribed, and is not in the group yet",
             Why::Overdue => {
-                "the time between two polls was longer than max.poll.interval.ms, and the group goes on without the \
-                 consumer; allow more time or process fewer records at a time (max.poll.records)"
+                "the time between two polls was longer than max.poll.interval.ms, so the consumer was removed \
+                 from the group; raise that limit or lower max.poll.records"
             }
             Why::Out => {
-                "the consumer is not in the group any more, which has put it out or has gone on without it; others have \
-                 the partitions"
+                "the consumer is not in the group any more: it was removed or missed a rebalance, and its \
+                 partitions were reassigned"
             }
-            Why::Lost => "the partitions are lost, and others may have them",
-            Why::Leaving => "the group is sharing out its partitions, and these are not the consumer's any more",
+            Why::Lost => "the partitions were lost, and may already belong to other members",
+            Why::Leaving => "the group is rebalancing, and the consumer no longer owns these partitions",
             Why::BrokerClosed => {
-                "the broker was closed before the consumer, and what the consumer has read since its last commit comes \
-                 again; close consumers first"
+                "the broker was closed before the consumer, so records read since the last commit will be \
+                 delivered again; close consumers first"
             }
         })
     }
@@ -56,7 +57,8 @@ pub(super) fn commit_failed(group: String, why: Why) -> Error {
     Error::new(ErrorKind::CommitFailed { group }).caused_by(why)
 }
 
-/// Why a commit was refused, for somebody who cannot poll any more: what a poll would have helped against is for good.
+/// Converts a commit error for a consumer that is closing. It cannot poll again, so `RebalanceInProgress` becomes the
+/// permanent `CommitFailed`.
 pub(super) fn for_closed(error: &Error) -> Error {
     let cause = error.source().and_then(|source| source.downcast_ref::<Error>());
     match cause.unwrap_or(error).kind() {

@@ -1,18 +1,18 @@
-//! What a consumer counts of its dealings with its group.
+//! A consumer's metrics for commits, heartbeats and rebalances.
 
 use std::time::{Duration, Instant};
 
 use super::rebalance::Event;
 
-/// How often something was done, and how long that took.
+/// The count and duration of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Timing {
-    /// How often.
+    /// The number of times that it ran.
     pub count: u64,
-    /// The time of all together.
+    /// The total duration.
     pub total: Duration,
-    /// The longest time.
+    /// The longest duration.
     pub max: Duration,
 }
 
@@ -23,47 +23,49 @@ impl Timing {
         self.max = self.max.max(time);
     }
 
-    /// The time of one, on average.
+    /// Returns the average duration.
     pub fn avg(&self) -> Duration {
         self.total.div_f64(self.count.max(1) as f64)
     }
 }
 
-/// The part of [`ConsumerMetrics`](crate::ConsumerMetrics) that is about the group. The names are those of Kafka's
-/// `consumer-coordinator-metrics`, which [`metrics`](crate::ConsumerMetrics::metrics) gives. Those of calls that are a look at
-/// memory in here are left out: `heartbeat-response-time-max` and `committed-time-ns-total`.
+/// The group-related part of [`ConsumerMetrics`](crate::ConsumerMetrics). [`metrics`](crate::ConsumerMetrics::metrics)
+/// reports it under the names of Kafka's `consumer-coordinator-metrics`. `heartbeat-response-time-max` and
+/// `committed-time-ns-total` are omitted, because those calls only access memory here.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct GroupMetrics {
-    /// `assigned-partitions`: number of partitions that the consumer has.
+    /// `assigned-partitions`: number of partitions assigned to the consumer.
     pub assigned_partitions: usize,
-    /// `commit-*`: commits of any kind, from the call to the group's answer, which does not wait for the disk.
+    /// `commit-*`: commits of any kind, timed until the coordinator accepts them. This excludes waiting for the disk.
     pub commits: Timing,
-    /// `commit-sync-time-ns-total`: time that the application has spent in `commit_sync`, which does.
+    /// `commit-sync-time-ns-total`: time spent in `commit_sync`, including waiting for the disk.
     pub commit_sync_time: Duration,
-    /// `heartbeat-total`: heartbeats, which the broker sends for consumers that poll.
+    /// `heartbeat-total`: heartbeats, which the broker sends on behalf of consumers that keep polling.
     pub heartbeat_total: u64,
-    /// `last-heartbeat-seconds-ago`: time since the last one; `None` outside of a group.
+    /// `last-heartbeat-seconds-ago`: time since the last heartbeat; `None` if the consumer is not in a group.
     pub last_heartbeat_ago: Option<Duration>,
-    /// `join-*`: from asking a classic group for a place to the answer, which waits for the other members.
+    /// `join-*`: JoinGroup requests of the classic protocol, including the wait for the other members.
     pub joins: Timing,
-    /// `sync-*`: from there to the assignment, which waits for the member that shares out.
+    /// `sync-*`: SyncGroup requests, including the wait for the leader's assignment.
     pub syncs: Timing,
-    /// `rebalance-*`: rebalances, from the moment in which the consumer takes part to its new assignment, listeners included.
+    /// `rebalance-*`: rebalances, from when the consumer starts to take part until it has its new assignment, including
+    /// listeners.
     pub rebalances: Timing,
-    /// `last-rebalance-seconds-ago`: time since the last one ended; `None` if there was none.
+    /// `last-rebalance-seconds-ago`: time since the last rebalance ended; `None` if there was none.
     pub last_rebalance_ago: Option<Duration>,
-    /// `failed-rebalance-total`: rebalances that had to begin anew, or that the consumer was put out of.
+    /// `failed-rebalance-total`: rebalances that had to be restarted, or during which the consumer was removed from the
+    /// group.
     pub failed_rebalance_total: u64,
-    /// `partition-revoked-latency-*`: calls of the listener, as the two that follow.
+    /// `partition-revoked-latency-*`: calls of the listener's `on_partitions_revoked`.
     pub revoked: Timing,
-    /// `partition-assigned-latency-*`.
+    /// `partition-assigned-latency-*`: calls of the listener's `on_partitions_assigned`.
     pub assigned: Timing,
-    /// `partition-lost-latency-*`.
+    /// `partition-lost-latency-*`: calls of the listener's `on_partitions_lost`.
     pub lost: Timing,
 }
 
-/// What the consumer has counted, and what it is in the middle of.
+/// The group metrics so far, and the start times of the operations in progress.
 #[derive(Debug, Default)]
 pub(super) struct GroupCounters {
     pub(super) counted: GroupMetrics,
@@ -74,7 +76,7 @@ pub(super) struct GroupCounters {
 }
 
 impl GroupCounters {
-    /// The consumer takes part in a rebalance from now on, if it does not already.
+    /// Starts timing a rebalance, unless one is already in progress.
     pub(super) fn begin_rebalance(&mut self, now: Instant) {
         self.rebalance_began.get_or_insert(now);
     }
@@ -97,28 +99,29 @@ impl GroupCounters {
         self.rebalance_ended = Some(now);
     }
 
-    /// What was begun comes to nothing.
+    /// Counts the rebalance in progress, if there is one, as failed.
     pub(super) fn fail_rebalance(&mut self) {
         self.counted.failed_rebalance_total += u64::from(self.rebalance_began.take().is_some());
     }
 
-    /// The consumer leaves, after so many heartbeats: a rebalance that was under way is none of the next membership.
+    /// Adds the heartbeats of a membership that is ending. A rebalance in progress is discarded, so that it does not
+    /// count toward the next membership.
     pub(super) fn leave(&mut self, heartbeats: u64) {
         self.counted.heartbeat_total += heartbeats;
         self.rebalance_began = None;
     }
 
-    /// The group has answered a commit after this time.
+    /// Records how long the coordinator took to accept a commit.
     pub(super) fn note_commit(&mut self, took: Duration) {
         self.counted.commits.note(took);
     }
 
-    /// The application has waited for a commit for this time.
+    /// Records how long the application blocked in a synchronous commit.
     pub(super) fn note_commit_sync(&mut self, took: Duration) {
         self.counted.commit_sync_time += took;
     }
 
-    /// The listener has needed this time for an event.
+    /// Records how long the listener took to handle `event`.
     pub(super) fn note_listener(&mut self, event: Event, took: Duration) {
         match event {
             Event::Revoked => self.counted.revoked.note(took),
@@ -127,12 +130,13 @@ impl GroupCounters {
         }
     }
 
-    /// What was counted so far, with the heartbeats of the present membership and the time of its last one.
+    /// Returns the metrics, including the heartbeat count and last heartbeat time of the current membership.
     pub(super) fn read(
         &self,
         now: Instant,
         assigned_partitions: usize,
-        (beats, last_beat): (u64, Option<Instant>),
+        beats: u64,
+        last_beat: Option<Instant>,
     ) -> GroupMetrics {
         let ago = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
         GroupMetrics {
@@ -152,7 +156,7 @@ fn note(timing: &mut Timing, began: &mut Option<Instant>, now: Instant) {
 }
 
 impl GroupMetrics {
-    /// By Kafka's names, where `elapsed` is the time that rates are over.
+    /// Returns the metrics under Kafka's names. Rates are averaged over `elapsed`.
     pub(super) fn metrics(&self, elapsed: Duration) -> impl Iterator<Item = (&'static str, f64)> {
         let millis = |time: Duration| time.as_secs_f64() * 1e3;
         let seconds = elapsed.as_secs_f64().max(1e-9);

@@ -1,4 +1,4 @@
-//! The chain of interceptors.
+//! The chain of consumer interceptors.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,19 +11,20 @@ use crate::record::{Malformed, Record};
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, TopicPartition};
 
-/// The interceptors of a consumer, in their order. A panic in one ends neither the thread nor the chain.
+/// A consumer's interceptors, in the order of registration. A panic in one is caught, and the chain continues.
 ///
-/// Rule: Kafka's ConsumerInterceptors.
+/// Follows Kafka's `ConsumerInterceptors`.
 #[derive(Debug)]
 pub(super) struct Interceptors(Vec<Arc<dyn ConsumerInterceptor>>);
 
 impl Interceptors {
-    /// Those that `config` has.
+    /// Creates the chain from the interceptors in `config`.
     pub(super) fn new(config: &ConsumerConfig) -> Self {
         Interceptors(config.get_interceptors().to_vec())
     }
 
-    /// The records that they make of those that a poll is about to return. What one that panics was given goes on to the next.
+    /// Passes a poll's records through every interceptor and returns the result. If one panics, the next receives its
+    /// input unchanged.
     pub(super) fn on_consume(&self, polled: ConsumerRecords) -> ConsumerRecords {
         if self.0.is_empty() || polled.is_empty() {
             return polled;
@@ -34,24 +35,24 @@ impl Interceptors {
             call_interceptor(number, "on_consume", || interceptor.on_consume(given)).unwrap_or(records)
         });
         replace(&polled, made).unwrap_or_else(|error| {
-            tracing::warn!(%error, "what interceptors made of the records of a poll cannot be returned, so they are as they were");
+            tracing::warn!(%error, "cannot encode the records that the interceptors returned; the poll returns the original records");
             polled
         })
     }
 
-    /// Tells all of them what was committed.
+    /// Reports committed offsets to every interceptor.
     pub(super) fn on_commit(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) {
         for (number, interceptor) in self.0.iter().enumerate() {
             call_interceptor(number, "on_commit", || interceptor.on_commit(offsets));
         }
     }
 
-    /// Lets go of them without a call.
+    /// Leaks the interceptors, so that neither their `close` nor their destructors run.
     pub(super) fn abandon(&mut self) {
         std::mem::forget(std::mem::take(&mut self.0));
     }
 
-    /// Tells all of them that the consumer is closed, and calls none any more. Dropping does so, too.
+    /// Calls `close` on every interceptor, and empties the chain. Dropping the chain does the same.
     pub(super) fn close(&mut self) {
         for (number, interceptor) in std::mem::take(&mut self.0).iter().enumerate() {
             call_interceptor(number, "close", || interceptor.close());
@@ -65,7 +66,8 @@ impl Drop for Interceptors {
     }
 }
 
-/// The records `made`, by partition. Where nothing was changed they stay those that were polled, which lie in the log.
+/// Groups the interceptors' output by partition. A partition whose records are unchanged keeps the original, zero-copy
+/// records.
 fn replace(polled: &ConsumerRecords, made: Vec<ConsumedRecord>) -> Result<ConsumerRecords, Malformed> {
     let mut by_partition: BTreeMap<TopicPartition, Vec<ConsumedRecord>> = BTreeMap::new();
     for record in made {
@@ -106,7 +108,7 @@ mod tests {
 
     type Seen = Arc<Mutex<Vec<String>>>;
 
-    /// Appends its name to values, drops records with value `drop`, and notes what it sees.
+    /// An interceptor that appends its name to values, drops records with the value `drop`, and logs its other calls.
     #[derive(Debug)]
     struct Named(&'static str, Seen);
 
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_runs_in_its_order_past_those_that_panic() {
+    fn interceptors_run_in_order_and_panicking_one_is_skipped() {
         let seen = Seen::default();
         let config = ConsumerConfig::new()
             .interceptor(Named("a", Arc::clone(&seen)))
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_closed_once() {
+    fn interceptors_are_closed_only_once() {
         let seen = Seen::default();
         let mut interceptors = Interceptors::new(&ConsumerConfig::new().interceptor(Named("a", Arc::clone(&seen))));
         interceptors.close();
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_alone_is_not_copied() {
+    fn unchanged_records_are_not_copied() {
         #[derive(Debug)]
         struct Nothing;
         impl ConsumerInterceptor for Nothing {}
@@ -207,8 +209,8 @@ mod tests {
     }
 
     #[test]
-    fn records_may_be_made_up_and_all_be_taken_away() {
-        /// Returns what it was made with.
+    fn interceptor_can_add_and_remove_records() {
+        /// An interceptor that replaces every poll's records with a fixed list.
         #[derive(Debug)]
         struct Instead(Vec<ConsumedRecord>);
         impl ConsumerInterceptor for Instead {

@@ -1,4 +1,4 @@
-//! What can be asked about topics and partitions, whether they are assigned or not.
+//! The public lookups of topics and offsets, which work for unassigned partitions too.
 
 use super::consumer::{Consumer, dispatch};
 use crate::client::OffsetAndMetadata;
@@ -22,17 +22,17 @@ impl OffsetAndTimestamp {
         OffsetAndTimestamp { offset, timestamp, leader_epoch }
     }
 
-    /// The record's offset.
+    /// Returns the record's offset.
     pub fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// The record's timestamp, in milliseconds.
+    /// Returns the record's timestamp, in milliseconds.
     pub fn timestamp(&self) -> Timestamp {
         self.timestamp
     }
 
-    /// The leader epoch in which the record was appended, if that is known.
+    /// Returns the leader epoch in which the record was appended, if it is known.
     pub fn leader_epoch(&self) -> Option<i32> {
         self.leader_epoch
     }
@@ -70,7 +70,7 @@ impl Consumer {
     /// for (partition, found) in consumer.offsets_for_times(&since)? {
     ///     match found {
     ///         Some(record) => consumer.seek(&partition, record)?,
-    ///         None => consumer.seek_to_end(&[partition])?, // nothing came since
+    ///         None => consumer.seek_to_end(&[partition])?, // no newer records
     ///     }
     /// }
     /// let records = consumer.poll(Duration::from_secs(1))?;
@@ -90,7 +90,7 @@ impl Consumer {
         times: &[(TopicPartition, Timestamp)],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
         if let Some((partition, time)) = times.iter().find(|(_, time)| *time < 0) {
-            let reason = format!("cannot look for timestamp {time}: it is negative");
+            let reason = format!("cannot look up timestamp {time}: it is negative");
             return Err(Error::illegal_argument(reason).in_partition(partition));
         }
         dispatch!(&self.backend, offsets_for_times(times))

@@ -1,4 +1,4 @@
-//! What a consumer counts.
+//! Consumer metrics.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -7,11 +7,11 @@ use super::consumer::{Consumer, dispatch};
 use super::group_metrics::{GroupCounters, GroupMetrics};
 use crate::types::TopicPartition;
 
-/// What a consumer counts: plain numbers, changed a few times for each poll and not for a record, by the one thread that has
-/// the consumer.
+/// A consumer's counters. They are plain integers, because only the consumer's thread uses them, and they are updated
+/// per poll, not per record.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    /// When the first and the last poll began.
+    /// The start times of the first and the latest poll.
     polled: Option<(Instant, Instant)>,
     polls: u32,
     between_polls_max: Duration,
@@ -31,13 +31,13 @@ impl Counters {
         self.polls = self.polls.saturating_add(1);
     }
 
-    /// A poll returns so many records, or an error.
+    /// Records the end of a poll that returned `records` records. A failed poll counts as 0.
     pub(super) fn note_poll_end(&mut self, now: Instant, records: usize) {
         self.in_polls += self.polled.map_or(Duration::ZERO, |(_, began)| now.saturating_duration_since(began));
         self.records += records as u64;
     }
 
-    /// A fetch has found so many bytes, which go into the buffers.
+    /// Records a fetch that buffered `bytes` bytes.
     pub(super) fn note_fetch(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.fetches += u64::from(0 < bytes);
@@ -66,7 +66,7 @@ impl Counters {
 /// consumer.poll(Duration::from_secs(1))?;
 /// let metrics = consumer.metrics();
 /// assert_eq!((metrics.records_consumed_total, metrics.records_lag_max), (3, Some(2)));
-/// println!("{metrics}"); // one a line, by Kafka's names
+/// println!("{metrics}"); // one per line, with Kafka's names
 /// # Ok(())
 /// # }
 /// ```
@@ -137,7 +137,7 @@ impl Consumer {
 }
 
 impl Counters {
-    /// What was counted so far, with what `partitions` and `group` say at `now`.
+    /// Returns the metrics at `now`, combined with the given partition and group metrics.
     pub(super) fn read(
         &self,
         now: Instant,
@@ -205,7 +205,7 @@ impl ConsumerMetrics {
 }
 
 impl fmt::Display for ConsumerMetrics {
-    /// One metric a line, by Kafka's names; then one line for each partition.
+    /// Prints one metric per line with Kafka's names, then one line per partition.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.metrics().try_for_each(|(name, value)| writeln!(f, "{name} {value}"))?;
         self.partitions.iter().try_for_each(|partition| writeln!(f, "{partition}"))

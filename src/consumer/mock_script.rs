@@ -1,4 +1,4 @@
-//! What a test double does in the place of other threads and of time.
+//! The hooks through which `MockConsumer` replaces other threads and real time.
 
 use std::time::{Duration, Instant};
 
@@ -6,21 +6,21 @@ use super::consumer::{Consumer, ConsumerBackend};
 use crate::error::Result;
 use crate::sync::Arc;
 
-/// The world around a consumer that waits for nothing.
+/// Drives a mock consumer, whose polls never really wait.
 pub(crate) trait Script: Send + Sync {
-    /// Has happen what is to happen inside this poll. Returns how long the poll may take.
+    /// Runs the actions that are scheduled for this poll. Returns the timeout that the poll should use.
     ///
     /// # Errors
     ///
-    /// What the poll is to return.
+    /// An injected error, which the poll returns.
     fn begin_poll(&self, timeout: Duration) -> Result<Duration>;
 
-    /// Has the time pass that the poll would wait for.
+    /// Advances the simulated clock to `until`, instead of waiting.
     fn pass_until(&self, until: Option<Instant>);
 }
 
 impl Consumer {
-    /// Has the polls follow `script`, which lives as long as the consumer.
+    /// Attaches `script` to all further polls. The consumer keeps it alive.
     pub(crate) fn follow(&mut self, script: Arc<dyn Script>) {
         match &mut self.backend {
             ConsumerBackend::Local(consumer) => consumer.follow(script),
@@ -29,7 +29,7 @@ impl Consumer {
         }
     }
 
-    /// Ends the heartbeats, until it joins its group anew.
+    /// Stops the consumer's heartbeats until it rejoins its group.
     pub(crate) fn stop_heartbeats(&self) {
         match &self.backend {
             ConsumerBackend::Local(consumer) => consumer.stop_heartbeats(),

@@ -1,16 +1,16 @@
 //! Consuming records, as a group member or from chosen partitions: the [`Consumer`], its poll results, rebalance listeners and
 //! partition assignors.
 
-// The consumer: reads the partitions that it was assigned or that its group gave it, and commits how far it has come.
+// The consumer reads the partitions that the application or its group assigned to it, and commits its progress.
 //
-// - `Consumer` is what an application polls, `ConsumerRecords` what a poll returns. They borrow nothing from it.
-// - `consumer`, `close`, `commits`, `lookups`, `membership`, `metrics`, `pause`, `position`, `seek`, `stream` and `wakeup` have
-//   the public calls with their documentation. They check arguments and pass the call on to one of two sides.
-// - `local` is the side of a broker in this process, `remote` that of a cluster.
-// - Both sides use the rest: `auto_commit` times automatic commits, `sent_commits` keeps what nobody has waited for, `telling`
-//   calls the application, and `mode` and `refusals` have the errors that they share.
+// - `consumer`, `commits`, `lookups`, `metrics` and `stream` hold the public methods of `Consumer`. They validate
+//   arguments and dispatch to a backend. `records` has the result of a poll, which borrows nothing from the consumer.
+// - `local` is the backend for a broker in this process, and `cluster` the one for a Kafka cluster.
+// - Both backends use the rest: `auto_commit` schedules automatic commits, `pending_commits` tracks asynchronous
+//   commits, `notify` calls the application's listeners and callbacks, and `mode` and `group_errors` have their common
+//   errors.
 
-// First, because rustdoc shows methods in the order of these lines.
+// Declared first, because rustdoc lists methods in module order.
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod consumer;
 

@@ -1,27 +1,30 @@
-//! How partitions come to a consumer, and what it says to calls that do not fit that.
+//! The subscription modes of a consumer, and the errors for calls that conflict with the current one.
 
 use crate::client::TopicPattern;
 use crate::error::Error;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// How partitions come to a consumer. Going from one way to another takes an `unsubscribe` in between.
+/// How a consumer gets its partitions. Changing the mode requires an `unsubscribe`.
 #[derive(Debug, Default)]
 pub(super) enum Mode {
     #[default]
     None,
-    /// The group shares out partitions of these topics.
+    /// The group assigns partitions of a fixed list of topics.
     Topics,
-    /// The same, of all topics that match.
+    /// The group assigns partitions of the topics that match a pattern. The consumer does the matching.
     Pattern(TopicPattern),
-    /// The same, where the group finds out which do.
+    /// Like `Pattern`, but the group coordinator does the matching.
     GroupPattern(Arc<str>),
-    /// The application chose the partitions.
+    /// The application assigned the partitions manually.
     Assigned,
 }
 
 pub(super) fn exclusive_modes() -> Error {
-    Error::illegal_state("topics, a pattern and assigned partitions exclude each other: unsubscribe first")
+    Error::illegal_state(
+        "subscribing to topics, subscribing to a pattern and assigning partitions are mutually exclusive: \
+     unsubscribe first",
+    )
 }
 
 pub(super) fn not_assigned(partition: &TopicPartition) -> Error {

@@ -1,4 +1,4 @@
-//! Telling the application: what became of its commits, and of its partitions.
+//! Calls into the application: commit callbacks and rebalance listeners.
 
 use std::error::Error as StdError;
 use std::thread;
@@ -13,28 +13,28 @@ use crate::sync::Arc;
 use crate::types::TopicPartition;
 use crate::wait::Completion;
 
-/// What either side of a consumer has for this.
+/// The notification logic that both consumer backends share, and the accessors that it needs from them.
 pub(super) trait Tells: Sized {
-    /// Has a function of the application use the consumer, as it knows it. A panic ends the function and nothing else.
+    /// Wraps this backend in a `Consumer` and lends it to an application callback. A panic in the callback is caught.
     fn lend<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T>;
 
-    /// Commits that nobody has waited for.
+    /// Returns the consumer's asynchronous commits.
     fn sent_commits(&mut self) -> &mut SentCommits;
 
-    /// Whether a listener or a callback of the application is being told something.
+    /// Returns the flag that is set while a listener or commit callback is running.
     fn is_telling(&mut self) -> &mut bool;
 
     fn interceptors(&self) -> &Interceptors;
 
-    /// Tells what has become of commits that nobody waited for, in their order, as far as it is known. What a callback commits is
-    /// told next time: one that commits again whenever that fails would go on for as long as it does.
+    /// Reports the results of completed asynchronous commits, in order. Commits that a callback makes are reported by
+    /// the next call, because otherwise a callback that retries on failure could loop forever.
     fn tell_commits(&mut self) {
         if std::mem::replace(self.is_telling(), true) {
-            return; // a callback may subscribe to something else, or to nothing
+            return; // a callback re-entered the consumer, for example by unsubscribing
         }
         for commit in self.sent_commits().take_untold() {
             if let Some(outcome) = commit.try_get() {
-                self.tell_commit(commit, &outcome); // looked at anew: it depends on whether the consumer is closed
+                self.tell_commit(commit, &outcome); // recomputed, because closing changes the result
             }
         }
         for _ in 0..self.sent_commits().underway() {
@@ -49,19 +49,19 @@ pub(super) trait Tells: Sized {
 
     fn tell_commit(&mut self, commit: Arc<Commit>, outcome: &Result<()>) {
         if !commit.tell(self, outcome) {
-            self.sent_commits().keep_untold(commit); // whoever holds the acknowledgement may want to know later
+            self.sent_commits().keep_untold(commit); // the holder of the `CommitAck` may still ask
         }
     }
 
-    /// Waits for the commits that nobody has waited for, and tells what has become of them.
+    /// Blocks until all asynchronous commits have completed, and reports their results.
     fn await_commits(&mut self) {
         if let Some(commit) = self.sent_commits().last() {
-            let _ = commit.wait(); // each is told its own outcome
+            let _ = commit.wait(); // each commit reports its own result
         }
         self.tell_commits();
     }
 
-    /// Tells a listener. The consumer is whole whatever it does.
+    /// Calls the listener's method for `event`. The consumer stays consistent even if the listener fails or panics.
     fn tell_listener_of(
         &mut self,
         listener: &mut dyn RebalanceListener,
@@ -82,7 +82,7 @@ pub(super) trait Tells: Sized {
         match outcome {
             Ok(Ok(())) => Ok(()),
             Ok(Err(source)) => Err(match source.downcast::<Error>() {
-                Ok(error) if *error.kind() == ErrorKind::Wakeup => *error, // whoever woke the consumer wants it to end
+                Ok(error) if *error.kind() == ErrorKind::Wakeup => *error, // pass a wake-up on unchanged
                 Ok(error) => failed.caused_by(*error),
                 Err(source) => failed.caused_by_boxed(source),
             }),
@@ -91,7 +91,7 @@ pub(super) trait Tells: Sized {
     }
 }
 
-/// The source of an error that was a panic.
+/// The error source that stands for a panic in a listener.
 #[derive(Debug)]
 struct Panicked;
 

@@ -1,4 +1,4 @@
-//! Commits that were sent and that nobody has waited for.
+//! Tracking of asynchronous commits.
 
 use std::collections::VecDeque;
 
@@ -7,60 +7,61 @@ use crate::error::Result;
 use crate::sync::Arc;
 use crate::wait::Completion;
 
-/// Those of one consumer, in their order, until its application knows what has become of them.
+/// A consumer's asynchronous commits in send order, kept until their results have been reported to the application.
 #[derive(Debug, Default)]
 pub(super) struct SentCommits {
-    /// How many were sent, also of those that were waited for.
+    /// Total number of commits sent, including synchronous ones.
     count: u64,
-    /// Those whose outcome is not known yet.
+    /// Commits whose results are not known yet.
     underway: VecDeque<Arc<Commit>>,
-    /// Those whose outcome nobody has asked for, though somebody still can.
+    /// Completed commits whose results have not been reported, and whose `CommitAck` the application still holds.
     untold: Vec<Arc<Commit>>,
 }
 
 impl SentCommits {
-    /// How many were sent so far: an old one must not be repeated behind a newer one.
+    /// Returns the total number of commits sent. It shows whether a newer commit exists, in which case an older one
+    /// must not be retried.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 
-    /// One more was sent.
+    /// Counts a commit of any kind.
     pub(super) fn note_sent(&mut self) {
         self.count += 1;
     }
 
-    /// Nobody waits for this one, the newest.
+    /// Starts tracking an asynchronous commit.
     pub(super) fn push(&mut self, commit: &Arc<Commit>) {
         self.underway.push_back(Arc::clone(commit));
     }
 
-    /// How many are under way.
+    /// Returns the number of commits in flight.
     pub(super) fn underway(&self) -> usize {
         self.underway.len()
     }
 
-    /// The newest that is under way.
+    /// Returns the newest commit in flight.
     pub(super) fn last(&self) -> Option<&Arc<Commit>> {
         self.underway.back()
     }
 
-    /// Takes out the oldest that is under way, if it is known what has become of it.
+    /// Removes and returns the oldest commit in flight, if it has completed.
     pub(super) fn take_known(&mut self) -> Option<(Arc<Commit>, Result<()>)> {
         let outcome = self.underway.front()?.try_get()?;
         Some((self.underway.pop_front()?, outcome))
     }
 
-    /// Takes out all that are under way.
+    /// Removes and returns all commits in flight.
     pub(super) fn take_all(&mut self) -> VecDeque<Arc<Commit>> {
         std::mem::take(&mut self.underway)
     }
 
-    /// Somebody may still ask for the outcome of this one.
+    /// Keeps a completed commit whose result the application may still ask for.
     pub(super) fn keep_untold(&mut self, commit: Arc<Commit>) {
         self.untold.push(commit);
     }
 
-    /// Takes out those that somebody may still ask for.
+    /// Removes and returns the completed commits whose results have not been reported.
     pub(super) fn take_untold(&mut self) -> Vec<Arc<Commit>> {
         std::mem::take(&mut self.untold)
     }

@@ -1,4 +1,4 @@
-//! The application's part in a rebalance.
+//! Rebalance listeners.
 
 use std::error::Error as StdError;
 use std::result;
@@ -10,33 +10,34 @@ use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::types::{Offset, TopicPartition};
 
-/// What a [`RebalanceListener`] returns: any error ends up as the source of that of the call.
+/// The result of a [`RebalanceListener`] method. An error becomes the source of the error that the consumer's call
+/// returns.
 pub type ListenerResult = result::Result<(), Box<dyn StdError + Send + Sync>>;
 
-/// Is told when partitions come and go. Given to [`Consumer::subscribe_with`].
+/// Callbacks for when partitions are assigned or revoked. Pass a listener to [`Consumer::subscribe_with`].
 ///
-/// It is called inside `poll`, `unsubscribe` and `close`, on the thread that calls them. While it runs, no records of the
-/// partitions in question are returned, and the group waits: it has to end within `max.poll.interval.ms`.
+/// It is called inside `poll`, `unsubscribe` and `close`, on the calling thread. While it runs, no records of the
+/// affected partitions are returned and the group waits, so it must finish within `max.poll.interval.ms`.
 ///
 /// | | eager (`range`, `roundrobin`, `sticky`) | cooperative (`cooperative-sticky`) | [`GroupProtocol::Consumer`](crate::GroupProtocol::Consumer) |
 /// |---|---|---|---|
-/// | revoked | all partitions, before joining anew, also if there are none; not before the first join | those that go, when the new assignment is there; never none | as cooperative |
-/// | assigned | all partitions of the new assignment, also if there are none | those that are new, also if there are none | as cooperative |
-/// | lost | all partitions, after the consumer was put out of its group | the same | the same |
+/// | revoked | all partitions (even if there are none), before every join but the first | the partitions that move, once the new assignment is known; not called if there are none | as cooperative |
+/// | assigned | all partitions of the new assignment (even if there are none) | the added partitions (even if there are none) | as cooperative |
+/// | lost | all partitions, after the consumer was removed from its group | the same | the same |
 ///
-/// An error, or a panic, is returned by the call as [`CallbackFailed`](ErrorKind::CallbackFailed); the assignment stands all
-/// the same, and the function is not called again for it. With `GroupProtocol::Consumer` the next poll calls it again, with what
-/// is left to do: partitions that are to be revoked are here until the listener agrees, and of those that were assigned none is
-/// new any more.
+/// If a method fails or panics, the consumer's call returns [`CallbackFailed`](ErrorKind::CallbackFailed). With the
+/// classic protocol, the assignment still takes effect and the method is not called again for it. With
+/// `GroupProtocol::Consumer`, the next poll calls it again for the remaining work: partitions to be revoked stay
+/// assigned until the listener succeeds, and partitions that were already assigned are no longer reported as new.
 ///
 /// ```
 /// use std::collections::HashMap;
 /// use thalweg::{ListenerResult, Rebalance, RebalanceListener, TopicPartition};
 ///
-/// /// Goes on where the results end that the application has stored, and not where the group has committed.
-/// struct GoOnBehindResults(HashMap<TopicPartition, i64>);
+/// /// Resumes after the last offset that the application has stored, instead of at the committed offset.
+/// struct ResumeFromStoredOffsets(HashMap<TopicPartition, i64>);
 ///
-/// impl RebalanceListener for GoOnBehindResults {
+/// impl RebalanceListener for ResumeFromStoredOffsets {
 ///     fn on_partitions_assigned(
 ///         &mut self,
 ///         rebalance: &mut Rebalance<'_>,
@@ -52,11 +53,11 @@ pub type ListenerResult = result::Result<(), Box<dyn StdError + Send + Sync>>;
 /// }
 /// ```
 ///
-/// `on_partitions_revoked` is the last chance to commit before somebody else goes on. Commit the offsets that were processed
-/// there: [`commit_sync`](Rebalance::commit_sync) has those of all records that were returned, also where an error has kept the
-/// application from processing them.
+/// `on_partitions_revoked` is the last chance to commit before another member takes over. Commit only the offsets that
+/// you have processed. [`commit_sync`](Rebalance::commit_sync) commits all records that polls returned, even if an
+/// error kept the application from processing them.
 pub trait RebalanceListener: Send {
-    /// These partitions are about to go to others. Their positions can still be committed.
+    /// Called before these partitions are revoked. Their positions can still be committed.
     fn on_partitions_revoked(
         &mut self,
         rebalance: &mut Rebalance<'_>,
@@ -66,7 +67,7 @@ pub trait RebalanceListener: Send {
         Ok(())
     }
 
-    /// These partitions are here now; none of their records has been returned yet.
+    /// Called after these partitions were assigned, before any of their records is returned.
     fn on_partitions_assigned(
         &mut self,
         rebalance: &mut Rebalance<'_>,
@@ -76,21 +77,21 @@ pub trait RebalanceListener: Send {
         Ok(())
     }
 
-    /// These partitions are gone already, and somebody else may have them: a commit would be refused. Calls
-    /// [`on_partitions_revoked`](RebalanceListener::on_partitions_revoked) unless it is written otherwise.
+    /// Called after these partitions were lost. Other members may already own them, so commits are rejected. The
+    /// default calls [`on_partitions_revoked`](RebalanceListener::on_partitions_revoked).
     fn on_partitions_lost(&mut self, rebalance: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         self.on_partitions_revoked(rebalance, partitions)
     }
 }
 
-/// Does nothing.
+/// A listener that does nothing.
 impl RebalanceListener for () {}
 
-/// The consumer, as far as a [`RebalanceListener`] may use it: for as long as the call takes.
+/// The subset of the consumer's methods that a [`RebalanceListener`] may use during a callback.
 #[derive(Debug)]
 pub struct Rebalance<'a> {
     consumer: &'a mut Consumer,
-    /// Whether the partitions in question are lost.
+    /// Whether the callback is `on_partitions_lost`.
     is_lost: bool,
 }
 
@@ -99,66 +100,68 @@ impl<'a> Rebalance<'a> {
         Rebalance { consumer, is_lost }
     }
 
-    /// The partitions that the consumer has, sorted: those that are being revoked included, those that are lost not.
+    /// Returns the assigned partitions, sorted. They include partitions that are being revoked, but not lost ones.
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.consumer.assignment()
     }
 
-    /// As [`Consumer::position`].
+    /// Returns the offset at which the next poll reads `partition`.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Consumer::position`].
     pub fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
         self.consumer.position(partition)
     }
 
-    /// As [`Consumer::seek`]: how an application that keeps offsets with its results goes on where it was.
+    /// Sets the position of `partition`, for example to resume at an offset that the application stored with its
+    /// results.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Consumer::seek`].
     pub fn seek(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         self.consumer.seek(partition, offset)
     }
 
-    /// As [`Consumer::committed`].
+    /// Returns the group's committed offsets, in the order of `partitions`.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Consumer::committed`].
     pub fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
         self.consumer.committed(partitions)
     }
 
-    /// As [`Consumer::commit_sync`], but that no wake-up ends it.
+    /// Commits the positions like [`Consumer::commit_sync`], except that a wake-up does not interrupt it.
     ///
     /// # Errors
     ///
-    /// As there. [`CommitFailed`](ErrorKind::CommitFailed) in
+    /// The errors of [`Consumer::commit_sync`], and [`CommitFailed`](ErrorKind::CommitFailed) inside
     /// [`on_partitions_lost`](RebalanceListener::on_partitions_lost).
     pub fn commit_sync(&mut self) -> Result<()> {
         self.check_not_lost()?;
-        self.consumer.commit_kept()
+        self.consumer.commit_uninterruptibly()
     }
 
-    /// As [`Consumer::commit_sync_offsets`].
+    /// Commits exactly these offsets, and waits until they are durable.
     ///
     /// # Errors
     ///
-    /// As there, and as [`commit_sync`](Rebalance::commit_sync).
+    /// The errors of [`Consumer::commit_sync_offsets`] and of [`commit_sync`](Rebalance::commit_sync).
     pub fn commit_sync_offsets(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         self.check_not_lost()?;
         self.consumer.commit_sync_offsets(offsets)
     }
 
-    /// The partitions are gone from the assignment by then: there would be nothing to commit, and no refusal.
+    /// Fails inside `on_partitions_lost`. The lost partitions are already unassigned, so a commit would otherwise
+    /// succeed without committing them.
     fn check_not_lost(&self) -> Result<()> {
-        if self.is_lost { Err(self.consumer.lost()) } else { Ok(()) }
+        if self.is_lost { Err(self.consumer.partitions_lost_error()) } else { Ok(()) }
     }
 }
 
-/// Which function of a listener is due.
+/// Identifies the listener method to call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Revoked,

@@ -1,4 +1,4 @@
-//! What a poll returns.
+//! The result of a poll.
 
 use std::ops::Deref;
 
@@ -14,17 +14,17 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 /// They do not borrow from the consumer. You can keep them, or send them to another thread, while you continue to poll.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerRecords {
-    /// There can be partitions without records, whose position has moved all the same.
+    /// A partition can have no records here, if the poll only moved its position past skipped batches.
     by_partition: Vec<(Records, Origin)>,
 }
 
-/// What records do not say themselves of where they come from, as far as it is known.
+/// Metadata about a partition's polled records that the records themselves do not carry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Origin {
     /// The leader epoch of the last record.
     pub(super) leader_epoch: Option<i32>,
     pub(super) topic_id: Option<Uuid>,
-    /// Deliveries so far, in a share group.
+    /// The delivery count, if the records come from a share group.
     pub(super) delivery_count: Option<i16>,
 }
 
@@ -33,23 +33,23 @@ impl ConsumerRecords {
         self.by_partition.push((records, origin));
     }
 
-    /// Records that a share group has delivered, each with the number of their deliveries.
+    /// Creates a poll result from records that a share group delivered, each run with its delivery count.
     pub(crate) fn delivered(parts: impl IntoIterator<Item = (Records, i16)>) -> Self {
         let origin = |count| Origin { delivery_count: Some(count), ..Origin::default() };
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }
     }
 
-    /// As they were [put in](ConsumerRecords::push).
+    /// Iterates over the entries as they were [pushed](ConsumerRecords::push), including empty ones.
     pub(super) fn parts(&self) -> impl Iterator<Item = (&Records, Origin)> {
         self.by_partition.iter().map(|(records, origin)| (records, *origin))
     }
 
-    /// Whether a position has moved, with records or without.
+    /// Returns whether the poll advanced any position, even without returning records.
     pub(super) fn has_moved(&self) -> bool {
         !self.by_partition.is_empty()
     }
 
-    /// Keeps of each partition as many records, from the first on, as `count` says.
+    /// Truncates each partition's records to the length that `count` returns for them.
     pub(crate) fn keep_first(&mut self, mut count: impl FnMut(&Records) -> usize) {
         for (records, _) in &mut self.by_partition {
             let count = count(records);
@@ -128,7 +128,7 @@ impl<'a> IntoIterator for &'a ConsumerRecords {
 /// Iterator over [`ConsumerRecords`].
 #[derive(Clone, Debug)]
 pub struct ConsumerRecordsIter<'a> {
-    /// The partition at hand, and its records that are left.
+    /// The current partition, its remaining records and their delivery count.
     at: Option<(&'a TopicPartition, RecordsIter<'a>, Option<i16>)>,
     behind: std::slice::Iter<'a, (Records, Origin)>,
 }
@@ -136,7 +136,7 @@ pub struct ConsumerRecordsIter<'a> {
 impl<'a> Iterator for ConsumerRecordsIter<'a> {
     type Item = ConsumerRecord<'a>;
 
-    #[inline(always)] // as that of one partition
+    #[inline(always)] // like `RecordsIter::next`
     fn next(&mut self) -> Option<ConsumerRecord<'a>> {
         loop {
             if let Some((partition, records, delivery_count)) = &mut self.at
@@ -158,9 +158,9 @@ impl<'a> Iterator for ConsumerRecordsIter<'a> {
 
 impl ExactSizeIterator for ConsumerRecordsIter<'_> {}
 
-/// An offset to go on with, and the leader epoch of the record before it.
+/// Builds the value to commit from the next offset to read and the leader epoch of the preceding record.
 pub(super) fn to_commit(offset: Offset, leader_epoch: Option<i32>) -> OffsetAndMetadata {
-    OffsetAndMetadata::new(offset).with_leader_epoch(leader_epoch.unwrap_or(-1)) // negative: none
+    OffsetAndMetadata::new(offset).with_leader_epoch(leader_epoch.unwrap_or(-1)) // a negative epoch means none
 }
 
 /// A record together with its partition. [`Record`] provides the key, the value and the other fields.

@@ -1,4 +1,4 @@
-//! Polling and closing in asynchronous code. Committing is, wherever: [`CommitAck`](super::CommitAck) is a future.
+//! Async polling and closing. Commits need no async variant, because [`CommitAck`](super::CommitAck) is a future.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What became of a record that was sent.
+//! The acknowledgement of a sent record.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -32,47 +32,47 @@ use crate::wait::{Completion, Waiter};
 /// - [`acks=1`](crate::Acks::Leader): when the record is in the log.
 /// - [`acks=0`](crate::Acks::None): immediately.
 #[derive(Debug)]
-#[must_use = "a record can be lost without anybody noticing: wait, await or detach"]
+#[must_use = "write errors go unnoticed unless you wait, await or detach"]
 pub struct Ack {
     state: AckState,
-    /// Made when a task first has to wait.
+    /// Allocated when a task first has to wait.
     waiter: Option<Arc<Waiter>>,
 }
 
 #[derive(Clone, Debug)]
 enum AckState {
     Sent(Sent),
-    /// It was in the log, as safe as it is to be, when `send` returned.
+    /// The record was appended directly, and already met its durability requirement when `send` returned.
     Written(Alone, Facts),
     Refused(Error),
-    /// A cluster tells.
+    /// The record was sent to a Kafka cluster, whose delivery report completes it.
     #[cfg(feature = "kafka")]
     Cluster(Arc<Delivery>),
 }
 
-/// What a cluster says of a record.
+/// A cluster's delivery report for one record.
 #[cfg(feature = "kafka")]
 pub(crate) type Delivery = Outcome<Result<RecordMetadata>>;
 
-/// What an acknowledgement says of the record itself.
+/// The parts of a record's metadata that are known when it is sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
     pub(super) sizes: Sizes,
     pub(super) timestamp: Timestamp,
 }
 
-/// Bytes of key and value, -1 where there is none.
+/// The sizes of a record's key and value in bytes, or -1 for a missing one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     key: i32,
     value: i32,
 }
 
-/// A record in a batch.
+/// A record that was added to a batch.
 #[derive(Clone, Debug)]
 pub(super) struct Sent {
     pub(super) batch: Arc<SentBatch>,
-    /// Its place in the batch.
+    /// The record's offset delta within the batch.
     pub(super) delta: i32,
     pub(super) facts: Facts,
     pub(super) wanted: Durability,
@@ -93,12 +93,13 @@ impl Sizes {
         usize::try_from(self.value).ok()
     }
 
-    /// What became of the record behind another one of the same batch and time, which was appended, or failed, as a whole.
+    /// Derives the result of a record with these sizes from that of the record `before` it. Both must have the same
+    /// timestamp and be in the same unsplit batch.
     pub(super) fn behind(self, before: &Result<RecordMetadata>) -> Result<RecordMetadata> {
         let before = before.as_ref().map_err(Error::clone)?;
         Ok(RecordMetadata {
             partition: before.partition.clone(),
-            offset: if before.offset < 0 { before.offset } else { before.offset + 1 }, // with acks=0 nobody knows
+            offset: if before.offset < 0 { before.offset } else { before.offset + 1 }, // unknown with acks=0
             key_size: self.key(),
             value_size: self.value(),
             ..*before
@@ -124,21 +125,23 @@ impl Ack {
         Ack { state: AckState::Refused(error), waiter: None }
     }
 
-    /// That of the record so many places behind this one in its batch, which has its time.
+    /// Returns the acknowledgement of the record `distance` positions later in the same batch, which must have the same
+    /// timestamp.
     pub(super) fn behind(&self, places: i32, sizes: Sizes) -> Self {
-        let mut behind = self.twin();
-        if let AckState::Sent(sent) = &mut behind.state {
+        let mut ack = self.twin();
+        if let AckState::Sent(sent) = &mut ack.state {
             (sent.delta, sent.facts.sizes) = (sent.delta + places, sizes);
         }
-        behind
+        ack
     }
 
-    /// Whether the records of its batch have outcomes of their own. Asked when it is settled.
+    /// Returns whether the record's batch was split, so that its records can have different results. Call it after the
+    /// batch has completed.
     pub(super) fn is_in_pieces(&self) -> bool {
         matches!(&self.state, AckState::Sent(Sent { batch, .. }) if batch.is_in_pieces())
     }
 
-    /// Another one of the same record.
+    /// Returns another acknowledgement for the same record.
     pub(super) fn twin(&self) -> Self {
         Ack { state: self.state.clone(), waiter: None }
     }
@@ -177,7 +180,7 @@ impl Ack {
         self.resolve()
     }
 
-    /// As [`wait`](Ack::wait).
+    /// Implements [`wait`](Ack::wait) without consuming the acknowledgement.
     pub(super) fn resolve(&self) -> Result<RecordMetadata> {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state
@@ -244,7 +247,7 @@ impl Ack {
         match &self.state {
             AckState::Refused(error) => {
                 let error = error.clone();
-                super::local::callbacks::call_outside("a callback of a producer", move || callback(Err(error)));
+                super::local::callbacks::call_outside("a producer callback", move || callback(Err(error)));
             }
             AckState::Sent(Sent { batch, delta, .. }) => {
                 let (queue, place) = (Arc::clone(&batch.queue), (batch.number, *delta));
@@ -258,7 +261,7 @@ impl Ack {
             }
             #[cfg(feature = "kafka")]
             AckState::Cluster(delivery) => delivery.then(Box::new(move |outcome| {
-                super::local::callbacks::call_outside("a callback of a producer", move || callback(outcome));
+                super::local::callbacks::call_outside("a producer callback", move || callback(outcome));
             })),
         }
     }
@@ -266,7 +269,8 @@ impl Ack {
     /// Discards the acknowledgement. The record is still written, but you do not receive its error.
     pub fn detach(self) {}
 
-    /// The record, unless it is refused, or nobody waits for what becomes of it.
+    /// Returns the batched record whose result must be awaited, or `None` if there is no local batch to wait for. Fails
+    /// if the record was rejected.
     fn unresolved_sent(&self) -> Result<Option<&Sent>> {
         match &self.state {
             AckState::Refused(error) => Err(error.clone()),
@@ -278,7 +282,7 @@ impl Ack {
         }
     }
 
-    /// The metadata of a record that was acknowledged.
+    /// Returns the metadata of a record that has been acknowledged.
     fn metadata(&self) -> Result<RecordMetadata> {
         match &self.state {
             AckState::Refused(error) => Err(error.clone()),
@@ -289,7 +293,8 @@ impl Ack {
         }
     }
 
-    /// One look at whether the record has been acknowledged or never will be.
+    /// Checks without blocking whether the record has been acknowledged or has failed. Returns `Ok(None)` if it is
+    /// still pending.
     fn look(&self) -> Result<Option<RecordMetadata>> {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
@@ -305,7 +310,7 @@ impl Ack {
         partition.log()?.check_failure().map(|()| None)
     }
 
-    /// Has the record written, if it only lingers.
+    /// Ends the linger time of the record's batch and writes it, unless it has already completed.
     pub(super) fn hurry(&self) {
         if let AckState::Sent(Sent { batch, .. }) = &self.state
             && batch.partition.check_process().is_ok()
@@ -316,7 +321,8 @@ impl Ack {
         }
     }
 
-    /// Has `waiter` woken when there may be something to see. Look once more after this call.
+    /// Registers `waiter` for the record's next stage: the append of its batch, or else the sync. The caller must check
+    /// the result again afterwards.
     fn listen(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
@@ -342,7 +348,7 @@ impl Ack {
         }
     }
 
-    /// As a future, but for the lingering, which goes on.
+    /// Polls for the result like the `Future` implementation, but lets the batch keep lingering.
     pub(super) fn poll_patiently(&mut self, context: &mut Context<'_>) -> Poll<Result<RecordMetadata>> {
         if let Some(ready) = self.look().transpose() {
             return Poll::Ready(ready);
@@ -403,7 +409,7 @@ impl Sent {
             key_size: sizes.key(),
             value_size: sizes.value(),
             durability,
-            // Without acknowledgements it does not matter what became of the partition.
+            // With `acks=0`, a failure of the partition is not reported.
             durable_offset: partition.log().map_or_else(
                 |error| if batch.acks == Acks::None { Ok(0) } else { Err(error) },
                 |log| Ok(log.durable()),
@@ -429,12 +435,14 @@ impl Alone {
 
 #[cold]
 fn never_settled() -> Error {
-    Error::illegal_state("the batch was never written")
+    Error::illegal_state("internal error: the record's batch has no result")
 }
 
 #[cold]
 pub(super) fn waits_for_itself() -> Error {
-    Error::illegal_state("a callback cannot wait for a record that is not acknowledged: it may wait for itself")
+    Error::illegal_state(
+        "cannot wait for an unacknowledged record inside a producer callback, because that could deadlock",
+    )
 }
 
 /// The future never blocks on a sync. The broker's background thread performs the sync.

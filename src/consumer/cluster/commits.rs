@@ -1,4 +1,4 @@
-//! Committing.
+//! Offset commits of the cluster consumer.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use crate::sync::{Arc, Ordering};
 use crate::types::TopicPartition;
 use crate::wait::{Completion, Outcome};
 
-/// What will tell the outcome of a commit, if there was something to send.
+/// The pending result of a sent commit, or `None` if there were no offsets to send.
 type Sent = Result<Option<Arc<Outcome<Result<()>>>>>;
 
 impl RemoteConsumer {
-    pub(in crate::consumer) fn moment(&self) -> (Option<i32>, u64) {
+    pub(in crate::consumer) fn commit_token(&self) -> (Option<i32>, u64) {
         (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.count())
     }
 
-    /// What polls have returned, and where the application has moved to since.
+    /// Returns the current positions as offsets to commit, after resolving pending seeks to the beginning or end.
     pub(super) fn consumed(&mut self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
         let is_sought = |(_, place): &(&TopicPartition, &Place)| matches!(place.position, Wanted::Reset(_));
         let sought: Vec<_> = self.places.iter().filter(is_sought).map(|(name, _)| name.clone()).collect();
-        let _ = self.resolve(&sought); // where that fails, nothing is committed, and the next poll says why
+        let _ = self.resolve(&sought); // unresolved partitions are skipped, and the next poll reports why
         let at = |(name, place): (&TopicPartition, &Place)| Some((name.clone(), place.offset()?.into()));
         self.places.iter().filter_map(at).collect()
     }
@@ -50,7 +50,7 @@ impl RemoteConsumer {
         self.commit_unless_woken(offsets)
     }
 
-    pub(in crate::consumer) fn commit_kept(&mut self) -> Result<()> {
+    pub(in crate::consumer) fn commit_uninterruptibly(&mut self) -> Result<()> {
         let consumed = self.consumed();
         self.commit_and_wait(&consumed, self.config.get_default_api_timeout(), false)
     }
@@ -67,20 +67,21 @@ impl RemoteConsumer {
         self.commit_and_go_on(offsets.to_vec())
     }
 
-    pub(in crate::consumer) fn lost(&self) -> Error {
+    pub(in crate::consumer) fn partitions_lost_error(&self) -> Error {
         let group = self.config.get_group_id().unwrap_or_default().to_owned();
         Error::new(ErrorKind::CommitFailed { group }).caused_by(Why::Lost)
     }
 
     fn commit_unless_woken(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
-            drop(self.commit_and_go_on(offsets.to_vec())); // which `close` waits for
+            drop(self.commit_and_go_on(offsets.to_vec())); // `close` waits for this commit
             return Err(woken);
         }
         self.commit_and_wait(offsets, self.config.get_default_api_timeout(), true)
     }
 
-    /// Commits and waits. A wake-up ends the wait if the application has asked for the commit; else it is for its next call.
+    /// Commits and waits for the result. A wake-up interrupts the wait only if the application requested the commit.
+    /// Otherwise it is left for the application's next call.
     pub(super) fn commit_and_wait(
         &mut self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -110,7 +111,7 @@ impl RemoteConsumer {
             self.waiter.wait_until(deadline);
         };
         outcome.unregister(&self.waiter);
-        self.waiter.wake(); // a wake-up may have been for records
+        self.waiter.wake(); // the wait may have consumed a wake-up for new records
         self.tell_commits();
         committed?;
         self.interceptors.on_commit(offsets);
@@ -153,7 +154,7 @@ impl RemoteConsumer {
         if let Some(committed) = self.last_auto_commit.as_ref().and_then(|commit| commit.try_get()) {
             self.last_auto_commit = None;
             if committed.is_err() {
-                self.auto_commit.note_moved(); // or it would be repeated only with the next record
+                self.auto_commit.note_moved(); // otherwise the retry would wait for the next record
             }
         }
         let now = now();
@@ -172,27 +173,27 @@ impl RemoteConsumer {
             let sent = self.send(&offsets);
             self.auto_commit.note_committed(sent.is_err());
             self.last_auto_commit = sent.clone().ok().flatten();
-            drop(self.follow_commit(offsets, sent)); // it is logged if it fails
+            drop(self.follow_commit(offsets, sent)); // a failure is logged
         }
     }
 
-    /// Whether a rebalance has to wait for commits that are under way, which it does for `COMMITS_MAX`. The waiter is woken when they
-    /// are done.
+    /// Returns whether a rebalance must keep waiting for in-flight commits, which it does for at most [`COMMITS_MAX`].
+    /// Registers the consumer's waiter to be woken when they complete.
     pub(super) fn waits_for_commits(&mut self) -> bool {
-        let Some(last) = &self.last_commit else { return false }; // they are sent one after the other
+        let Some(last) = &self.last_commit else { return false }; // commits complete in order
         let until = *self.commits_until.get_or_insert_with(|| now() + COMMITS_MAX);
-        last.unregister(&self.waiter); // of the look before
+        last.unregister(&self.waiter); // registered by the previous attempt
         last.register(&self.waiter);
         let waits = last.try_get().is_none() && now() < until;
         self.commits_until = waits.then_some(until);
         waits
     }
 
-    /// Has commits fail that are not sent yet: their partitions may be somebody else's from now on. Those that the application has
-    /// made while it had the partitions get `time` to go out first.
+    /// Waits up to `time` for in-flight commits, then starts a new generation. That fails the commits that are still
+    /// unsent, because their partitions may now belong to another member.
     pub(super) fn end_generation(&mut self, time: Duration) {
         if let Some(last) = &self.last_commit {
-            last.wait_until(Some(now() + time)); // they are sent one after the other
+            last.wait_until(Some(now() + time)); // commits complete in order
         }
         self.commits_until = None;
         self.generation.fetch_add(1, Ordering::AcqRel);

@@ -1,4 +1,4 @@
-//! What can be asked about topics and partitions, whether they are assigned or not.
+//! Lookups of topics, offsets and metrics for the cluster consumer.
 
 use super::reader::{BEGINNING, END};
 use super::{Place, RemoteConsumer, now};
@@ -63,7 +63,7 @@ impl RemoteConsumer {
         self.check_wakeup()
     }
 
-    /// Generation and member id stay with the cluster's client.
+    /// Returns the group metadata. The generation and member id are `None`, because only the client library knows them.
     pub(in crate::consumer) fn group_metadata(&self) -> Result<ConsumerGroupMetadata> {
         self.check_open()?;
         let group_instance_id = self.config.get_group_instance_id().map(str::to_owned);

@@ -1,8 +1,8 @@
-//! Errors that a consumer has still to tell.
+//! Errors that the cluster consumer has yet to return.
 
 use crate::error::{Error, Result};
 
-/// Errors that came when a poll had something else to return, and the one after which nothing works any more.
+/// An error that was deferred because a poll had records to return, and a fatal error that fails all further calls.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     next: Option<Error>,
@@ -10,22 +10,22 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Keeps an error for the next poll. The first one counts: others come again.
+    /// Stores an error for the next poll. Only the first is stored, because the others will occur again.
     pub(super) fn keep(&mut self, error: Error) {
         self.next.get_or_insert(error);
     }
 
-    /// The error that was kept.
+    /// Takes the deferred error, if there is one.
     pub(super) fn take(&mut self) -> Option<Error> {
         self.next.take()
     }
 
-    /// Has every later poll and commit return this error.
+    /// Sets the fatal error that every later poll and commit returns.
     pub(super) fn end_with(&mut self, error: Error) {
         self.fatal = Some(error);
     }
 
-    /// Returns the error that is there for good.
+    /// Fails with the fatal error, if there is one.
     pub(super) fn check_fatal(&self) -> Result<()> {
         self.fatal.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }

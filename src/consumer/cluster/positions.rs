@@ -1,4 +1,4 @@
-//! Where partitions are read on.
+//! Positions of the cluster consumer: resolving, seeking and pausing.
 
 use super::reader::{BEGINNING, END};
 use super::{Place, RemoteConsumer, Wanted, unless_passing};
@@ -10,14 +10,14 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 impl RemoteConsumer {
-    /// Finds out the positions that are not known, and has the reader read there.
+    /// Resolves unknown positions, and tells the client library to fetch from them.
     pub(super) fn place_all(&mut self) -> Result<()> {
         let open: Vec<_> =
             self.places.iter().filter(|(_, place)| !place.is_read).map(|(name, _)| name.clone()).collect();
         if open.is_empty() && !self.must_read {
             return Ok(());
         }
-        // Those that have no position keep the others from nothing.
+        // A partition whose position cannot be resolved does not block the others.
         if let Err(error) = unless_passing(self.resolve(&open)) {
             self.failures.keep(error);
         }
@@ -25,15 +25,18 @@ impl RemoteConsumer {
         let all: Vec<_> = self.places.iter().filter_map(at).collect();
         let new: Vec<_> = self.places.iter().filter(|(_, place)| !place.is_read).filter_map(at).collect();
         if new.is_empty() && !self.must_read {
-            return Ok(()); // none that was open has a position yet
+            return Ok(()); // no new position could be resolved
         }
         let is_by_group = !matches!(self.mode, Mode::Assigned);
         if unless_passing(self.reader.read(&all, &new, is_by_group))?.is_none() {
             return Ok(());
         }
         self.must_read = false;
-        self.places.values_mut().filter(|place| place.offset().is_some()).for_each(|place| place.is_read = true);
-        // The client remembers pauses, also of partitions that have been elsewhere.
+        for place in self.places.values_mut().filter(|place| place.offset().is_some()) {
+            place.is_read = true;
+        }
+        // Set the pause state explicitly, because the client library remembers it even for partitions that were revoked
+        // in between.
         let (paused, awake): (Vec<_>, Vec<_>) = new
             .into_iter()
             .map(|(name, _)| name)
@@ -42,10 +45,12 @@ impl RemoteConsumer {
         if awake.is_empty() { told } else { told.and(self.reader.pause(&awake, false)) }
     }
 
-    /// Has partitions go on where the policy leads whose positions are not in the log any more.
+    /// Applies the reset policy to the partitions whose positions are out of range.
     pub(super) fn reset_lost(&mut self) -> Result<()> {
-        // The client has stopped reading one of them, and does not say which.
-        self.places.values_mut().for_each(|place| place.is_read = false);
+        // The client library has stopped fetching one partition without saying which, so restart them all.
+        for place in self.places.values_mut() {
+            place.is_read = false;
+        }
         let at = |(name, place): (&TopicPartition, &Place)| Some((name.clone(), place.offset()?));
         let all: Vec<_> = self.places.iter().filter_map(at).collect();
         let ends = |which| {
@@ -67,7 +72,7 @@ impl RemoteConsumer {
                 let kind = ErrorKind::OffsetOutOfRange { requested: *offset, log_start, high_watermark, log_end };
                 return Err(Error::new(kind).in_partition(name));
             }
-            tracing::warn!(partition = %name, "offset {offset} is not in the log, which has {start} to {end}: reset");
+            tracing::warn!(partition = %name, "offset {offset} is out of range (the log spans {start} to {end}); applying auto.offset.reset");
             place.position = Wanted::Reset(policy);
         }
         Ok(())
@@ -76,12 +81,14 @@ impl RemoteConsumer {
     /// Rewinds the reader to the positions, so that the error repeats until the application seeks past the batch or pauses its
     /// partition. Returns an error that names both, or `unlocated` if the batch is not found again.
     pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
-        self.places.values_mut().for_each(|place| place.is_read = false);
+        for place in self.places.values_mut() {
+            place.is_read = false;
+        }
         let mut positions = self.places.iter().filter(|(_, place)| !place.is_paused);
         positions.find_map(|(name, place)| self.reader.check_readable(name, place.offset()?).ok()?).unwrap_or(unlocated)
     }
 
-    /// Finds out where these partitions are read on: what is committed, else where the policy leads.
+    /// Resolves the positions of these partitions, from their committed offsets or else from the reset policy.
     pub(super) fn resolve(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         let is_open = |name: &&TopicPartition| {
             self.places.get(*name).is_some_and(|place| !matches!(place.position, Wanted::At(_)))
@@ -137,12 +144,12 @@ impl RemoteConsumer {
 
     pub(in crate::consumer) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
         self.check_open()?;
-        if let Some(offset) = self.place(partition)?.offset() {
+        if let Some(offset) = self.assigned_partition(partition)?.offset() {
             return Ok(offset);
         }
         self.check_wakeup()?;
         self.resolve(std::slice::from_ref(partition))?;
-        let found = self.place(partition)?.offset();
+        let found = self.assigned_partition(partition)?.offset();
         found.ok_or_else(|| Error::new(ErrorKind::NoOffsetForPartition { partitions: vec![partition.clone()] }))
     }
 
@@ -167,13 +174,15 @@ impl RemoteConsumer {
 
     fn change(&mut self, partitions: &[TopicPartition], change: impl Fn(&mut Place)) -> Result<()> {
         self.check_open()?;
-        partitions.iter().try_for_each(|name| self.place(name).map(drop))?;
-        self.places.iter_mut().filter(|(name, _)| partitions.contains(name)).for_each(|(_, place)| change(place));
+        partitions.iter().try_for_each(|name| self.assigned_partition(name).map(drop))?;
+        for (_, place) in self.places.iter_mut().filter(|(name, _)| partitions.contains(name)) {
+            change(place);
+        }
         self.auto_commit.note_moved();
         Ok(())
     }
 
-    fn place(&self, partition: &TopicPartition) -> Result<&Place> {
+    fn assigned_partition(&self, partition: &TopicPartition) -> Result<&Place> {
         self.places.get(partition).ok_or_else(|| not_assigned(partition))
     }
 
@@ -182,7 +191,8 @@ impl RemoteConsumer {
         self.reader.pause(partitions, true)
     }
 
-    /// What was on its way when it was paused is asked for again.
+    /// Resumes partitions. Their fetches restart at the position, because records that arrived during the pause were
+    /// dropped.
     pub(in crate::consumer) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.change(partitions, |place| {
             place.is_read &= !place.is_paused;
@@ -195,10 +205,10 @@ impl RemoteConsumer {
         self.places.iter().filter(|(_, place)| place.is_paused).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Asks the cluster for the end.
+    /// Returns the lag, which takes a request to the cluster for the end offset.
     pub(in crate::consumer) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
         self.check_open()?;
-        let Some(offset) = self.place(partition)?.offset() else { return Ok(None) };
+        let Some(offset) = self.assigned_partition(partition)?.offset() else { return Ok(None) };
         let end = self.reader.find(&[(partition.clone(), END)])?;
         Ok(end.into_iter().next().flatten().map(|end| (end - offset).max(0).unsigned_abs()))
     }

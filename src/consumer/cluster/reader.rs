@@ -1,4 +1,4 @@
-//! What a consumer needs of a cluster.
+//! The interface between the cluster consumer and a Kafka client library.
 
 use crate::client::{ClusterMember, OffsetAndMetadata};
 use crate::error::{Error, Result};
@@ -8,61 +8,64 @@ use crate::topic::TopicDescription;
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Deadlines, Outcome};
 
-/// Talks to the cluster. Nothing here waits for longer than the cluster's answer.
+/// The operations that a consumer needs from a Kafka client library. No method blocks for longer than the cluster takes
+/// to respond.
 pub(crate) trait Reader: Send + Sync {
-    /// Joins the group, or tells it what is wanted now.
+    /// Joins the group, or updates the subscription.
     fn subscribe(&self, topics: &[Arc<str>]) -> Result<()>;
 
-    /// Leaves the group, and reads nothing.
+    /// Leaves the group, and stops fetching.
     fn unsubscribe(&self) -> Result<()>;
 
-    /// Wants nothing any more, also if somebody else still has the reader.
+    /// Shuts the consumer down, even if other references to it remain.
     fn end(&self);
 
-    /// Reads `all` these partitions from these offsets on. Those that are `new`, or were moved, are among them. For a group that is
-    /// the answer to partitions that it gave.
+    /// Fetches `all` partitions from the given offsets. `new` is the subset that was just assigned or repositioned. If
+    /// `is_by_group` is set, the call also acknowledges the group's assignment.
     fn read(&self, all: &[(TopicPartition, Offset)], new: &[(TopicPartition, Offset)], is_by_group: bool)
     -> Result<()>;
 
-    /// The answer to a group that wants these partitions back.
+    /// Acknowledges that the group has revoked these partitions.
     fn give_back(&self, partitions: &[TopicPartition]) -> Result<()>;
 
-    /// A rebalance that has to be seen to before anything is read.
+    /// Returns a pending rebalance event, which must be handled before more records are read.
     fn event(&self) -> Option<Taken>;
 
-    /// Has partitions give no records, or give some again.
+    /// Pauses or resumes partitions.
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()>;
 
-    /// What has come, if anything has.
+    /// Takes the next record or event without blocking. A record is passed to the closure.
     fn take(&self, record: &mut dyn FnMut(Received<'_>)) -> Taken;
 
-    /// What it is in its group now.
+    /// Returns the client library's current group metadata.
     fn member(&self) -> ClusterMember;
 
-    /// What the group has committed.
+    /// Returns the group's committed offsets, in the order of `partitions`.
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>>;
 
-    /// Commits, in the order of the calls, unless `is_valid` says otherwise by then.
+    /// Queues a commit. Commits are sent in order, and one fails instead if `is_valid` returns `false` when its turn
+    /// comes.
     ///
     /// # Errors
     ///
-    /// What can never be committed.
+    /// The offsets are invalid and can never be committed.
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         is_valid: StillValid,
     ) -> Result<Arc<Outcome<Result<()>>>>;
 
-    /// The first record with this time or a later one; [`BEGINNING`] and [`END`] are times, too.
+    /// Returns, for each partition, the offset of the first record at or after the timestamp. [`BEGINNING`] and [`END`]
+    /// are special timestamps.
     fn find(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>>;
 
-    /// The time of the record at an offset, or behind it.
+    /// Returns the timestamp of the first record at or after `offset`.
     fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
 
     /// Reads the batch at an offset, and returns its error if it is corrupt.
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>>;
 
-    /// Number of partitions; `None` if there is no such topic.
+    /// Returns a topic's partition count, or `None` if the topic does not exist.
     fn partitions(&self, topic: &str) -> Result<Option<i32>>;
 
     fn topic_names(&self) -> Result<Vec<Arc<str>>>;
@@ -73,14 +76,14 @@ pub(crate) trait Reader: Send + Sync {
 
     fn schemas(&self) -> Arc<dyn Schemas>;
 
-    /// Fails once the cluster's object is closed.
+    /// Fails if the `Cluster` handle has been closed.
     fn check_open(&self) -> Result<()>;
 }
 
-/// Whether the partitions of a commit are still the consumer's.
+/// A check of whether the consumer still owns the partitions of a queued commit.
 pub(crate) type StillValid = Box<dyn Fn() -> bool + Send>;
 
-/// A record of the cluster.
+/// A record received from the cluster.
 pub(crate) struct Received<'a> {
     pub(crate) topic: &'a str,
     pub(crate) partition: i32,
@@ -88,32 +91,33 @@ pub(crate) struct Received<'a> {
     pub(crate) timestamp: Timestamp,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
-    /// `None` if they cannot be read.
+    /// `None` if the headers cannot be decoded.
     pub(crate) headers: Option<Vec<ReceivedHeader<'a>>>,
 }
 
-/// Name and value.
+/// The name and value of a received header.
 pub(crate) type ReceivedHeader<'a> = (&'a str, Option<&'a [u8]>);
 
-/// What a [look](Reader::take) has brought.
+/// The result of [polling](Reader::take) the client library.
 pub(crate) enum Taken {
     Nothing,
     Record,
-    /// The group gives these partitions to the consumer, which has to [read](Reader::read) them.
+    /// The group assigned these partitions. The consumer must acknowledge that by [fetching](Reader::read) them.
     Assigned(Vec<TopicPartition>),
-    /// The group wants them back, or has given them away; then they are lost.
+    /// The group is revoking these partitions. The flag is set if they are already lost.
     Revoked(Vec<TopicPartition>, bool),
-    /// Not from the reader: the application has given revoked partitions up, and the group is yet to be told.
+    /// The listener has handled the revocation of these partitions, and the group has yet to be told. Only the consumer
+    /// itself creates this event.
     Released(Vec<TopicPartition>),
-    /// A partition was to be read at an offset that it does not have.
+    /// A partition's fetch position is out of range.
     OutOfRange,
     /// Some partition continues with a batch that cannot be read. The reader may have skipped it.
     Unreadable(Error),
     Failed(Error),
-    /// Nothing works any more.
+    /// A fatal error. The client library cannot be used any more.
     Ended(Error),
 }
 
-/// Asks [`Reader::find`] for the first record, and for the end.
+/// The special timestamps that make [`Reader::find`] return the log start and the log end.
 pub(super) const BEGINNING: Timestamp = -2;
 pub(super) const END: Timestamp = -1;

@@ -1,4 +1,4 @@
-//! The application's code that a consumer calls.
+//! The application code that a consumer calls: its rebalance listener and its interceptors.
 
 use crate::config::ConsumerConfig;
 use crate::consumer::interceptors::Interceptors;
@@ -7,7 +7,7 @@ use crate::consumer::rebalance::RebalanceListener;
 /// The listener and the interceptors of a consumer.
 pub(super) struct Callbacks {
     listener: Option<Box<dyn RebalanceListener>>,
-    /// Whether a listener or a callback of the application is being told something.
+    /// Whether a listener or commit callback is currently running.
     is_telling: bool,
     interceptors: Interceptors,
 }
@@ -21,12 +21,12 @@ impl Callbacks {
         self.listener = Some(listener);
     }
 
-    /// Takes the listener out: to call it, or for good.
+    /// Takes the listener, either to call it or to drop it.
     pub(super) fn take_listener(&mut self) -> Option<Box<dyn RebalanceListener>> {
         self.listener.take()
     }
 
-    /// The flag that [`Tells`](crate::consumer::notify::Tells) keeps.
+    /// Returns the re-entrancy flag that [`Tells`](crate::consumer::notify::Tells) maintains.
     pub(super) fn is_telling(&mut self) -> &mut bool {
         &mut self.is_telling
     }
@@ -35,12 +35,12 @@ impl Callbacks {
         &self.interceptors
     }
 
-    /// Tells the interceptors that the consumer is closed.
+    /// Calls `close` on the interceptors.
     pub(super) fn close(&mut self) {
         self.interceptors.close();
     }
 
-    /// Lets go of the interceptors without a call.
+    /// Leaks the interceptors without calling them.
     pub(super) fn abandon(&mut self) {
         self.interceptors.abandon();
     }

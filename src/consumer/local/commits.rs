@@ -1,4 +1,4 @@
-//! What a consumer commits, and when it does so by itself.
+//! The commit state of a local consumer.
 
 mod offsets;
 mod retries;
@@ -18,17 +18,18 @@ use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::PendingWrite;
 use crate::wait::Completion;
 
-/// The commits of a consumer: those that are due, and those that were sent.
+/// A consumer's automatic commit schedule and its asynchronous commits.
 pub(super) struct Commits {
     auto: AutoCommit,
     sent: SentCommits,
-    /// Whether the consumer is being closed or was: who looks at an old commit by then cannot poll any more.
+    /// Whether the consumer is closing or closed. Shared with pending commits, whose errors then must not suggest
+    /// polling again.
     is_closing: Arc<AtomicBool>,
-    /// Has the broker count the consumer, if it commits by itself.
+    /// A token that lets the broker count the open consumers with automatic commits.
     _committer: Option<Arc<()>>,
 }
 
-/// What is committed, and what becomes of it.
+/// Collecting offsets and tracking sent commits.
 impl Commits {
     pub(super) fn new(setup: &Setup) -> Self {
         let (engine, interval) = (setup.engine(), setup.config().get_auto_commit());
@@ -40,9 +41,9 @@ impl Commits {
         }
     }
 
-    /// What polls have returned, and where the application has moved to since. Deleted topics keep no member of a group from
-    /// committing the others, however long it takes the group to take them away; one that was recreated is reported, until the
-    /// next poll.
+    /// Returns the current positions as offsets to commit. For a group member, deleted topics are left out, so that
+    /// they cannot fail the commit while the group has yet to revoke them. A recreated topic stays in, so that commits
+    /// report it until the next poll.
     pub(super) fn consumed(&self, setup: &Setup, subscription: &Subscription, positions: &mut Positions) -> Offsets {
         let consumed = Offsets::consumed(positions.consumed(setup.config().get_auto_offset_reset()), self.is_closing());
         if !subscription.is_by_group() {
@@ -51,7 +52,7 @@ impl Commits {
         consumed.only(|partition| partition.check_exists().is_ok() || is_made_anew(&setup.engine().topics, partition))
     }
 
-    /// Keeps a commit that nobody waits for, until the application knows what has become of it.
+    /// Tracks an asynchronous commit until its result has been reported, and returns its acknowledgement.
     pub(super) fn keep(&mut self, offsets: Offsets, sent: Result<Option<PendingWrite>>) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
         let left_out = offsets.check_complete().err().map(retriable_commit_failed);
@@ -60,27 +61,27 @@ impl Commits {
         CommitAck::new(commit)
     }
 
-    /// The group was asked to take a commit.
+    /// Counts a commit that was sent to the coordinator.
     pub(super) fn note_sent(&mut self) {
         self.sent.note_sent();
     }
 
-    /// How often it was.
+    /// Returns the number of commits sent so far.
     pub(super) fn count(&self) -> u64 {
         self.sent.count()
     }
 
-    /// The acknowledgement of the newest commit that is under way.
+    /// Returns an acknowledgement for the newest commit in flight.
     pub(super) fn last(&self) -> Option<CommitAck> {
         self.sent.last().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
-    /// Those that [`Tells`](crate::consumer::notify::Tells) tells of.
+    /// Returns the asynchronous commits, for [`Tells`](crate::consumer::notify::Tells) to report.
     pub(super) fn sent(&mut self) -> &mut SentCommits {
         &mut self.sent
     }
 
-    /// The consumer is not polled any more.
+    /// Marks the consumer as closing: it will not be polled again.
     pub(super) fn begin_closing(&self) {
         self.is_closing.store(true, Ordering::Release);
     }
@@ -89,7 +90,7 @@ impl Commits {
         self.is_closing.load(Ordering::Acquire)
     }
 
-    /// Logs the failures of commits that a callback has made just now: nobody will be told any more.
+    /// Logs the failures of commits that callbacks made during the close, which can no longer be reported otherwise.
     pub(super) fn close(&mut self) {
         for commit in self.sent.take_all() {
             if let Some(Err(error)) = commit.try_get() {
@@ -101,23 +102,25 @@ impl Commits {
 
 /// Automatic commits.
 impl Commits {
-    /// Whether commits are automatic. A broker that was closed takes none, which is an error only where one is missing.
+    /// Returns whether an automatic commit should be attempted. After the broker has closed it would fail, so it is
+    /// attempted only if there is uncommitted progress to report as an error.
     pub(super) fn has_to_commit(&self, setup: &Setup) -> bool {
         self.auto.interval().is_some() && (self.auto.has_moved() || setup.engine().check_open().is_ok())
     }
 
-    /// When the next one is due.
+    /// Returns when the next automatic commit is due.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.auto.next_due()
     }
 
-    /// The time, if one is due.
+    /// Returns the current time if an automatic commit is due.
     pub(super) fn due_now(&self, setup: &Setup) -> Option<Instant> {
         let (due, now) = (self.auto.next_due()?, setup.now());
         (due <= now).then_some(now)
     }
 
-    /// The one that was due at `now` was sent, or has to be tried again soon.
+    /// Schedules the next automatic commit after an attempt at `now`: a full interval later, or after the retry backoff
+    /// if it failed.
     pub(super) fn note_tried(&mut self, setup: &Setup, now: Instant, has_failed: bool) {
         self.auto.note_committed(has_failed);
         if has_failed {
@@ -127,27 +130,27 @@ impl Commits {
         }
     }
 
-    /// Has the next one come at once.
+    /// Makes the next automatic commit due immediately.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.auto.set_due(now);
     }
 
-    /// Has the next one come a whole interval after `now`.
+    /// Schedules the next automatic commit a full interval after `now`.
     pub(super) fn restart(&mut self, now: Instant) {
         self.auto.restart(now);
     }
 
-    /// A position has moved.
+    /// Records that a position has changed.
     pub(super) fn note_moved(&mut self) {
         self.auto.note_moved();
     }
 
-    /// Whether one has since the last commit of all positions.
+    /// Returns whether a position has changed since all positions were last committed.
     pub(super) fn has_moved(&self) -> bool {
         self.auto.has_moved()
     }
 
-    /// Such a commit has failed, or has not.
+    /// Records the result of committing all positions.
     pub(super) fn note_committed(&mut self, has_failed: bool) {
         self.auto.note_committed(has_failed);
     }

@@ -1,4 +1,5 @@
-//! The consumer itself, which calls the owners of its state: here to begin and to end, in the files below for all between.
+//! [`LocalConsumer`], which coordinates the components of its state. This file has creation, subscribing and closing,
+//! and the submodules have the rest.
 
 mod commit;
 mod offsets;
@@ -33,7 +34,7 @@ use crate::serialization::Schemas;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Reads from a broker in this process.
+/// A consumer that reads from a broker in this process.
 pub(crate) struct LocalConsumer {
     setup: Setup,
     subscription: Subscription,
@@ -47,9 +48,9 @@ pub(crate) struct LocalConsumer {
     is_closed: bool,
 }
 
-/// What it is.
+/// Construction and accessors.
 impl LocalConsumer {
-    /// `config` was checked.
+    /// Creates a consumer. `config` must already be validated.
     pub(crate) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
         LocalConsumer::with(Setup::new(engine, config))
     }
@@ -83,7 +84,8 @@ impl LocalConsumer {
 
     pub(crate) fn metrics(&self) -> ConsumerMetrics {
         let (now, partitions) = (self.setup.now(), self.positions.metrics());
-        let group = self.counters.group.read(now, partitions.len(), self.membership.heartbeats());
+        let (heartbeats, last_heartbeat) = self.membership.heartbeats();
+        let group = self.counters.group.read(now, partitions.len(), heartbeats, last_heartbeat);
         self.counters.read(now, partitions, group)
     }
 
@@ -93,7 +95,7 @@ impl LocalConsumer {
     }
 }
 
-/// What it is to read.
+/// Subscribing and assigning.
 impl LocalConsumer {
     pub(crate) fn subscribe(&mut self, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
         if topics != self.subscription.topics() {
@@ -116,7 +118,8 @@ impl LocalConsumer {
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
         if self.setup.config().get_group_protocol() == GroupProtocol::Classic {
-            let reason = "classic groups compare no patterns: use subscribe_pattern, or group.protocol=consumer";
+            let reason = "subscribe_group_pattern requires group.protocol=consumer; with the classic protocol, use \
+             subscribe_pattern";
             return Err(Error::illegal_state(reason));
         }
         understand(pattern)?;
@@ -127,9 +130,7 @@ impl LocalConsumer {
         self.setup.engine().check_open()?;
         self.group()?;
         if self.setup.config().get_partition_assignment_strategy().is_empty() {
-            return Err(Error::illegal_state(
-                "partition.assignment.strategy is empty: nobody could share out partitions",
-            ));
+            return Err(Error::illegal_state("cannot subscribe: partition.assignment.strategy is empty"));
         }
         self.subscription.subscribe(mode, topics, self.setup.engine().topics.version())?;
         self.waiting.forget();
@@ -158,10 +159,11 @@ impl LocalConsumer {
         Ok(())
     }
 
-    /// Whether topics have come or gone since this was asked last, of which it takes note.
+    /// Returns whether the broker's topic list has changed since the last call. If so, switches to the new partitions
+    /// of recreated topics.
     fn notice_topics(&mut self) -> bool {
         let topics = &self.setup.engine().topics;
-        let has_changed = self.subscription.note_version(topics.version()); // before the look
+        let has_changed = self.subscription.note_version(topics.version()); // read first, so that no change is missed
         if has_changed {
             self.positions.renew(topics);
         }
@@ -169,7 +171,7 @@ impl LocalConsumer {
     }
 }
 
-/// Leaving: the subscription, the group, and for good.
+/// Unsubscribing and closing.
 impl LocalConsumer {
     pub(crate) fn unsubscribe(&mut self) -> Result<()> {
         self.setup.engine().check_process()?;
@@ -210,17 +212,17 @@ impl LocalConsumer {
             }
         };
         if let Some(commit) = self.commits.last() {
-            let _ = commit.await; // each is told its own outcome
+            let _ = commit.await; // each commit reports its own result
         }
         committed.and(self.finish(GroupMembershipOperation::Default))
     }
 
-    /// Closes what has committed.
+    /// Completes a close after the final commit: leaves the group, reports commit results and closes the interceptors.
     fn finish(&mut self, membership: GroupMembershipOperation) -> Result<()> {
         self.is_closed = true;
-        self.tell_commits(); // before the partitions go
+        self.tell_commits(); // while the partitions are still assigned
         let left = self.leave(membership);
-        self.tell_commits(); // those of the listener
+        self.tell_commits(); // commits that the listener made
         self.commits.close();
         self.callbacks.close();
         left
@@ -235,7 +237,7 @@ impl LocalConsumer {
         self.callbacks.take_listener();
         self.subscription = Subscription::default();
         if self.commits.is_closing() {
-            self.positions = Positions::default(); // nobody comes back to them
+            self.positions = Positions::default(); // no need to remember former positions
         } else {
             self.positions.end();
         }
@@ -252,11 +254,13 @@ impl LocalConsumer {
 }
 
 impl Drop for LocalConsumer {
-    /// As [`close_with`](Consumer::close_with) without any time; errors are logged. A panicking thread commits nothing, since it
-    /// may not have processed what it got, and tells nobody. In a process that was forked off it does nothing.
+    /// Closes the consumer like [`close_with`](Consumer::close_with) with a zero timeout, and logs errors. A panicking
+    /// thread does not commit, because it may not have processed its records, and does not call the listener. In a
+    /// forked child process, it does nothing.
     fn drop(&mut self) {
         if self.setup.engine().check_process().is_err() {
-            // The member, the watch and the interceptors are the parent's, and would end with it.
+            // Leak the member, the watch and the interceptors. They belong to the parent process, and dropping them
+            // would act on its behalf.
             self.membership.forget();
             std::mem::forget(self.waiting.take());
             self.callbacks.abandon();
@@ -278,7 +282,7 @@ impl Tells for LocalConsumer {
         match consumer.backend {
             ConsumerBackend::Local(own) => *self = own,
             #[cfg(feature = "kafka")]
-            ConsumerBackend::Cluster(_) => {} // the application has put another consumer in its place
+            ConsumerBackend::Cluster(_) => {} // the callback replaced the consumer
         }
         outcome
     }
@@ -298,7 +302,7 @@ impl Tells for LocalConsumer {
 
 impl fmt::Debug for LocalConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (topics, assignment) = (self.subscription.topics(), self.assignment()); // partitions have the whole engine to show
+        let (topics, assignment) = (self.subscription.topics(), self.assignment()); // a `Partition` would print the whole engine
         let mut debug = f.debug_struct("Consumer");
         debug.field("config", self.setup.config()).field("topics", &topics).field("assignment", &assignment);
         debug.finish_non_exhaustive()
@@ -307,5 +311,5 @@ impl fmt::Debug for LocalConsumer {
 
 #[cold]
 fn log_failure(error: &Error) {
-    tracing::warn!("a consumer was dropped and could not be closed in order: {error}");
+    tracing::warn!("closing a dropped consumer failed: {error}");
 }

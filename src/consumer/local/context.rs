@@ -1,4 +1,4 @@
-//! What a consumer was made with.
+//! The immutable context of a local consumer.
 
 use std::time::Instant;
 
@@ -7,22 +7,22 @@ use crate::config::ConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
 
-/// The broker and the settings of a consumer. Nothing in it changes.
+/// The broker and the configuration of a consumer, which never change.
 pub(super) struct Setup {
     engine: Arc<Engine>,
     config: ConsumerConfig,
-    /// Tells the consumer from others without a name.
+    /// A number that is unique within the broker, for the default `client.id`.
     number: u64,
 }
 
 impl Setup {
-    /// `config` was checked.
+    /// Creates the context. `config` must already be validated.
     pub(super) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
         let number = engine.consumers.fetch_add(1, Ordering::Relaxed) + 1;
         Setup { engine, config, number }
     }
 
-    /// That of a consumer which does nothing, and keeps the place of this one while it is lent to the application.
+    /// Returns a context for the inert consumer that stands in while the real one is lent to an application callback.
     pub(super) fn vacant(&self) -> Self {
         let config = ConsumerConfig::new().enable_auto_commit(false);
         Setup { engine: Arc::clone(&self.engine), config, number: self.number }
@@ -44,12 +44,12 @@ impl Setup {
         self.config.get_client_id(self.number)
     }
 
-    /// `group.id`, for what cannot do without one.
+    /// Returns `group.id`, or `InvalidGroupId` if it is not set.
     pub(super) fn group(&self) -> Result<&str> {
         self.config.get_group_id().ok_or_else(|| Error::new(ErrorKind::InvalidGroupId))
     }
 
-    /// The same where that was checked, as by subscribing.
+    /// Returns `group.id`, for callers that know it is set, such as after subscribing. Otherwise it is empty.
     pub(super) fn group_name(&self) -> &str {
         self.config.get_group_id().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Fetching into buffers, and taking records out of them.
+//! Fetching into per-partition buffers, and draining records from them.
 
 use std::time::Instant;
 
@@ -14,35 +14,37 @@ use crate::wait::Waiter;
 
 /// Fills and empties the buffers of a consumer's partitions.
 ///
-/// It keeps the first error of a partition, for the poll that finds nothing else or for the next one. The partition's position
-/// stays, so that the error comes again until the application does something about it.
+/// It stores the first partition error, and returns it from the current poll if that has no records, or else from the
+/// next one. The partition's position does not move, so the error repeats until the application handles it.
 #[derive(Debug, Default)]
 pub(super) struct Fetcher {
-    /// When a fetch that has found too little returns what there is.
+    /// When `fetch.max.wait.ms` expires, after which a fetch returns less than `fetch.min.bytes`.
     until: Option<Instant>,
     failure: Option<Error>,
 }
 
-/// What a look found that is not enough.
+/// The result of a fetch that found too little data to return.
 pub(super) struct Short {
-    /// Without the partitions that rest by now, and tell the consumer themselves.
+    /// The data found per partition. It excludes parked partitions, which wake the consumer themselves.
     pub(super) found: Found,
-    /// Bytes that are missing.
+    /// The number of additional bytes to wait for.
     pub(super) missing: usize,
 }
 
-/// Records.
+/// Fetching and draining.
 impl Fetcher {
-    /// Whether nothing is buffered. What was fetched goes first, so that memory stays bounded by one fetch.
+    /// Returns whether a fetch is needed because no records are buffered. Buffers are drained first, which bounds
+    /// memory to one fetch.
     pub(super) fn is_due(partitions: &mut Partitions) -> bool {
         partitions.wake_up();
         !partitions.awake().any(PartitionState::is_ready)
     }
 
-    /// Fetches for every partition that may return records, in order. Partitions with an error go to the end of the order.
-    /// Returns the number of bytes, or what was found if that is not enough. With `is_last` anything is enough, but not nothing.
+    /// Fetches from every fetchable partition in fetch order, and moves those that fail to the end of the order.
+    /// Returns the number of bytes buffered, or `Err` if there are too few. With `is_wait_over`, any non-zero amount is
+    /// enough.
     ///
-    /// The first partition with data gives a whole batch whatever the limits say.
+    /// The first partition with data returns at least one whole batch, regardless of the size limits.
     pub(super) fn fetch(
         &mut self,
         config: &ConsumerConfig,
@@ -55,7 +57,7 @@ impl Fetcher {
         let Some(front) = partitions.awake().next() else { return Err(Short { found: Vec::new(), missing: 1 }) };
         let mut look = Look::new(&options, front.partition().fetch_limits());
         let mut found = Found::new();
-        // Whether looking again finds something else, without a wait.
+        // Whether a partition was reset or failed, so that the poll should continue without waiting.
         let mut has_moved = false;
         let mut failed = Vec::new();
         partitions.visit_awake(|number, state| {
@@ -71,30 +73,32 @@ impl Fetcher {
                 Err(error) => {
                     has_moved = true;
                     if let Err(error) = state.reset_after(error, config.get_auto_offset_reset()) {
-                        self.hold_back(error);
+                        self.defer_error(error);
                         failed.push(number);
                     }
                 }
             }
         });
-        // Where nothing is held back, and nothing is there, the first byte is waited for.
+        // If there is no data at all, wait for the first byte even when `fetch.min.bytes` does not apply.
         let is_nothing = !has_moved && found.iter().all(|(.., fetched)| fetched.is_empty());
         let missing = look.missing().filter(|_| !is_last).or(is_nothing.then_some(1));
         if config.get_fetch_min_bytes() <= 1 {
-            partitions.let_rest(&mut found, waiter); // who waits for more counts what comes to all of them
+            partitions.let_rest(&mut found, waiter); // a larger minimum must sum the bytes of all partitions
         }
         if let Some(missing) = missing {
             return Err(Short { found, missing });
         }
         let bytes = fill(partitions, found, config.get_check_crcs());
-        failed.into_iter().for_each(|number| partitions.move_to_end(number));
+        for number in failed {
+            partitions.move_to_end(number);
+        }
         Ok(bytes)
     }
 
     /// Takes up to `max.poll.records` records out of the buffers, emptying one before going on to the next. A partition whose
     /// buffer was emptied goes to the end of the fetch order.
     ///
-    /// Rule: Kafka's `FetchCollector.collectFetch`.
+    /// Follows Kafka's `FetchCollector.collectFetch`.
     pub(super) fn drain(&mut self, config: &ConsumerConfig, partitions: &mut Partitions) -> ConsumerRecords {
         let (mut taken, mut left) = (ConsumerRecords::default(), config.get_max_poll_records());
         while 0 < left
@@ -105,11 +109,11 @@ impl Fetcher {
                     left -= records.len();
                     taken.push(records, origin);
                     if state.is_ready() {
-                        break; // these are enough, or as many as there is memory for
+                        break; // the record limit or the memory limit was reached
                     }
                 }
                 Ok(None) => {}
-                Err(error) => self.hold_back(error),
+                Err(error) => self.defer_error(error),
             }
             partitions.move_to_end(number);
         }
@@ -119,23 +123,23 @@ impl Fetcher {
 
 /// The wait for `fetch.min.bytes`.
 impl Fetcher {
-    /// When records are returned that are held back because there are too few.
+    /// Returns when the wait for `fetch.min.bytes` ends, if one is in progress.
     pub(super) fn until(&self) -> Option<Instant> {
         self.until
     }
 
-    /// Whether the time is over for which they are held back.
+    /// Returns whether `fetch.max.wait.ms` has expired at `now`.
     pub(super) fn is_wait_over(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// Nothing is held back now; the time begins anew with the next fetch that finds too little.
+    /// Stops the `fetch.max.wait.ms` timer. It restarts with the next fetch that finds too little.
     pub(super) fn end_wait(&mut self) {
         self.until = None;
     }
 
-    /// Begins the time for which records are held back, if it has not begun; with `is_over` there are none, and it begins
-    /// with the next one.
+    /// Starts the `fetch.max.wait.ms` timer unless it is running. If it has expired without any data (`is_over`), stops
+    /// it instead.
     pub(super) fn time_wait(&mut self, setup: &Setup, is_over: bool) {
         if is_over {
             self.end_wait();
@@ -145,20 +149,20 @@ impl Fetcher {
     }
 }
 
-/// The error for the next poll.
+/// The deferred error.
 impl Fetcher {
-    /// Keeps an error for the next poll, unless the partition that it concerns is sought first. The first one counts: others
-    /// come again.
-    pub(super) fn hold_back(&mut self, error: Error) {
+    /// Stores an error for the next poll. Seeking in the affected partition discards it. Only the first error is
+    /// stored, because the others will occur again.
+    pub(super) fn defer_error(&mut self, error: Error) {
         self.failure.get_or_insert(error);
     }
 
-    /// The error that was kept.
+    /// Takes the deferred error, if there is one.
     pub(super) fn take_failure(&mut self) -> Option<Error> {
         self.failure.take()
     }
 
-    /// The same, if it does not concern only partitions that are not assigned any more.
+    /// Takes the deferred error, but discards it if all the partitions that it affects have been unassigned.
     pub(super) fn take_failure_of(&mut self, positions: &Positions) -> Option<Error> {
         self.failure.take().filter(|error| {
             let concerned = concerned(error);
@@ -166,14 +170,14 @@ impl Fetcher {
         })
     }
 
-    /// Drops an error of these partitions, which were sought: it is that of the place that was left. Where it is not, it comes
-    /// again.
+    /// Discards a deferred error of partitions that were repositioned, because it refers to the old position. If it
+    /// still applies, it occurs again.
     pub(super) fn note_sought(&mut self, partitions: &[TopicPartition]) {
         self.failure.take_if(|error| concerned(error).iter().any(|partition| partitions.contains(partition)));
     }
 }
 
-/// Puts what was fetched into the buffers of its partitions. Returns the number of bytes.
+/// Moves fetched data into the partitions' buffers. Returns the number of bytes.
 fn fill(partitions: &mut Partitions, found: Found, checks_crcs: bool) -> usize {
     let bytes = found.iter().map(|(.., fetched)| fetched.len()).sum();
     for (number, _, fetched) in found.into_iter().filter(|(.., fetched)| !fetched.is_empty()) {
@@ -184,7 +188,7 @@ fn fill(partitions: &mut Partitions, found: Found, checks_crcs: bool) -> usize {
     bytes
 }
 
-/// The partitions that an error concerns; none if it concerns everything.
+/// Returns the partitions that an error affects, or none if it is not specific to partitions.
 fn concerned(error: &Error) -> Vec<TopicPartition> {
     match error.kind() {
         ErrorKind::NoOffsetForPartition { partitions } => partitions.clone(),
@@ -195,7 +199,7 @@ fn concerned(error: &Error) -> Vec<TopicPartition> {
     }
 }
 
-/// What a fetch may take while `held` bytes of paused partitions are buffered.
+/// Returns the fetch options, with `fetch.max.bytes` reduced by the `held` bytes that paused partitions still buffer.
 fn options(config: &ConsumerConfig, held: usize) -> FetchOptions {
     FetchOptions::new()
         .min_bytes(config.get_fetch_min_bytes())

@@ -1,7 +1,8 @@
-//! The consumer's place in its group, whichever protocol that has.
+//! The consumer's group membership, for both group protocols.
 //!
-//! In a `classic` group one of the members shares out the partitions, the `leader`. With a `reconciliation` the coordinator
-//! does. Both speak to the group by themselves. What needs a commit or the listener they leave to the consumer, as a [`Step`].
+//! With the `classic` protocol, the group's `leader` assigns the partitions. With the consumer protocol
+//! (`reconciliation`), the coordinator does. Both talk to the coordinator themselves, and return a [`Step`] when the
+//! consumer has to commit or call the listener.
 
 mod classic;
 mod errors;
@@ -28,25 +29,26 @@ use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
-/// What a consumer is in its group.
+/// A consumer's membership in its group.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
-    /// There while the consumer is subscribed to topics, from the first poll on.
+    /// Present from the first poll after subscribing until the consumer leaves.
     place: Option<Place>,
-    /// A newer consumer has its `group.instance.id`: every later poll and commit returns this.
+    /// Set when a newer consumer has taken over the `group.instance.id`. Every later poll and commit returns this
+    /// error.
     fenced: Option<Error>,
 }
 
-/// The consumer's place, by `group.protocol`.
+/// The protocol-specific state of a member, according to `group.protocol`.
 #[derive(Debug)]
 enum Place {
-    /// One of the members shares out the partitions.
+    /// The classic protocol, in which the group leader assigns the partitions.
     Classic(ClassicMembership),
-    /// The coordinator does.
+    /// The consumer protocol (KIP-848), in which the coordinator assigns the partitions.
     Modern(Reconciliation),
 }
 
-/// What a membership gets of its consumer to go on with a rebalance.
+/// The parts of the consumer that the membership needs to advance a rebalance.
 pub(super) struct Round<'a> {
     pub(super) setup: &'a Setup,
     pub(super) subscription: &'a mut Subscription,
@@ -55,23 +57,25 @@ pub(super) struct Round<'a> {
     pub(super) counters: &'a mut GroupCounters,
 }
 
-/// What the consumer has to do for a rebalance to go on.
+/// The next action that the consumer must take in a rebalance.
 pub(super) enum Step {
-    /// Nothing for now.
+    /// There is nothing to do until the group changes.
     Wait,
-    /// Commit, and give up what cannot be kept while joining a classic group. Not asked again if the listener fails.
+    /// Commit, and revoke the partitions that cannot be kept while joining a classic group. It is not repeated if the
+    /// listener fails.
     PrepareJoin { is_first: bool, protocol: RebalanceProtocol },
-    /// Take the assignment of a classic group, which ends the rebalance.
+    /// Apply the assignment of a classic group, which ends the rebalance.
     TakeOver(Handover),
-    /// Commit, and go towards the [`target`](Membership::target) that the coordinator has set.
+    /// Commit, and reconcile the assignment with the coordinator's [`target`](Membership::target).
     Approach,
-    /// Let all partitions go: the member is out of its group, and others may have them.
+    /// Drop all partitions as lost, because the member was removed from its group.
     Lose,
 }
 
-/// Joining, taking part and leaving.
+/// Joining, rebalancing, committing and leaving.
 impl Membership {
-    /// Makes the member, which joins as it [advances](Membership::advance). `waiter` is woken when the group has news.
+    /// Creates the member, which joins the group in [`advance`](Membership::advance). `waiter` is woken when the
+    /// group's state changes.
     pub(super) fn begin(&mut self, setup: &Setup, waiter: &Arc<Waiter>) -> Result<()> {
         let config = setup.config();
         let settings = MemberSettings {
@@ -81,7 +85,7 @@ impl Membership {
             rack: config.get_client_rack().map(str::to_owned),
             assignor: config.get_group_remote_assignor().map(str::to_owned),
             session_timeout: config.get_session_timeout(),
-            heartbeat_interval: config.get_heartbeat_interval().max(Duration::from_millis(1)), // zero: always due
+            heartbeat_interval: config.get_heartbeat_interval().max(Duration::from_millis(1)), // zero would busy-loop
             max_poll_interval: config.get_max_poll_interval(),
         };
         let member = setup.engine().coordinator.member(settings, waiter)?;
@@ -92,14 +96,14 @@ impl Membership {
         Ok(())
     }
 
-    /// The application polls.
+    /// Records a poll, which restarts the `max.poll.interval.ms` timeout.
     pub(super) fn note_poll(&self, now: Instant) {
         if let Some(member) = self.member() {
             member.note_poll(now);
         }
     }
 
-    /// Goes on with the rebalance as far as that goes without waiting for others and without the consumer.
+    /// Advances the rebalance until it has to wait for other members or needs the consumer to act.
     pub(super) fn advance(&mut self, round: &mut Round<'_>) -> Result<Step> {
         let step = match &mut self.place {
             None => Ok(Step::Wait),
@@ -109,13 +113,14 @@ impl Membership {
         step.inspect_err(|error| self.note_error(error))
     }
 
-    /// What the coordinator lets the consumer have, in a group where it shares out.
+    /// Returns the coordinator's target assignment, or `None` unless the consumer protocol is in use.
     pub(super) fn target(&self, setup: &Setup, subscription: &Subscription) -> Option<Target> {
         let Some(Place::Modern(reconciliation)) = &self.place else { return None };
         Some(reconciliation.target(&setup.engine().topics, subscription))
     }
 
-    /// The consumer has that now. Returns whether it ends a rebalance: a callback may have unsubscribed meanwhile.
+    /// Records that the consumer now owns `target`. Returns `false` if it is no longer a member, because a callback
+    /// unsubscribed.
     pub(super) fn reach(&mut self, target: Target) -> bool {
         let Some(Place::Modern(reconciliation)) = &mut self.place else { return false };
         reconciliation.reach(target);
@@ -125,21 +130,25 @@ impl Membership {
     pub(super) fn enforce_rebalance(&mut self, reason: &str) {
         match &mut self.place {
             Some(Place::Classic(classic)) => classic.enforce_rebalance(reason),
-            Some(Place::Modern(_)) => tracing::warn!(reason, "group.protocol=consumer: a rebalance cannot be enforced"),
-            None => {} // it joins by its next poll
+            Some(Place::Modern(_)) => {
+                tracing::warn!(reason, "enforce_rebalance has no effect with group.protocol=consumer")
+            }
+            None => {} // the next poll joins anyway
         }
     }
 
-    /// Has the coordinator take `named`, which are `offsets` with their topics' identities.
+    /// Sends a commit to the coordinator. `with_topic_ids` is the list of `offsets`, with the topic ids that the
+    /// consumer knows.
     pub(super) fn commit(
         &self,
         setup: &Setup,
         subscription: &Subscription,
-        (offsets, named): (&Offsets, &[(TopicPartition, OffsetAndMetadata)]),
+        offsets: &Offsets,
+        named: &[(TopicPartition, OffsetAndMetadata)],
         is_awaited: bool,
     ) -> result::Result<PendingWrite, Refusal> {
         match self.member() {
-            // As Kafka's consumer, which does not ask then.
+            // Kafka's consumer also fails the commit without contacting the coordinator in this case.
             Some(_) if self.is_joining() && !offsets.is_kept() => Err(Refusal::RebalanceInProgress),
             Some(member) => member.commit(named, offsets.read(), is_awaited, offsets.is_kept()),
             None if subscription.is_by_group() => Err(Refusal::UnknownMemberId),
@@ -149,45 +158,48 @@ impl Membership {
         }
     }
 
-    /// Leaves the group. If it `stays`, the group keeps the partitions for the consumer until its session ends.
+    /// Ends the membership. If `stays` is set, the member does not leave, and keeps its partitions until its session
+    /// expires.
     pub(super) fn end(&mut self, stays: bool, counters: &mut GroupCounters) {
         let Some(member) = self.member() else { return };
         counters.leave(member.heartbeats().0);
         if stays {
             member.abandon();
         }
-        self.place = None; // a member that is dropped leaves
+        self.place = None; // dropping the member leaves the group
     }
 
-    /// Lets go of the member without a word to the group.
+    /// Leaks the member, so that the group is not notified.
     pub(super) fn forget(&mut self) {
         std::mem::forget(self.place.take());
     }
 
     #[cfg(feature = "simulation")]
     pub(super) fn stop_heartbeats(&self) {
-        self.member().into_iter().for_each(Member::stop_heartbeats);
+        if let Some(member) = self.member() {
+            member.stop_heartbeats();
+        }
     }
 }
 
-/// What it is at this moment.
+/// Accessors.
 impl Membership {
-    /// Whether it has [begun](Membership::begin), and not ended.
+    /// Returns whether the member has been [created](Membership::begin) and has not left.
     pub(super) fn has_begun(&self) -> bool {
         self.place.is_some()
     }
 
-    /// Whether the group is between two generations, as far as the consumer takes part in it.
+    /// Returns whether the member is in the join or sync phase of a classic rebalance.
     pub(super) fn is_joining(&self) -> bool {
         matches!(&self.place, Some(Place::Classic(classic)) if classic.is_joining())
     }
 
-    /// Whether the group has gone on without the consumer, as far as that is known.
+    /// Returns whether the consumer is known not to be in the group's current generation.
     pub(super) fn is_lost(&self) -> bool {
         self.member().and_then(Member::identity).is_none_or(|identity| identity.generation < 0)
     }
 
-    /// The generation of the group that the assignment belongs to, or its epoch; `None` without a group.
+    /// Returns the generation or member epoch of the current assignment, or `None` without a group.
     pub(super) fn generation(&self) -> Option<i32> {
         match self.place.as_ref()? {
             Place::Classic(classic) => classic.generation(),
@@ -195,14 +207,14 @@ impl Membership {
         }
     }
 
-    /// Heartbeats so far, and when the last one was sent.
+    /// Returns the number of heartbeats so far, and the time of the last one.
     pub(super) fn heartbeats(&self) -> (u64, Option<Instant>) {
         self.member().map_or((0, None), Member::heartbeats)
     }
 
     pub(super) fn metadata(&self, setup: &Setup) -> Result<ConsumerGroupMetadata> {
         let identity = self.member().and_then(Member::identity);
-        let identity = identity.filter(|identity| 0 <= identity.generation); // else it is about to join anew
+        let identity = identity.filter(|identity| 0 <= identity.generation); // a negative generation is about to rejoin
         let (generation_id, member_id) = identity.map(|identity| (identity.generation, identity.member_id)).unzip();
         let group_instance_id = setup.config().get_group_instance_id().map(str::to_owned);
         Ok(ConsumerGroupMetadata {

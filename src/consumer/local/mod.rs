@@ -1,20 +1,20 @@
-//! The consumer of a broker in this process.
+//! The consumer for a broker in this process.
 //!
-//! Its state has owners. Each keeps its fields to itself and does not know the consumer.
+//! Its state is split into components. Each has private fields and does not refer back to the consumer.
 //!
-//! | owner | has |
+//! | component | state |
 //! |---|---|
-//! | `setup` | the broker and the settings, which never change |
-//! | `subscription` | which topics are wanted, and since when |
-//! | `positions` | the assigned partitions, and where each is read on |
-//! | `fetcher` | how long records are held back, and the error for the next poll; it fills and empties the buffers |
-//! | `membership` | the place in the group, by either protocol |
-//! | `commits` | when the next automatic commit is due, and the commits that nobody has waited for |
+//! | `context` | the broker and the configuration, which never change |
+//! | `subscription` | the subscribed topics, and when they were subscribed to |
+//! | `positions` | the assigned partitions and their positions |
+//! | `fetcher` | the `fetch.max.wait.ms` timer and the deferred error; it fills and drains the buffers |
+//! | `membership` | the group membership, for either protocol |
+//! | `commits` | the automatic commit schedule and the asynchronous commits |
 //! | `callbacks` | the application's listener and interceptors |
-//! | `waiting` | what ends a wait, of a thread or of a task |
+//! | `waiting` | the wake-up sources of a blocked poll |
 //!
-//! `door` has [`LocalConsumer`], which calls the owners in the right order. Only the door calls the application's listener and
-//! its callbacks of commits: they get the whole consumer, so no owner may be borrowed meanwhile.
+//! `consumer` has [`LocalConsumer`], which calls the components in the right order. Only it calls the application's
+//! listener and commit callbacks. They receive the whole consumer, so no component may be borrowed at that time.
 
 mod callbacks;
 mod commits;

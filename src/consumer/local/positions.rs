@@ -1,8 +1,8 @@
-//! Which partitions a consumer reads, and how far it has come in each.
+//! A consumer's assigned partitions and their positions.
 //!
-//! `partitions` keeps them in their order, and `partition_state` is one of them, with its `position` and what was fetched.
-//! `resolution` finds out a position that is not known. `left` remembers it when a partition goes, and `renewal` says what
-//! becomes of all that when a topic is made anew.
+//! `partitions` keeps them in fetch order, and `partition_state` holds one partition's `position` and fetched data.
+//! `resolution` resolves unknown positions. `former` remembers the positions of unassigned partitions, and
+//! `recreated_topics` handles topics that are deleted and recreated.
 
 mod former;
 mod partition_state;
@@ -29,29 +29,29 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
-/// The partitions that a consumer reads now, each with its position.
+/// The partitions that are assigned to a consumer, each with its position.
 #[derive(Debug, Default)]
 pub(super) struct Positions {
-    /// That of the consumer, if it has one.
+    /// The consumer's `group.id`, if it has one.
     group: Option<Arc<str>>,
     level: IsolationLevel,
     partitions: Partitions,
-    /// Where it was in those that it had before.
+    /// The last positions of partitions that are no longer assigned.
     left: Left,
-    /// Those that were paused when they were given up to a rebalance which may bring them back.
+    /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: Vec<Arc<Partition>>,
 }
 
-/// Which partitions there are.
+/// The assignment.
 impl Positions {
-    /// Those of a consumer which has no partitions yet.
+    /// Creates an empty assignment.
     pub(super) fn new(config: &ConsumerConfig) -> Self {
         let group = config.get_group_id().map(Into::into);
         Positions { group, level: config.get_isolation_level(), ..Positions::default() }
     }
 
-    /// Replaces the partitions. Those that stay keep position, buffer and place in the order, and stay paused, as do those that
-    /// were given up just before; one of a new topic with an old name is another.
+    /// Replaces the assignment. Partitions that remain keep their position, buffer, fetch order and pause state. Those
+    /// that were just revoked and come back stay paused too. A partition of a recreated topic counts as new.
     pub(super) fn set_partitions(&mut self, partitions: Vec<Arc<Partition>>) {
         let wanted: HashSet<_> = partitions.iter().map(Arc::as_ptr).collect();
         self.keep(|state| wanted.contains(&Arc::as_ptr(state.partition())));
@@ -64,7 +64,8 @@ impl Positions {
         }));
     }
 
-    /// Lets these partitions go, as far as the next [`set_partitions`](Positions::set_partitions) does not bring them back.
+    /// Revokes these partitions, remembering which were paused in case the next
+    /// [`set_partitions`](Positions::set_partitions) assigns them again.
     pub(super) fn give_up(&mut self, partitions: &[TopicPartition]) {
         let given_up: HashSet<_> = partitions.iter().collect();
         let is_paused = |state: &&PartitionState| state.is_paused() && given_up.contains(state.partition().name());
@@ -72,13 +73,13 @@ impl Positions {
         self.keep(|state| !given_up.contains(state.partition().name()));
     }
 
-    /// Lets all partitions go, and remembers only where it was.
+    /// Unassigns all partitions, and remembers only their positions.
     pub(super) fn end(&mut self) {
         self.keep(|_| false);
         self.paused.clear();
     }
 
-    /// Lets the other partitions go, and remembers where it was.
+    /// Unassigns the partitions that do not match the predicate, and remembers their positions.
     fn keep(&mut self, is_wanted: impl Fn(&PartitionState) -> bool) {
         self.partitions.retain(|state| {
             let stays = is_wanted(state);
@@ -89,17 +90,17 @@ impl Positions {
         });
     }
 
-    /// The names of the assigned partitions, sorted.
+    /// Returns the assigned partitions, sorted.
     pub(super) fn names(&self) -> Vec<TopicPartition> {
         self.names_of(|_| true)
     }
 
-    /// The names of those that are paused, sorted.
+    /// Returns the paused partitions, sorted.
     pub(super) fn paused(&self) -> Vec<TopicPartition> {
         self.names_of(PartitionState::is_paused)
     }
 
-    /// The names of those partitions for which `is_wanted` holds, sorted.
+    /// Returns the assigned partitions that match the predicate, sorted.
     fn names_of(&self, is_wanted: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
         let wanted = self.partitions.iter().filter(|state| is_wanted(state));
         let mut names: Vec<_> = wanted.map(|state| state.partition().name().clone()).collect();
@@ -107,35 +108,36 @@ impl Positions {
         names
     }
 
-    /// The state of an assigned partition.
+    /// Returns the state of a partition, or an error if it is not assigned.
     pub(super) fn get(&self, partition: &TopicPartition) -> Result<&PartitionState> {
         self.partitions.get(partition).ok_or_else(|| not_assigned(partition))
     }
 
-    /// The same, to change it.
+    /// Returns the mutable state of a partition, or an error if it is not assigned.
     fn get_mut(&mut self, partition: &TopicPartition) -> Result<&mut PartitionState> {
         self.partitions.get_mut(partition).ok_or_else(|| not_assigned(partition))
     }
 
-    /// The partitions, to fetch from them.
+    /// Returns the partitions, for fetching.
     pub(super) fn partitions_mut(&mut self) -> &mut Partitions {
         &mut self.partitions
     }
 }
 
-/// How far the consumer has come in them.
+/// Positions.
 impl Positions {
-    /// Has these partitions read from elsewhere.
+    /// Sets the position of these partitions.
     pub(super) fn move_to(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {
         self.change(topics, partitions, |state| state.move_to(to))
     }
 
-    /// Has these partitions return no records, or return them again.
+    /// Pauses or resumes these partitions.
     pub(super) fn pause(&mut self, topics: &Topics, partitions: &[TopicPartition], is_paused: bool) -> Result<()> {
         self.change(topics, partitions, |state| state.pause(is_paused))
     }
 
-    /// Changes the states of these partitions, or of none if one of them is not assigned or was made anew.
+    /// Applies `change` to these partitions. Fails without changing any if one is unassigned or its topic was
+    /// recreated.
     fn change(
         &mut self,
         topics: &Topics,
@@ -146,15 +148,14 @@ impl Positions {
         partitions.iter().try_for_each(|partition| self.get_mut(partition).map(&change))
     }
 
-    /// What was fetched is not for the application any more.
+    /// Discards the buffered records of all partitions.
     pub(super) fn drop_fetched(&mut self) {
         self.partitions.iter_mut().for_each(PartitionState::drop_fetched);
     }
 
-    /// The positions of all partitions that have one: what has been returned to the application, and where it has moved to
-    /// since.
+    /// Returns the positions of all partitions that have one, after resolving pending seeks.
     ///
-    /// Rule: Kafka's `SubscriptionState.allConsumed`.
+    /// Follows Kafka's `SubscriptionState.allConsumed`.
     pub(super) fn consumed(&mut self, policy: AutoOffsetReset) -> Vec<(Arc<Partition>, OffsetAndMetadata)> {
         self.resolve_sought(policy);
         let position = |state: &PartitionState| {
@@ -165,7 +166,8 @@ impl Positions {
         self.partitions.iter().filter_map(position).collect()
     }
 
-    /// Offsets that the application has written down are of the topics that it was reading.
+    /// Attaches the topic ids of the assigned partitions to explicit offsets that have none, so that a recreated topic
+    /// is detected.
     pub(super) fn in_their_topics<'o>(
         &self,
         offsets: &'o [(TopicPartition, OffsetAndMetadata)],

@@ -1,4 +1,4 @@
-//! What a consumer wants to read.
+//! A consumer's subscription.
 
 mod start_time;
 
@@ -11,26 +11,26 @@ use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::topic::{Partition, check_topic_name, is_internal};
 
-/// The topics that a consumer wants, or that it chooses its partitions itself.
+/// The topics that a consumer subscribes to, or the fact that it uses manual assignment.
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
     mode: Mode,
-    /// The topics subscribed to, sorted, whether they are there or not.
+    /// The subscribed topics, sorted, including those that do not exist.
     topics: Vec<Arc<str>>,
-    /// Since when they are.
+    /// When each topic or pattern was first subscribed to.
     since: Since,
-    /// Whether the group knows that, and `since` what the group knows.
+    /// Whether `start_times` has been merged with the group's.
     is_shared: bool,
-    /// The version of the broker's topics that this was compared with; `None` if it was not.
+    /// The version of the broker's topic list at the last refresh, or `None` if there was none.
     seen: Option<u64>,
 }
 
 impl Subscription {
-    /// Wants other topics, from this version of the broker's on.
+    /// Replaces the subscription. `version` is the current version of the broker's topic list.
     ///
     /// # Errors
     ///
-    /// If partitions have come in another way so far.
+    /// `IllegalState` if the consumer currently uses another subscription mode.
     pub(super) fn subscribe(&mut self, mode: Mode, topics: Vec<Arc<str>>, version: u64) -> Result<()> {
         if !matches!(self.mode, Mode::None) && discriminant(&self.mode) != discriminant(&mode) {
             return Err(exclusive_modes());
@@ -39,12 +39,12 @@ impl Subscription {
         Ok(())
     }
 
-    /// The application has chosen the partitions.
+    /// Switches to manual assignment.
     pub(super) fn note_assigned(&mut self) {
         self.mode = Mode::Assigned;
     }
 
-    /// Fails if nothing is wanted.
+    /// Fails if the consumer has neither a subscription nor a manual assignment.
     pub(super) fn check_reads(&self) -> Result<()> {
         match self.mode {
             Mode::None => {
@@ -54,49 +54,49 @@ impl Subscription {
         }
     }
 
-    /// The topics subscribed to, sorted, whether they are there or not.
+    /// Returns the subscribed topics, sorted, including those that do not exist.
     pub(super) fn topics(&self) -> &[Arc<str>] {
         &self.topics
     }
 
-    /// Whether a group shares out the partitions.
+    /// Returns whether a group assigns the partitions.
     pub(super) fn is_by_group(&self) -> bool {
         matches!(self.mode, Mode::Topics | Mode::Pattern(_) | Mode::GroupPattern(_))
     }
 
-    /// The pattern that the group is to compare topics with.
+    /// Returns the pattern that the coordinator matches topics against, if there is one.
     pub(super) fn group_pattern(&self) -> Option<&Arc<str>> {
         if let Mode::GroupPattern(pattern) = &self.mode { Some(pattern) } else { None }
     }
 
-    /// Whether the consumer had subscribed before the partition came.
+    /// Returns whether the subscription was made before `partition` was created.
     pub(super) fn is_older_than(&self, partition: &Partition) -> bool {
         self.since.is_before(partition)
     }
 
-    /// Whether the broker's topics are others than it was compared with.
+    /// Returns whether the broker's topic list has changed since the last refresh.
     pub(super) fn is_outdated(&self, version: u64) -> bool {
         self.seen != Some(version)
     }
 
-    /// It is compared with this version of the broker's topics now. Returns whether that is another one.
+    /// Records a refresh at this version of the broker's topic list. Returns whether the version has changed.
     pub(super) fn note_version(&mut self, version: u64) -> bool {
         self.seen.replace(version) != Some(version)
     }
 
-    /// Tells the group since when the member has subscribed, once for each subscription.
+    /// Merges this member's subscription start times with the group's, once per subscription.
     pub(super) fn share_since(&mut self, setup: &Setup) {
         if !std::mem::replace(&mut self.is_shared, true) {
             setup.engine().coordinator.share_subscribed(setup.group_name(), self.since.wishes_mut());
         }
     }
 
-    /// Subscribes to what matches now, if it is by a pattern.
+    /// Updates a pattern subscription with the topics that match now, and validates the topic names.
     ///
     /// # Errors
     ///
-    /// If no topic can have one of the names. `subscribe` does not say so where there are others: the next poll reads them, and
-    /// programs that go on after the error count on that.
+    /// `InvalidTopic` if a name is invalid. `subscribe` accepts invalid names if there are valid ones too, and existing
+    /// programs rely on the next poll reading those after this error.
     pub(super) fn find_topics(&mut self, setup: &Setup) -> Result<()> {
         if let Mode::Pattern(pattern) = &self.mode {
             let exclude_internal = setup.config().get_exclude_internal_topics();

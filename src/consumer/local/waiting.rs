@@ -1,4 +1,4 @@
-//! How a consumer waits: on its thread or as a task, for what, and for how long.
+//! The state of a poll that waits, on a thread or in an async task.
 
 mod watch;
 
@@ -14,18 +14,19 @@ use crate::error::Result;
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::wait::Waiter;
 
-/// What a consumer waits with, and what for.
+/// A consumer's waiter, and the events that its current poll is waiting for.
 #[derive(Default)]
 pub(super) struct Waiting {
-    /// What ends its waits.
+    /// The waiter that every wake-up source signals.
     waiter: Arc<Waiter>,
-    /// What wakes it, while it waits: for a task, also between two polls of a stream.
+    /// The registered wake-up sources while a poll waits. For a stream, they also stay registered between calls to
+    /// `poll_next`.
     watch: Option<Watch>,
-    /// Whether a task polls, which must not wait for the disk.
+    /// Whether the current poll is async, and so must not block on the disk.
     is_task: bool,
-    /// Becomes true when the group can be joined without making files for it.
+    /// Present while a background thread creates the group's offsets partition. The flag is set when it has finished.
     prepared: Option<Arc<AtomicBool>>,
-    /// What a test double does in the place of other threads and of time.
+    /// The hooks of a `MockConsumer`, which replace other threads and real time.
     #[cfg(feature = "simulation")]
     script: Option<Arc<dyn Script>>,
 }
@@ -35,17 +36,18 @@ impl Waiting {
         &self.waiter
     }
 
-    /// A poll begins, on a thread as far as is known.
+    /// Resets the state for a new poll, which counts as blocking until a task polls it.
     pub(super) fn begin(&mut self) {
         (self.is_task, self.prepared) = (false, None);
     }
 
-    /// What it waits for is about to change: a task would wait on for what was.
+    /// Drops the current watch. Call it when the conditions to wait for change, or a task would keep waiting for the
+    /// old ones.
     pub(super) fn forget(&mut self) {
         self.watch = None;
     }
 
-    /// As [`forget`](Waiting::forget), for who has to let go of the watch in another way.
+    /// Removes and returns the current watch, for a caller that must not drop it.
     pub(super) fn take(&mut self) -> Option<Watch> {
         self.watch.take()
     }
@@ -55,28 +57,31 @@ impl Waiting {
         self.watch.is_some()
     }
 
-    /// Waits for `watch` from now on.
+    /// Installs `watch` as the current watch.
     pub(super) fn wait_for(&mut self, watch: Watch) {
         self.watch = Some(watch);
     }
 
-    /// Blocks the thread until there is a reason to look again.
+    /// Blocks the thread until it is woken or the watch's deadline passes.
     pub(super) fn block(&self) {
         self.waiter.wait_until(self.watch.as_ref().and_then(Watch::until));
     }
 
-    /// Whether a task has to go on waiting. It is woken when there is a reason to look again.
+    /// Returns whether an async poll must keep waiting. If so, its task is registered for the next wake-up.
     pub(super) fn is_pending(&mut self, context: &Context<'_>) -> bool {
         self.is_task = true;
         self.watch.is_some() && !self.waiter.poll(context.waker())
     }
 
-    /// Has the task woken when it is time, too.
+    /// Schedules a timer that wakes the task at the watch's deadline.
     pub(super) fn wake_in_time(&mut self) {
-        self.watch.iter_mut().for_each(Watch::wake_in_time);
+        if let Some(watch) = &mut self.watch {
+            watch.wake_in_time();
+        }
     }
 
-    /// Whether the group can be joined without waiting for the disk to make files, which `prepare` has begun for a task.
+    /// Returns whether the poll may join the group now. An async poll first calls `prepare` to create the group's files
+    /// in the background, and must wait until that has finished.
     pub(super) fn is_prepared(&mut self, prepare: impl FnOnce(&Arc<Waiter>) -> Option<Arc<AtomicBool>>) -> bool {
         if !self.is_task {
             return true;
@@ -91,7 +96,7 @@ impl Waiting {
         is_over
     }
 
-    /// Whether that is under way.
+    /// Returns whether the group's files are being created in the background.
     pub(super) fn is_preparing(&self) -> bool {
         self.prepared.is_some()
     }
@@ -107,7 +112,7 @@ impl Waiting {
         self.script.as_ref().map_or(Ok(timeout), |script| script.begin_poll(timeout))
     }
 
-    /// Waits as far as the script has something happen, or has the time pass. False without a script.
+    /// Lets the mock script simulate a wait until `until`. Returns `false` if there is no script.
     pub(super) fn wait_by_script(&self, until: Option<Instant>) -> bool {
         let Some(script) = &self.script else { return false };
         if !self.waiter.wait_until(until) {

@@ -1,4 +1,4 @@
-//! What a commit is about.
+//! The offsets of one commit.
 
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, Result};
@@ -6,24 +6,24 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
-/// Offsets to commit, with the partitions that they were found in, if they were.
+/// Offsets to commit, with the partitions that they were read from, if they are the consumer's own positions.
 pub(crate) struct Offsets {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     read: Vec<Arc<Partition>>,
-    /// Whether the consumer commits by itself, which it may while the group shares out: what it keeps then is its own. The
-    /// application is told to poll first, as in Kafka.
+    /// Whether the commit is allowed during a rebalance. That holds for commits by the consumer itself or its listener,
+    /// which cover only partitions that it still owns. Other commits fail and must poll first, as in Kafka.
     is_kept: bool,
     /// The error for the first offset that was left out because its topic is gone.
     left_out: Option<Error>,
 }
 
 impl Offsets {
-    /// Those that the application has written down.
+    /// Wraps offsets that the application passed explicitly.
     pub(crate) fn given(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Self {
         Offsets { offsets: offsets.to_vec(), read: Vec::new(), is_kept: false, left_out: None }
     }
 
-    /// Those that the consumer has come to.
+    /// Wraps the consumer's current positions.
     pub(crate) fn consumed(positions: Vec<(Arc<Partition>, OffsetAndMetadata)>, is_kept: bool) -> Self {
         let (offsets, read) =
             positions.into_iter().map(|(partition, offset)| ((partition.name().clone(), offset), partition)).unzip();
@@ -38,7 +38,7 @@ impl Offsets {
         self.offsets
     }
 
-    /// The partitions that they were found in; none if the application has written them down.
+    /// Returns the partitions that the offsets were read from. The slice is empty for explicit offsets.
     pub(crate) fn read(&self) -> &[Arc<Partition>] {
         &self.read
     }
@@ -47,8 +47,8 @@ impl Offsets {
         self.is_kept
     }
 
-    /// What the consumer commits of them by itself. Deleted topics are left out: where no further poll comes in between, they
-    /// would keep the others from being committed.
+    /// Marks the commit as automatic, and leaves out deleted topics. They would otherwise fail the commit, and there
+    /// may be no further poll to remove them.
     pub(crate) fn kept(self) -> Self {
         Offsets { is_kept: true, ..self.only(|partition| partition.check_exists().is_ok()) }
     }
@@ -64,7 +64,8 @@ impl Offsets {
         let mut exists = Vec::with_capacity(named.len());
         for (index, (name, offset)) in named.iter().enumerate() {
             let checked = topics.get(name.topic()).and_then(|topic| {
-                // A partition number beyond an existing topic is a wrong argument, unless the consumer has read that partition.
+                // An out-of-range partition number in an existing topic is an invalid argument, not a deletion, unless
+                // the consumer has read that partition.
                 offset.check_topic(name, topic.id())?;
                 self.read.get(index).map_or(Ok(()), |partition| partition.check_exists())
             });
@@ -82,7 +83,7 @@ impl Offsets {
         self.left_out.clone().map_or(Ok(()), Err)
     }
 
-    /// Those of these partitions.
+    /// Keeps only the offsets of the partitions that match the predicate.
     pub(crate) fn only(self, is_wanted: impl Fn(&Partition) -> bool) -> Self {
         let wanted = self.offsets.into_iter().zip(self.read).filter(|(_, partition)| is_wanted(partition));
         let (offsets, read) = wanted.unzip();

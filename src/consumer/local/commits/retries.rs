@@ -1,4 +1,4 @@
-//! Trying a commit again that the disk has refused for a reason that can pass.
+//! Retries of commits that failed with a transient disk error.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
 use crate::wait::Waiter;
 
-/// When to try again: after `retry.backoff.ms`, then after twice that each time, until the time is up.
+/// The retry schedule of one commit: exponential backoff from `retry.backoff.ms`, until a timeout.
 #[derive(Debug)]
 pub(crate) struct Retries {
     backoff: Duration,
@@ -20,13 +20,14 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
-    /// Those of a commit that begins now and may take `timeout`.
+    /// Creates the schedule for a commit that starts now and may take `timeout`.
     pub(in crate::consumer::local) fn new(setup: &Setup, timeout: Duration) -> Self {
         let (backoff, backoff_max) = setup.config().get_retry_backoff();
         Retries { backoff, backoff_max, until: setup.now().checked_add(timeout) }
     }
 
-    /// Waits until the next try is due. False if there is none, or if somebody wakes the consumer, which ends its next call.
+    /// Blocks until the next retry is due. Returns `false` if `error` must not be retried, or if a wake-up arrives. The
+    /// wake-up stays pending for the consumer's next call.
     pub(in crate::consumer::local) fn wait(
         &mut self,
         engine: &Engine,
@@ -35,7 +36,7 @@ impl Retries {
         error: &Error,
     ) -> bool {
         let Some(next) = self.next(error, engine.clock.instant()) else { return false };
-        waiting.forget(); // whose wake-ups are taken here
+        waiting.forget(); // the loop below would consume the watch's wake-ups
         while engine.clock.instant() < next {
             waiting.waiter().wait_until(Some(next));
             if is_wakeable && waiting.waiter().take_interruption() {
@@ -46,7 +47,8 @@ impl Retries {
         true
     }
 
-    /// The same for a task, which nobody wakes.
+    /// Waits asynchronously until the next retry is due, ignoring wake-ups. Returns `false` if `error` must not be
+    /// retried.
     pub(crate) async fn wait_as_task(&mut self, engine: &Engine, error: &Error) -> bool {
         let Some(next) = self.next(error, engine.clock.instant()) else { return false };
         let waiter = Arc::<Waiter>::default();
@@ -58,9 +60,9 @@ impl Retries {
         .await
     }
 
-    /// When the next try is due after this error; `None` if there is none.
+    /// Returns when to retry after `error`, or `None` if there is no retry.
     ///
-    /// What the group refuses is for the application to decide, and so is a partition that is not there.
+    /// Only disk errors are retried. Rejections by the group and missing partitions are left to the application.
     fn next(&mut self, error: &Error, now: Instant) -> Option<Instant> {
         let is_of_disk =
             matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
@@ -69,7 +71,7 @@ impl Retries {
         }
         let next = now.checked_add(self.backoff)?;
         self.backoff = self.backoff.saturating_mul(2).min(self.backoff_max);
-        tracing::warn!("a commit failed and is tried again: {error}");
+        tracing::warn!("a commit failed and will be retried: {error}");
         Some(self.until.map_or(next, |until| next.min(until)))
     }
 }

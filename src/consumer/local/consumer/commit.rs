@@ -1,4 +1,4 @@
-//! Committing: what the application asks for, and what the consumer does by itself.
+//! Explicit and automatic offset commits of the local consumer.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::group::Refusal;
 use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
 
-/// What the application asks for.
+/// Commits that the application requests.
 impl LocalConsumer {
-    /// The generation of the group that the assignment belongs to, or its epoch, and the number of commits sent.
-    pub(crate) fn moment(&self) -> (Option<i32>, u64) {
+    /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
+    pub(crate) fn commit_token(&self) -> (Option<i32>, u64) {
         (self.membership.generation(), self.commits.count())
     }
 
@@ -38,16 +38,17 @@ impl LocalConsumer {
         self.commit_and_go_on(Offsets::given(offsets))
     }
 
-    /// Commits what polls have returned, for a listener.
-    pub(crate) fn commit_kept(&mut self) -> Result<()> {
+    /// Commits the current positions for a rebalance listener, and waits.
+    pub(crate) fn commit_uninterruptibly(&mut self) -> Result<()> {
         let consumed = self.consumed().for_listener();
         self.commit_and_wait(consumed, self.setup.config().get_default_api_timeout())
     }
 
-    /// For the application's commits only: what the consumer commits by itself must neither fail by a wake-up nor take it.
+    /// Commits and waits. If a wake-up is pending, starts the commit without waiting and returns `Wakeup`. Automatic
+    /// commits must not use this, because they must neither fail on a wake-up nor consume it.
     fn commit_unless_woken(&mut self, offsets: Offsets) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
-            // Who is told that it was refused is not told of the wake-up, which ends the next call.
+            // If the commit fails, the caller gets that error instead, so restore the wake-up for the next call.
             self.begin_commit(offsets).inspect_err(|_| self.waiting.waiter().interrupt())?;
             return Err(woken);
         }
@@ -63,15 +64,15 @@ impl LocalConsumer {
         self.commits.keep(offsets, sent)
     }
 
-    /// Why a commit is refused after the partitions were lost.
-    pub(crate) fn lost(&self) -> Error {
+    /// Returns the error for a commit of partitions that were lost.
+    pub(crate) fn partitions_lost_error(&self) -> Error {
         commit_failed(self.setup.group_name().to_owned(), Why::Lost)
     }
 }
 
-/// What the consumer does by itself.
+/// Automatic commits.
 impl LocalConsumer {
-    /// Commits what earlier polls have returned, if commits are automatic and one is due.
+    /// Commits the records that earlier polls returned, if an automatic commit is due.
     pub(super) fn auto_commit_if_due(&mut self) {
         let Some(now) = self.commits.due_now(&self.setup) else { return };
         let mut offsets = self.consumed().kept();
@@ -79,34 +80,37 @@ impl LocalConsumer {
             && self.send(&mut offsets, false).map(|recorded| self.commits.keep(offsets, Ok(recorded))).is_err_and(
                 |error| {
                     tracing::warn!("an automatic commit failed: {error}");
-                    // A group can be at its next generation before its members know.
+                    // Also retry while joining, because the group can reach its next generation before its members
+                    // know.
                     error.is_retriable() || self.membership.is_joining()
                 },
             );
         self.commits.note_tried(&self.setup, now, has_failed);
     }
 
-    /// Commits before the application assigns itself other partitions: nobody would commit for those that go, and who comes
-    /// back to them goes on where they were left.
+    /// Starts an automatic commit before a manual assignment replaces the partitions. The removed partitions would
+    /// otherwise never be committed.
     pub(super) fn commit_before_assign(&mut self) {
         if !self.commits.has_moved() {
             return;
         }
         let committed = self.auto_commit_async();
-        self.commits.note_committed(committed.is_err()); // for those that stay
+        self.commits.note_committed(committed.is_err()); // matters for the partitions that stay assigned
         if let Err(error) = committed {
-            tracing::warn!("what was read before other partitions were assigned could not be committed: {error}");
+            tracing::warn!("the automatic commit before assigning other partitions failed: {error}");
         }
     }
 
-    /// Commits before partitions go to others, who wait for it: it is tried once.
+    /// Makes an automatic commit before partitions are revoked. It is not retried, because the other members are
+    /// waiting.
     pub(super) fn commit_before_rebalance(&mut self) {
         if let Err(error) = self.commit_all(Duration::ZERO) {
-            tracing::warn!("what was read before a rebalance could not be committed: {error}");
+            tracing::warn!("the automatic commit before a rebalance failed: {error}");
         }
     }
 
-    /// Commits what polls have returned, if commits are automatic, and tries for as long as `timeout`. Durable when it returns.
+    /// Commits the current positions if automatic commits are on, retrying for up to `timeout`. The commit is durable
+    /// on success.
     pub(super) fn commit_all(&mut self, timeout: Duration) -> Result<()> {
         if !self.commits.has_to_commit(&self.setup) {
             return Ok(());
@@ -115,7 +119,7 @@ impl LocalConsumer {
         self.commit_and_wait(kept, timeout)
     }
 
-    /// The same, without waiting.
+    /// Starts a commit of the current positions if automatic commits are on, without waiting for it.
     pub(super) fn auto_commit_async(&mut self) -> Result<Option<CommitAck>> {
         if !self.commits.has_to_commit(&self.setup) {
             return Ok(None);
@@ -125,13 +129,14 @@ impl LocalConsumer {
     }
 }
 
-/// The way to the group.
+/// Sending commits to the coordinator.
 impl LocalConsumer {
     fn consumed(&mut self) -> Offsets {
         self.commits.consumed(&self.setup, &self.subscription, &mut self.positions)
     }
 
-    /// Commits, and tries for as long as `timeout`. Nothing newer can come in between: the caller waits.
+    /// Commits and waits, retrying for up to `timeout`. Retrying is safe, because no newer commit can be sent while the
+    /// caller blocks.
     fn commit_and_wait(&mut self, mut offsets: Offsets, timeout: Duration) -> Result<()> {
         self.membership.check_not_fenced()?;
         let mut retries = Retries::new(&self.setup, timeout);
@@ -150,7 +155,7 @@ impl LocalConsumer {
                 committed => break committed,
             }
         };
-        self.tell_commits(); // those before this one are as durable
+        self.tell_commits(); // earlier commits are now durable too
         committed?;
         self.callbacks.interceptors().on_commit(offsets.list());
         offsets.check_complete()
@@ -164,8 +169,8 @@ impl LocalConsumer {
         Ok(self.commits.keep(offsets, Ok(recorded)))
     }
 
-    /// Has the coordinator take a commit. It is not asked where there is nothing to commit, so that a consumer that has no
-    /// partitions for the moment may commit after each poll. Rule: `ConsumerCoordinator.commitOffsetsSync`.
+    /// Sends a commit to the coordinator. An empty commit is not sent and succeeds, so that a consumer without
+    /// partitions can commit after every poll. Follows Kafka's `ConsumerCoordinator.commitOffsetsSync`.
     ///
     /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
     fn send(&mut self, offsets: &mut Offsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
@@ -179,10 +184,11 @@ impl LocalConsumer {
             return Ok(None);
         }
         let (topics, began) = (&setup.engine().topics, setup.now());
-        // The coordinator refuses the whole commit if a topic is gone. Each repetition has fewer offsets.
+        // The coordinator rejects the whole commit if a topic was deleted, so retry without that topic. Every iteration
+        // has fewer offsets.
         let sent = loop {
             let named = positions.in_their_topics(offsets.list());
-            let sent = membership.commit(setup, subscription, (offsets, &named), is_awaited);
+            let sent = membership.commit(setup, subscription, offsets, &named, is_awaited);
             if !matches!(sent, Err(Refusal::Unwritten(_))) {
                 break sent;
             }

@@ -1,4 +1,4 @@
-//! Asking for offsets and moving positions: in assigned partitions, and in any.
+//! Seeking, pausing and offset lookups of the local consumer.
 
 use super::LocalConsumer;
 use crate::client::OffsetAndMetadata;
@@ -11,7 +11,7 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topic, TopicDescription};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// Assigned partitions.
+/// Operations on assigned partitions.
 impl LocalConsumer {
     pub(crate) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
         self.setup.engine().check_open()?;
@@ -32,7 +32,7 @@ impl LocalConsumer {
         Ok(self.positions.get(partition)?.lag())
     }
 
-    /// `to` is not negative.
+    /// Sets the position of `partition`. The caller has checked that `to` is not negative.
     pub(crate) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
         self.setup.engine().check_open()?;
         to.check_topic(partition, self.positions.get(partition)?.partition().topic_id())?;
@@ -79,7 +79,7 @@ impl LocalConsumer {
     }
 }
 
-/// Any partitions.
+/// Lookups, which work for unassigned partitions too.
 impl LocalConsumer {
     pub(crate) fn committed(
         &self,
@@ -140,7 +140,8 @@ impl LocalConsumer {
         partitions.iter().map(answer).collect()
     }
 
-    /// What all lookups have in common: over a network each of them would wait.
+    /// Fails if the broker is closed or a wake-up is pending. Lookups honour wake-ups because they would block in
+    /// Kafka's consumer.
     fn begin_lookup(&self) -> Result<()> {
         self.setup.engine().check_open()?;
         self.check_wakeup()

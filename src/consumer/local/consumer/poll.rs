@@ -1,4 +1,4 @@
-//! A poll, on a thread or as a task.
+//! The poll loop of the local consumer, blocking and async.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -17,13 +17,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::wait::Waker;
 
-/// What a look at the partitions has brought.
+/// The result of one poll attempt.
 enum Look {
-    /// Records, or at least another position.
+    /// Records to return. There may be none if only a position has advanced.
     Records(ConsumerRecords),
-    /// Too little: more has to come.
+    /// Too little data is available, so the poll has to wait.
     Short(Short),
-    /// Nothing, and another look may find more at once.
+    /// Nothing was returned, but another attempt should follow without waiting.
     Again,
 }
 
@@ -40,7 +40,7 @@ impl LocalConsumer {
 
     pub(crate) async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         let deadline = self.begin_poll(timeout)?;
-        self.waiting.forget(); // that of a poll which was dropped
+        self.waiting.forget(); // a cancelled poll may have left its watch
         poll_fn(|context| self.go_on_as_task(context, deadline)).await
     }
 
@@ -56,14 +56,14 @@ impl LocalConsumer {
                 return Poll::Ready(Some(Err(error)));
             }
             match self.go_on_as_task(context, None) {
-                Poll::Ready(Ok(records)) if records.is_empty() => {} // it has passed over the markers of transactions
+                Poll::Ready(Ok(records)) if records.is_empty() => {} // it only skipped transaction markers
                 Poll::Ready(polled) => return Poll::Ready(Some(polled)),
                 Poll::Pending => return Poll::Pending,
             }
         }
     }
 
-    /// Returns when the poll has to end; `None`: never.
+    /// Starts a poll, and returns its deadline, or `None` if it has none.
     fn begin_poll(&mut self, timeout: Duration) -> Result<Option<Instant>> {
         #[cfg(feature = "simulation")]
         let timeout = self.waiting.begin_scripted_poll(timeout)?;
@@ -73,7 +73,7 @@ impl LocalConsumer {
         Ok(now.checked_add(timeout))
     }
 
-    /// Goes on with a poll if there is a reason to, and has the task woken when there is the next one.
+    /// Advances an async poll if it has been woken, and otherwise registers the task for the next wake-up.
     fn go_on_as_task(&mut self, context: &Context<'_>, deadline: Option<Instant>) -> Poll<Result<ConsumerRecords>> {
         loop {
             if self.waiting.is_pending(context) {
@@ -86,7 +86,8 @@ impl LocalConsumer {
         }
     }
 
-    /// Goes on with a poll as far as that goes without waiting: to its end, or to a [`Watch`] that says when to go on.
+    /// Advances a poll without blocking. Returns its result, or `None` after installing a [`Watch`] that signals when
+    /// to continue.
     fn go_on(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
         self.waiting.forget();
         let polled = loop {
@@ -95,7 +96,8 @@ impl LocalConsumer {
                 Ok(looked) => looked,
                 Err(error) => break Err(error),
             };
-            // However short it is, the first poll takes part in the group: `latest` begins there.
+            // Ignore the deadline while the offsets topic is being created. Even the shortest first poll must join the
+            // group, because that fixes where `latest` starts.
             let deadline = deadline.filter(|_| !self.waiting.is_preparing());
             if deadline.is_some_and(|deadline| deadline <= self.setup.now()) {
                 break Ok(ConsumerRecords::default());
@@ -114,8 +116,8 @@ impl LocalConsumer {
         Some(polled)
     }
 
-    /// Does everything that a poll does but wait. Once a position has moved nothing may fail any more: what was found wrong by
-    /// then is for the next look.
+    /// Makes one poll attempt without waiting. Once a position has advanced, the attempt must not fail, or the records
+    /// would be lost. Errors found by then are deferred to the next attempt.
     fn look(&mut self) -> Result<Look> {
         self.setup.engine().check_open()?;
         self.subscription.check_reads()?;
@@ -123,7 +125,7 @@ impl LocalConsumer {
         self.membership.check_not_fenced()?;
         self.tell_commits();
         self.take_part()?;
-        self.subscription.check_reads()?; // a callback of a commit may have unsubscribed
+        self.subscription.check_reads()?; // a commit callback may have unsubscribed
         self.auto_commit_if_due();
         if let Some(error) = self.fetcher.take_failure_of(&self.positions) {
             return Err(error);
@@ -147,27 +149,29 @@ impl LocalConsumer {
             return Err(error);
         }
         if let Look::Short(_) = looked {
-            // Here and not where it waits: a poll that has no time to wait counts as well.
+            // Start the `fetch.max.wait.ms` timer here and not when blocking, so that it also runs for polls with a
+            // zero timeout.
             self.fetcher.time_wait(&self.setup, is_last);
         }
         Ok(looked)
     }
 
-    /// Finds out the positions that are not known. Why a partition has none is held back for a poll to return.
+    /// Resolves all unknown positions. The first failure is deferred, for a poll to return.
     fn resolve_positions(&mut self) {
         let resolved = self.positions.resolve_all(&self.setup, &self.subscription);
         if resolved.has_moved {
             self.commits.note_moved();
         }
         if resolved.has_new {
-            self.commits.hurry(self.setup.now()); // who opens the broker again does not know that they were new
+            self.commits.hurry(self.setup.now()); // a reopened broker would not know that the partitions were new
         }
         if let Some(error) = resolved.failure {
-            self.fetcher.hold_back(error);
+            self.fetcher.defer_error(error);
         }
     }
 
-    /// Takes up to `max.poll.records` records, fetching if nothing is buffered. Returns what was found if that is not enough.
+    /// Takes up to `max.poll.records` records, fetching first if nothing is buffered. Returns the partial fetch as
+    /// `Err` if it is too small.
     fn take_records(&mut self, is_last: bool) -> std::result::Result<ConsumerRecords, Short> {
         let (config, partitions) = (self.setup.config(), self.positions.partitions_mut());
         if Fetcher::is_due(partitions) {
@@ -178,8 +182,9 @@ impl LocalConsumer {
         Ok(self.fetcher.drain(config, partitions))
     }
 
-    /// What ends the wait for more. It is time to look again at `deadline`, at the end of `fetch.max.wait.ms`, for the next
-    /// automatic commit, to prove to the group that the consumer is there, and while a transaction holds a position back.
+    /// Creates the watch for a poll that has to wait. Besides new data, it fires at `deadline`, when
+    /// `fetch.max.wait.ms` expires, when an automatic commit is due, in time to satisfy `max.poll.interval.ms`, and
+    /// periodically while an open transaction blocks a position.
     fn watch(&self, short: &Short, deadline: Option<Instant>) -> Watch {
         let setup = &self.setup;
         let proof = self.membership.has_begun().then(|| setup.now() + setup.config().get_max_poll_interval() / 2);
@@ -189,15 +194,16 @@ impl LocalConsumer {
         Watch::new(setup.engine(), self.waiting.waiter(), &self.subscription, short, until)
     }
 
-    pub(crate) fn hold_back(&mut self, error: Error) {
-        self.fetcher.hold_back(error);
+    pub(crate) fn defer_error(&mut self, error: Error) {
+        self.fetcher.defer_error(error);
     }
 
     pub(crate) fn waker(&self) -> Waker {
         Waker::new(self.waiting.waiter())
     }
 
-    /// Fails if somebody has woken the consumer since this was asked last. Called before anything has changed.
+    /// Consumes a pending wake-up and fails with `Wakeup`, unless the consumer is closing. Call it before changing any
+    /// state.
     pub(super) fn check_wakeup(&self) -> Result<()> {
         if !self.commits.is_closing() && self.waiting.waiter().take_interruption() {
             Err(Error::new(ErrorKind::Wakeup))

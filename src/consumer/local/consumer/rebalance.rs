@@ -1,4 +1,4 @@
-//! The steps of a rebalance that commit, call the listener, and change the partitions.
+//! The rebalance steps that commit, call the listener and change the assignment.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ impl LocalConsumer {
     pub(crate) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
         self.setup.engine().check_open()?;
         if !self.subscription.is_by_group() {
-            return Err(Error::illegal_state("there is no group to share out anew: the consumer has not subscribed"));
+            return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
         self.waiting.forget();
         self.membership.enforce_rebalance(reason);
@@ -33,7 +33,8 @@ impl LocalConsumer {
         self.membership.stop_heartbeats();
     }
 
-    /// Does its part in the group, if it has subscribed to topics.
+    /// Refreshes the subscribed topics and, if the consumer has a subscription, joins the group and advances any
+    /// rebalance.
     pub(super) fn take_part(&mut self) -> Result<()> {
         if self.notice_topics() {
             self.subscription.find_topics(&self.setup)?;
@@ -44,7 +45,7 @@ impl LocalConsumer {
         let (setup, now) = (&self.setup, self.setup.now());
         if !self.membership.has_begun() {
             if !self.waiting.is_prepared(|waiter| setup.engine().coordinator.prepare(setup.group_name(), waiter)) {
-                return Ok(()); // the waiter is woken
+                return Ok(()); // the waiter is woken when the group's files exist
             }
             self.membership.begin(setup, self.waiting.waiter())?;
         }
@@ -52,7 +53,7 @@ impl LocalConsumer {
         self.rebalance()
     }
 
-    /// Takes the steps that the membership asks for.
+    /// Performs the steps that the membership state machine requests, until it has to wait.
     fn rebalance(&mut self) -> Result<()> {
         loop {
             let LocalConsumer { setup, subscription, positions, membership, waiting, counters, .. } = self;
@@ -67,13 +68,15 @@ impl LocalConsumer {
         }
     }
 
-    /// Commits, and gives up what has to be given up before joining a classic group.
+    /// Prepares to join a classic group: commits, and revokes all partitions (eager) or those of unsubscribed topics
+    /// (cooperative).
     fn prepare_join(&mut self, is_first: bool, protocol: RebalanceProtocol) -> Result<()> {
         let mut partitions = self.assignment();
         if !self.membership.is_lost() {
             self.commit_before_rebalance();
         }
-        // Asked after the commit: if that was refused, the group has gone on, and others have the partitions.
+        // Check again, because a rejected commit shows that the consumer was removed and other members own the
+        // partitions.
         if self.membership.is_lost() {
             return self.lose(&partitions);
         }
@@ -87,7 +90,7 @@ impl LocalConsumer {
         told
     }
 
-    /// Takes the partitions that a classic group gives, and gives up those that it takes.
+    /// Applies the assignment of a classic group, and notifies the listener of revoked and added partitions.
     fn take_over(&mut self, Handover { revoked, there, added }: Handover) -> Result<()> {
         let mut told = Ok(());
         if !revoked.is_empty() {
@@ -100,12 +103,12 @@ impl LocalConsumer {
         told
     }
 
-    /// Commits, gives up what the coordinator does not let the consumer have any more, and takes what is new. A listener that
-    /// fails is told again by the next poll of what is left to do.
+    /// Moves to the coordinator's target assignment (KIP-848): commits, revokes the removed partitions and adds the new
+    /// ones. If the listener fails, the next poll calls it again for the remaining work.
     fn approach_target(&mut self) -> Result<()> {
         self.commit_before_rebalance();
         if self.membership.is_lost() {
-            return Ok(()); // the group has gone on
+            return Ok(()); // the consumer was removed from the group
         }
         let Some(target) = self.membership.target(&self.setup, &self.subscription) else { return Ok(()) };
         let names: BTreeSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
@@ -128,32 +131,33 @@ impl LocalConsumer {
         Ok(())
     }
 
-    /// Tells the listener that the partitions go, before the consumer leaves its group.
+    /// Notifies the listener that all partitions are revoked or lost, before the consumer leaves its group.
     pub(super) fn tell_leaving(&mut self) -> Result<()> {
         if !self.membership.has_begun() {
             return Ok(());
         }
         let partitions = self.assignment();
         if self.membership.is_lost() || self.membership.is_joining() {
-            return self.lose(&partitions); // Kafka's consumer tells the latter so, too
+            return self.lose(&partitions); // Kafka also reports them as lost while joining
         }
         if partitions.is_empty() { Ok(()) } else { self.tell_listener(Event::Revoked, &partitions) }
     }
 
-    /// Has these partitions from now on, and no others.
+    /// Replaces the assignment with `partitions`.
     fn have(&mut self, partitions: Vec<Arc<Partition>>) {
         self.positions.set_partitions(partitions);
         self.subscription.share_since(&self.setup);
         self.commits.restart(self.setup.now());
     }
 
-    /// Has no partitions from now on: others may have those that it `had`.
+    /// Clears the assignment, and notifies the listener that the partitions in `lost` may already belong to other
+    /// members.
     fn lose(&mut self, had: &[TopicPartition]) -> Result<()> {
         self.positions.set_partitions(Vec::new());
         if had.is_empty() { Ok(()) } else { self.tell_listener(Event::Lost, had) }
     }
 
-    /// Tells the listener, if there is one. The consumer is whole whatever it does.
+    /// Calls the listener, if there is one. The consumer stays consistent even if the listener fails or panics.
     fn tell_listener(&mut self, event: Event, partitions: &[TopicPartition]) -> Result<()> {
         let Some(mut listener) = self.callbacks.take_listener() else { return Ok(()) };
         let began = self.setup.now();

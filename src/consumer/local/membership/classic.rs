@@ -1,4 +1,4 @@
-//! The consumer's part in the classic protocol: joining, sharing out, taking over.
+//! The member's side of the classic group protocol: JoinGroup, SyncGroup and applying the assignment.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::result;
@@ -15,49 +15,50 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::TopicPartition;
 
-/// The consumer's place in a classic group.
+/// The state of a member of a classic group.
 #[derive(Debug)]
 pub(super) struct ClassicMembership {
     member: Member,
     /// `client.rack`.
     rack: Option<String>,
-    /// In the order of preference.
+    /// The configured assignors, in order of preference.
     assignors: Vec<Arc<dyn PartitionAssignor>>,
     protocol: RebalanceProtocol,
     phase: Phase,
-    /// Why to join anew, if there is a reason.
+    /// The reason why the member must rejoin, if it must.
     rejoin: Option<&'static str>,
-    /// The topics that the group was told of.
+    /// The topics that were sent in the last join.
     joined_topics: Vec<Arc<str>>,
     /// The generation of the last assignment.
     generation: Option<i32>,
-    /// That assignment, also after it was given up: by it an assignor knows what to leave where it was.
+    /// The last assignment. It is kept after revocation, so that sticky assignors can preserve it.
     last_assignment: Vec<TopicPartition>,
-    /// Those of its partitions that were not there when it was taken over: their topic had just been deleted.
+    /// Assigned partitions that did not exist when the assignment was applied, because their topic had just been
+    /// deleted.
     missing: Vec<TopicPartition>,
-    /// What the consumer has shared out as the leader of the present generation.
+    /// The topic metadata that this member based the assignment on, if it leads the current generation.
     shared_out: Option<SharedOut>,
 }
 
-/// How an assignment changes the consumer's partitions.
+/// The difference between a new assignment and the partitions that the consumer owns.
 pub(crate) struct Handover {
-    /// Those that go.
+    /// The partitions that the consumer must give up.
     pub(crate) revoked: Vec<TopicPartition>,
-    /// All that it has from now on.
+    /// The whole new assignment, without partitions that no longer exist.
     pub(crate) there: Vec<Arc<Partition>>,
-    /// Those that are new.
+    /// The partitions that the consumer did not own before.
     pub(crate) added: Vec<TopicPartition>,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// In no group, or in one whose assignment stands.
+    /// No rebalance is in progress: the member has not joined yet, or its assignment is stable.
     Idle,
-    /// What had to be given up is given up, and the listener was told.
+    /// The partitions that must be revoked before joining have been revoked.
     Prepared,
-    /// The group collects its members.
+    /// Waiting for the JoinGroup response, while the group collects its members.
     Joining(Arc<Call>),
-    /// The leader of this generation shares out.
+    /// Waiting for the SyncGroup response of this generation, while the leader assigns the partitions.
     Syncing(Arc<Call>, i32),
 }
 
@@ -86,25 +87,25 @@ impl ClassicMembership {
         &self.member
     }
 
-    /// The generation of the last assignment.
+    /// Returns the generation of the last assignment.
     pub(super) fn generation(&self) -> Option<i32> {
         self.generation
     }
 
-    /// Whether the group is between two generations, as far as the consumer takes part in it.
+    /// Returns whether the member is waiting for a JoinGroup or SyncGroup response.
     pub(super) fn is_joining(&self) -> bool {
         matches!(self.phase, Phase::Joining(_) | Phase::Syncing(..))
     }
 
-    /// Has the next poll join anew, unless the group is at it.
+    /// Makes the next poll rejoin the group, unless a rebalance is already in progress.
     pub(super) fn enforce_rebalance(&mut self, reason: &str) {
         if matches!(self.phase, Phase::Idle) {
-            tracing::info!(reason, "a rebalance is enforced");
-            self.rejoin.get_or_insert("the application wants it");
+            tracing::info!(reason, "the application requested a rebalance");
+            self.rejoin.get_or_insert("the application called enforce_rebalance");
         }
     }
 
-    /// Takes note of what a refusal says about the membership. Whether the next poll can go on.
+    /// Updates the member's state after an error from the coordinator. Returns whether rejoining will recover from it.
     pub(super) fn note_refusal(&mut self, refusal: &Refusal) -> bool {
         match refusal {
             Refusal::RebalanceInProgress => {}
@@ -112,14 +113,14 @@ impl ClassicMembership {
             Refusal::IllegalGeneration => self.member.reset(true),
             _ => return false,
         }
-        self.rejoin.get_or_insert("the group has begun another generation");
+        self.rejoin.get_or_insert("the group has started a new generation");
         true
     }
 
-    /// Makes sure that the group has not gone on without the member while nobody polled: others may have what it was assigned.
-    /// One that is asked to join anew keeps that until it does.
+    /// Checks with a heartbeat that the member was not removed between polls, in which case others may own its new
+    /// assignment. `RebalanceInProgress` is accepted, because the member keeps its partitions until it rejoins.
     ///
-    /// Rule: `AbstractCoordinator.joinGroupIfNeeded`.
+    /// Follows Kafka's `AbstractCoordinator.joinGroupIfNeeded`.
     fn check_place(&self) -> result::Result<(), Refusal> {
         match self.member.heartbeat() {
             Err(Refusal::RebalanceInProgress) => Ok(()),
@@ -127,7 +128,7 @@ impl ClassicMembership {
         }
     }
 
-    /// What the leader's assignor is to know, by assignor.
+    /// Builds the JoinGroup protocols: one encoded subscription per assignor.
     fn protocols(&self, owned: &[TopicPartition]) -> Result<Vec<Protocol>> {
         let protocol = |assignor: &Arc<dyn PartitionAssignor>| {
             let user_data = || assignor.user_data(&self.last_assignment, self.generation);
@@ -139,9 +140,9 @@ impl ClassicMembership {
                 generation: self.generation,
                 rack: self.rack.clone(),
             };
-            let metadata = subscription.encode().map_err(|too_long| {
-                Error::illegal_argument(format!("the subscription cannot be told to the group: {too_long}"))
-            })?;
+            let metadata = subscription
+                .encode()
+                .map_err(|too_long| Error::illegal_argument(format!("cannot encode the subscription: {too_long}")))?;
             Ok(Protocol { name: assignor.name().to_owned(), metadata })
         };
         self.assignors.iter().map(protocol).collect()
@@ -150,7 +151,7 @@ impl ClassicMembership {
 
 /// The steps of a rebalance.
 impl ClassicMembership {
-    /// Goes on with the rebalance as far as that goes without waiting for others.
+    /// Advances the rebalance until it has to wait for other members or needs the consumer to act.
     pub(super) fn advance(&mut self, round: &mut Round<'_>) -> Result<Step> {
         loop {
             match &self.phase {
@@ -177,7 +178,8 @@ impl ClassicMembership {
                             continue;
                         }
                         round.counters.end_sync(round.setup.now());
-                        // Another round may follow, behind a look at whether the caller still has time for it.
+                        // Another rebalance may follow. Wake the poll loop, so that it checks its deadline and then
+                        // continues.
                         round.waiter.wake();
                         let step = self.take_over(round, generation, &assignment);
                         if !matches!(step, Ok(Step::TakeOver(_))) {
@@ -191,7 +193,7 @@ impl ClassicMembership {
         }
     }
 
-    /// Whether there is a reason to join, or to join anew.
+    /// Returns whether the member has to join or rejoin the group, and records the reason.
     fn must_join(&mut self, round: &Round<'_>) -> Result<bool> {
         if self.rejoin.is_none()
             && self.member.take_wish()
@@ -207,10 +209,10 @@ impl ClassicMembership {
             self.rejoin.get_or_insert("the subscription has changed");
         }
         if self.shared_out.as_mut().is_some_and(|shared_out| shared_out.is_outdated(&round.setup.engine().topics)) {
-            self.rejoin.get_or_insert("partitions were added, or topics have come or gone");
+            self.rejoin.get_or_insert("partitions were added, or topics were created or deleted");
         }
         if self.missing.iter().any(|partition| round.setup.engine().topics.partition(partition).is_ok()) {
-            self.rejoin.get_or_insert("a topic is there again"); // to its leader, nothing may have changed
+            self.rejoin.get_or_insert("a deleted topic was recreated"); // the leader may not notice any change
         }
         Ok(self.rejoin.is_some())
     }
@@ -226,14 +228,14 @@ impl ClassicMembership {
         Ok(())
     }
 
-    /// The group has its members; its leader shares out.
+    /// Handles a JoinGroup response: computes the assignment if this member is the leader, and sends SyncGroup.
     fn joined(&mut self, round: &mut Round<'_>, joined: &Joined) -> Result<()> {
         round.counters.end_join_and_begin_sync(round.setup.now());
         self.phase = Phase::Idle;
         self.shared_out = None;
         let mut assignments = Vec::new();
         if joined.leader == joined.member_id {
-            // The others wait for it: after a failure of the assignor the next poll begins anew.
+            // The other members are waiting, so the next poll must rejoin if the assignor fails.
             self.rejoin = Some("the assignor failed");
             self.shared_out = Some(if joined.skip_assignment {
                 let group = round.setup.engine().coordinator.describe(round.setup.group_name())?;
@@ -250,7 +252,7 @@ impl ClassicMembership {
         Ok(())
     }
 
-    /// Finds out which partitions the group gives, and which it takes.
+    /// Decodes the assignment, and computes which partitions are added and revoked.
     fn take_over(&mut self, round: &Round<'_>, generation: i32, assignment: &[u8]) -> Result<Step> {
         let assignment = Assignment::decode(assignment)
             .map_err(|malformed| Error::illegal_state(format!("the group's assignment has {malformed}")));
@@ -259,12 +261,12 @@ impl ClassicMembership {
         self.generation = Some(generation);
         let mut assigned = assignment?.partitions;
         assigned.sort();
-        assigned.dedup(); // an application's assignor may name one twice, which would be read twice
+        assigned.dedup(); // a duplicate from a custom assignor would be read twice
         self.last_assignment.clone_from(&assigned);
         let is_wanted =
             |partition: &TopicPartition| self.joined_topics.iter().any(|topic| **topic == *partition.topic());
         if !assigned.iter().all(is_wanted) {
-            self.rejoin = Some("the assignment is not what was subscribed to");
+            self.rejoin = Some("the assignment does not match the subscription");
             return Ok(Step::Wait);
         }
         let (mut there, mut missing) = (Vec::new(), Vec::new());
@@ -278,18 +280,18 @@ impl ClassicMembership {
         let revoked: Vec<_> =
             owned.iter().filter(|partition| assigned.binary_search(partition).is_err()).cloned().collect();
         if !revoked.is_empty() {
-            // Who gets them has to wait for the next round.
-            self.rejoin = Some("partitions were given up");
+            // In the cooperative protocol, the revoked partitions are reassigned by a second rebalance.
+            self.rejoin = Some("partitions were revoked");
         }
         let added = assigned.into_iter().filter(|partition| owned.binary_search(partition).is_err()).collect();
         Ok(Step::TakeOver(Handover { revoked, there, added }))
     }
 
-    /// The group refused to go on: joins anew, unless that is of no use.
+    /// Handles a failed join or sync by scheduling a rejoin. Fails if rejoining cannot help.
     fn join_again(&mut self, round: &mut Round<'_>, refusal: Option<Refusal>) -> Result<()> {
         round.counters.fail_rebalance();
         self.phase = Phase::Idle;
-        self.rejoin = Some("the group has begun another generation");
+        self.rejoin = Some("the group has started a new generation");
         match refusal {
             Some(refusal) if !self.note_refusal(&refusal) => Err(error_of(round.setup, &refusal)),
             _ => Ok(()),

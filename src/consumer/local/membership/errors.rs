@@ -1,4 +1,4 @@
-//! What a refusal of the group says about the membership, and which error the application gets for it.
+//! Handling of coordinator errors: their effect on the membership, and their conversion to public errors.
 
 use super::{Membership, Place};
 use crate::consumer::group_errors::{Why, commit_failed};
@@ -8,13 +8,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::Refusal;
 
 impl Membership {
-    /// Fails for good once a newer consumer has taken the place of this one.
+    /// Fails permanently once a newer consumer with the same `group.instance.id` has fenced this one.
     pub(crate) fn check_not_fenced(&self) -> Result<()> {
         self.fenced.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// The error of a commit that was refused. With `is_last` nobody is asked to poll and try again: the consumer has made the
-    /// commit by itself, or is being closed.
+    /// Updates the membership after a rejected commit, and returns the error for the application. With `is_final` (an
+    /// automatic commit, or the consumer is closing), the error does not ask the application to poll and retry.
     pub(in crate::consumer::local) fn commit_refused(
         &mut self,
         setup: &Setup,
@@ -24,10 +24,10 @@ impl Membership {
     ) -> Error {
         let (group, is_joining) = (setup.group_name().to_owned(), self.is_joining());
         match refusal {
-            // To poll helps against the latter, too: it brings the new epoch.
+            // Polling also resolves a stale member epoch, because it fetches the new one.
             Refusal::RebalanceInProgress | Refusal::StaleMemberEpoch => {
                 if !is_joining {
-                    self.note_refusal(refusal); // to join anew is all that it asks for
+                    self.note_refusal(refusal); // schedules a rejoin
                 }
                 refused_in_rebalance(group, is_last)
             }
@@ -50,14 +50,14 @@ impl Membership {
         }
     }
 
-    /// Keeps the error after which nothing works any more.
+    /// Stores the error if it fences the consumer.
     pub(super) fn note_error(&mut self, error: &Error) {
         if matches!(error.kind(), ErrorKind::FencedInstanceId { .. }) {
             self.fenced = Some(error.clone());
         }
     }
 
-    /// Takes note of a refusal that the caller learns of by an error of its own.
+    /// Passes a coordinator error to the protocol's state machine. The caller reports the error separately.
     fn note_refusal(&mut self, refusal: &Refusal) {
         match &mut self.place {
             None => {}
@@ -80,7 +80,7 @@ fn refused_in_rebalance(group: String, is_last: bool) -> Error {
     if is_last { commit_failed(group, Why::Leaving) } else { Error::new(ErrorKind::RebalanceInProgress { group }) }
 }
 
-/// A refusal as the application gets it.
+/// Converts a coordinator error to the public error.
 pub(super) fn error_of(setup: &Setup, refusal: &Refusal) -> Error {
     let group = setup.group_name().to_owned();
     let kind = match refusal {
@@ -89,11 +89,11 @@ pub(super) fn error_of(setup: &Setup, refusal: &Refusal) -> Error {
         Refusal::GroupMaxSizeReached { limit } => ErrorKind::GroupMaxSizeReached { group, limit: *limit },
         Refusal::UnreleasedInstanceId => ErrorKind::UnreleasedInstanceId { group },
         Refusal::UnsupportedAssignor => ErrorKind::UnsupportedAssignor { group },
-        // The latter is what Kafka says of a group whose members speak the other protocol.
+        // Kafka returns `GroupIdNotFound` for a group whose members use the other protocol.
         Refusal::InconsistentGroupProtocol | Refusal::GroupIdNotFound => ErrorKind::InconsistentGroupProtocol { group },
         Refusal::InvalidSessionTimeout => ErrorKind::InvalidSessionTimeout { group },
         Refusal::CoordinatorNotAvailable => ErrorKind::Closed,
-        other => ErrorKind::IllegalState { reason: format!("group {group} refused the consumer: {other}") },
+        other => ErrorKind::IllegalState { reason: format!("group {group} rejected the consumer: {other}") },
     };
     Error::new(kind)
 }

@@ -1,4 +1,4 @@
-//! What the leader of a group does for the others: it shares out the partitions.
+//! Partition assignment by the leader of a classic group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,34 +10,36 @@ use crate::sync::Arc;
 use crate::topic::Topics;
 use crate::types::TopicPartition;
 
-/// Member ids with the bytes that tell each what it gets.
+/// Each member's id with its encoded assignment.
 type Shares = Vec<(String, Vec<u8>)>;
 
-/// What was shared out. When it is not what there is any more, the leader has the group begin anew.
+/// The topic metadata that the leader based an assignment on. When it becomes outdated, the leader triggers a
+/// rebalance.
 #[derive(Debug)]
 pub(super) struct SharedOut {
-    /// What any member subscribes to.
+    /// The topics that any member subscribes to.
     topics: BTreeSet<Arc<str>>,
-    /// How many partitions each had, but for those that were not there.
+    /// The partition count of each subscribed topic that existed.
     partition_counts: BTreeMap<Arc<str>, i32>,
-    /// The version of the broker's topics that it was last compared with, if it was.
+    /// The version of the broker's topic list at the last comparison, if there was one.
     seen: Option<u64>,
 }
 
 impl SharedOut {
-    /// Has the assignor that the group agreed on share out what there is.
+    /// Runs the assignor that the group selected. Returns the metadata that it used, and each member's encoded
+    /// assignment.
     ///
     /// # Errors
     ///
-    /// What the assignor did wrong, if it is the application's own.
+    /// `CallbackFailed` if a custom assignor panics or returns an invalid assignment.
     pub(super) fn new(
         assignors: &[Arc<dyn PartitionAssignor>],
         joined: &Joined,
         topics: &Topics,
     ) -> Result<(Self, Shares)> {
         let assignor = assignors.iter().find(|assignor| Some(assignor.name()) == joined.protocol.as_deref());
-        let assignor =
-            assignor.ok_or_else(|| Error::illegal_state("the group agreed on an assignor that is not here"))?;
+        let assignor = assignor
+            .ok_or_else(|| Error::illegal_state("the group selected an assignor that this consumer does not have"))?;
         let members = subscriptions(joined)?;
         let seen = Some(topics.version());
         let subscribed = all_topics(&members);
@@ -49,22 +51,23 @@ impl SharedOut {
             let reason = format!("it returned {} assignments for {} members", assigned.len(), members.len());
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
-        if let Some((member, partition)) = members.iter().zip(&assigned).find_map(foreign) {
+        if let Some((member, partition)) = members.iter().zip(&assigned).find_map(|(member, own)| foreign(member, own))
+        {
             let reason = format!("it gave {partition} to {member}, which does not subscribe to the topic");
             return Err(failed().caused_by(Error::illegal_state(reason)));
         }
         let share = |(member, partitions): (&MemberSubscription, Vec<_>)| {
-            let assignment = Assignment { partitions, user_data: None }.encode().map_err(|too_long| {
-                Error::illegal_state(format!("the assignment cannot be told to the group: {too_long}"))
-            })?;
+            let assignment = Assignment { partitions, user_data: None }
+                .encode()
+                .map_err(|too_long| Error::illegal_state(format!("cannot encode the assignment: {too_long}")))?;
             Ok((member.member_id.clone(), assignment))
         };
         let shares = members.iter().zip(assigned).map(share).collect::<Result<_>>()?;
         Ok((SharedOut { topics: subscribed, partition_counts, seen }, shares))
     }
 
-    /// What is shared out in a group whose leader has come back, and does not do it again. Partitions that nobody has came
-    /// while it was away: then it is outdated from the beginning.
+    /// Reconstructs the metadata from the group's current assignment, for a static leader that rejoined and skips
+    /// assigning. If partitions were added while it was away, the result is immediately outdated.
     pub(super) fn inherited(joined: &Joined, group: &GroupDescription) -> Result<Self> {
         let topics = all_topics(&subscriptions(joined)?);
         let mut partition_counts = BTreeMap::new();
@@ -74,7 +77,7 @@ impl SharedOut {
         Ok(SharedOut { topics, partition_counts, seen: None })
     }
 
-    /// Whether partitions were added since, or topics have come or gone.
+    /// Returns whether partitions were added, or subscribed topics were created or deleted, since the assignment.
     pub(super) fn is_outdated(&mut self, topics: &Topics) -> bool {
         let version = Some(topics.version());
         if self.seen == version {
@@ -85,9 +88,11 @@ impl SharedOut {
     }
 }
 
-/// What a member was given and does not want: it would refuse the assignment and join again, without end.
+/// Finds a partition that was assigned to a member that does not subscribe to its topic. That member would reject the
+/// assignment and rejoin forever.
 fn foreign<'a>(
-    (member, partitions): (&'a MemberSubscription, &'a Vec<TopicPartition>),
+    member: &'a MemberSubscription,
+    partitions: &'a [TopicPartition],
 ) -> Option<(&'a str, &'a TopicPartition)> {
     let is_wanted = |partition: &&TopicPartition| member.topics.iter().any(|topic| **topic == *partition.topic());
     Some((&member.member_id, partitions.iter().find(|partition| !is_wanted(partition))?))

@@ -1,9 +1,9 @@
-//! The consumer's part in a group whose coordinator shares out (KIP-848): it hears which partitions it may have, gives up the
-//! others, takes the new ones, and says so.
+//! The member's side of the consumer group protocol (KIP-848). The member receives a target assignment from the
+//! coordinator, revokes and adds partitions to match it, and acknowledges it.
 //!
-//! All of that happens inside `poll`. Between polls the coordinator's timer shows that the member is alive.
+//! All of that happens inside `poll`. Between polls, the coordinator's timer sends the member's heartbeats.
 //!
-//! Rule: Kafka's `ConsumerMembershipManager`.
+//! Follows Kafka's `ConsumerMembershipManager`.
 
 use std::collections::BTreeSet;
 use std::result;
@@ -16,36 +16,36 @@ use crate::group::{Member, Refusal, TopicIdPartition};
 use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 
-/// The consumer's place in such a group.
+/// The state of a member of a group that uses the consumer protocol.
 #[derive(Debug)]
 pub(super) struct Reconciliation {
     member: Member,
     phase: Phase,
-    /// The partitions that the group lets the consumer have.
+    /// The target assignment from the coordinator.
     target: BTreeSet<TopicIdPartition>,
-    /// The target that the consumer has reached last. `None`: none since it joined.
+    /// The last target that the consumer reconciled, or `None` if there was none since it joined.
     reached: Option<BTreeSet<TopicIdPartition>>,
-    /// What the group was told of the subscription. `None`: it has to be told everything, because the consumer is new or an
-    /// answer did not come.
+    /// The subscription that the coordinator last received. `None` means that the next heartbeat must send the full
+    /// state, because the member is new or its last heartbeat failed.
     told: Option<Wish>,
-    /// The version of the broker's topics when the group was last spoken to.
+    /// The version of the broker's topic list at the last heartbeat.
     seen: u64,
 }
 
-/// What the group lets the consumer have at one moment.
+/// A snapshot of the target assignment.
 pub(crate) struct Target {
     ids: BTreeSet<TopicIdPartition>,
     partitions: Vec<Arc<Partition>>,
 }
 
 impl Target {
-    /// Those of them that are there, of topics that are subscribed to.
+    /// Returns the target's partitions that exist and belong to subscribed topics.
     pub(crate) fn partitions(&self) -> &[Arc<Partition>] {
         &self.partitions
     }
 }
 
-/// The topics that a consumer subscribes to, by name or by a pattern that the group compares.
+/// The subscription as it is sent to the coordinator: topic names, or a pattern that the coordinator matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Wish {
     topics: Vec<Arc<str>>,
@@ -62,14 +62,14 @@ impl Wish {
     }
 }
 
-/// The states of a member, by Kafka's names.
+/// The states of a member, named as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Not in the group.
     Joining,
-    /// The consumer has not reached its target.
+    /// The consumer's assignment differs from its target.
     Reconciling,
-    /// It has, and the group does not know.
+    /// The consumer has reached its target, but has not told the coordinator yet.
     Acknowledging,
     Stable,
 }
@@ -84,17 +84,18 @@ impl Reconciliation {
         &self.member
     }
 
-    /// Takes note of what a refusal says about the membership. Whether the next poll can go on.
+    /// Updates the member's state after an error from the coordinator. Returns whether the next poll can recover from
+    /// it.
     pub(super) fn note_refusal(&mut self, refusal: &Refusal) -> bool {
         match refusal {
             Refusal::UnknownMemberId | Refusal::FencedMemberEpoch => self.member.reset(false),
-            Refusal::StaleMemberEpoch => self.told = None, // the answer to that has the epoch
+            Refusal::StaleMemberEpoch => self.told = None, // a full heartbeat returns the current epoch
             _ => return false,
         }
         true
     }
 
-    /// Whether the member has to speak before its next heartbeat.
+    /// Returns whether the member must send a heartbeat now, instead of leaving it to the timer.
     fn has_reason_to_speak(&self, subscription: &Subscription, version: u64) -> bool {
         self.phase != Phase::Stable
             || self.member.take_wish()
@@ -102,7 +103,7 @@ impl Reconciliation {
             || self.seen != version
     }
 
-    /// Takes note of the partitions that the group has named; `None`: as before.
+    /// Handles the target assignment in a heartbeat response. `None` means that it is unchanged.
     fn hear(&mut self, target: Option<BTreeSet<TopicIdPartition>>) {
         self.phase = Phase::Stable;
         if let Some(target) = target.filter(|target| self.reached.as_ref() != Some(target)) {
@@ -114,7 +115,7 @@ impl Reconciliation {
 
 /// The steps of a rebalance.
 impl Reconciliation {
-    /// Goes on towards what the group lets the consumer have, as far as that goes without waiting for others.
+    /// Advances toward the target assignment, until the member has to wait or needs the consumer to act.
     pub(super) fn advance(&mut self, round: &mut Round<'_>) -> Result<Step> {
         loop {
             let version = round.setup.engine().topics.version();
@@ -133,16 +134,16 @@ impl Reconciliation {
                     return Err(error_of(round.setup, &refusal));
                 }
             } else {
-                round.subscription.share_since(round.setup); // what is subscribed to and not there yet changes no assignment
+                round.subscription.share_since(round.setup); // also needed if no assignment follows, as for missing topics
             }
         }
     }
 
-    /// Tells the group what is new, and hears what it says.
+    /// Sends a heartbeat with the changed subscription and owned partitions, and handles the response.
     fn speak(&mut self, round: &Round<'_>) -> result::Result<(), Refusal> {
         let (version, now) = (round.setup.engine().topics.version(), round.setup.now());
         let wish = Wish::of(round.subscription);
-        self.member.take_wish(); // it is about what the answer says
+        self.member.take_wish(); // this heartbeat satisfies any pending request for one
         let told = self.told.take();
         let owned = if told.is_none() || self.phase == Phase::Acknowledging {
             Some(self.reached.clone().unwrap_or_default())
@@ -157,10 +158,10 @@ impl Reconciliation {
         Ok(())
     }
 
-    /// What the group lets the consumer have now.
+    /// Returns the current target assignment, resolved to the broker's partitions.
     pub(super) fn target(&self, topics: &Topics, subscription: &Subscription) -> Target {
         let topics: Vec<_> = match subscription.group_pattern() {
-            Some(_) => topics.all(), // the group knows which of them match
+            Some(_) => topics.all(), // the target already reflects the pattern
             None => subscription.topics().iter().filter_map(|name| topics.get(name).ok()).collect(),
         };
         let partitions = topics.iter().flat_map(|topic| {
@@ -174,7 +175,7 @@ impl Reconciliation {
         Target { ids: self.target.clone(), partitions: partitions.collect() }
     }
 
-    /// The consumer has these partitions and no others.
+    /// Records that the consumer now owns exactly the partitions of `target`.
     pub(super) fn reach(&mut self, target: Target) {
         if self.target == target.ids {
             self.phase = Phase::Acknowledging;

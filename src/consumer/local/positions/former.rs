@@ -1,12 +1,13 @@
-//! Where a consumer was in partitions that it has given up, by `assign`, by `unsubscribe` or to a rebalance, for the case that
-//! they come back.
+//! The last positions of partitions that a consumer no longer has, after `assign`, `unsubscribe` or a rebalance. They
+//! matter if a partition is assigned again.
 //!
-//! What is committed says where a partition is read on, also where the consumer had read further: an application that commits
-//! itself gets again what it has not committed. Where nothing is committed, `auto.offset.reset` says it, but never leads past
-//! the place where the consumer was: `latest` is about what was there before it came, and not about what has come while it was
-//! elsewhere. `earliest` begins at the beginning, as each time, and `none` leaves it to the application.
+//! A committed offset always takes precedence, even if the consumer had read further, so that uncommitted records are
+//! redelivered. Without one, `auto.offset.reset` applies, but never moves past the former position: `latest` skips only
+//! records from before the first assignment, not those that arrived in between. `earliest` starts at the log start as
+//! usual, and `none` fails as usual.
 //!
-//! Places belong to a topic's identity, and are forgotten with it, so that there are never more than partitions.
+//! Each position is tied to a topic id, and is dropped when the topic is deleted. So there are never more entries than
+//! partitions.
 
 use std::collections::HashMap;
 
@@ -18,7 +19,7 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
-/// Where a consumer was in partitions that it does not have now.
+/// The last positions of partitions that are no longer assigned.
 #[derive(Debug, Default)]
 pub(super) struct Left {
     places: HashMap<TopicPartition, Place>,
@@ -32,7 +33,7 @@ struct Place {
 }
 
 impl Left {
-    /// Takes note of a partition that goes.
+    /// Remembers the position of a partition that is being unassigned.
     pub(super) fn note(&mut self, state: &PartitionState) {
         if let Some((offset, leader_epoch)) = state.place() {
             let place = Place { topic_id: state.partition().topic_id(), offset, leader_epoch };
@@ -40,7 +41,7 @@ impl Left {
         }
     }
 
-    /// The position of a partition that comes.
+    /// Removes and returns the initial position for a newly assigned partition: its former position, or `Unknown`.
     pub(super) fn take(&mut self, partition: &Partition) -> Position {
         match self.places.remove(partition.name()) {
             Some(place) if place.topic_id == partition.topic_id() => Position::Left(place.offset, place.leader_epoch),
@@ -48,7 +49,7 @@ impl Left {
         }
     }
 
-    /// Forgets partitions that are not there any more.
+    /// Drops the positions of partitions that were deleted or recreated.
     pub(super) fn forget_gone(&mut self, find: impl Fn(&TopicPartition) -> Option<Arc<Partition>>) {
         let is_there = |name: &TopicPartition, place: &mut Place| {
             find(name).is_some_and(|partition| partition.topic_id() == place.topic_id)
@@ -64,7 +65,7 @@ mod tests {
     use crate::{Broker, Result};
 
     #[test]
-    fn places_are_forgotten_with_their_topic() -> Result<()> {
+    fn former_positions_are_dropped_when_topic_is_deleted() -> Result<()> {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path())?;
         let mut consumer = broker.consumer(ConsumerConfig::new())?;

@@ -1,4 +1,4 @@
-//! A partition that a consumer reads: where it is read on, and what was fetched of it.
+//! The state of one assigned partition: its position and its fetched data.
 
 use super::position::Position;
 use crate::client::OffsetAndMetadata;
@@ -11,25 +11,25 @@ use crate::sync::Arc;
 use crate::topic::{Partition, ReadMark};
 use crate::types::{Offset, Timestamp};
 
-/// A partition that a consumer reads.
+/// The state of a partition that is assigned to a consumer.
 #[derive(Debug)]
 pub(crate) struct PartitionState {
     partition: Arc<Partition>,
-    /// Says where it ends.
+    /// The isolation level, which determines the readable end.
     level: IsolationLevel,
     position: Position,
-    /// Whether the application wants no records for now.
+    /// Whether the application has paused the partition.
     is_paused: bool,
-    /// Fetched and not returned yet; begins at `position`.
+    /// Records that were fetched but not returned yet, starting at `position`.
     buffer: Option<Box<RecordQueue>>,
     read_ahead: ReadAhead,
-    /// Records that polls have returned.
+    /// The number of records that polls have returned.
     records_consumed: u64,
-    /// What the partition knows of it, where it reads for a group.
+    /// The progress marker that the partition keeps for this consumer's group, if it has one.
     read_mark: Option<Arc<ReadMark>>,
 }
 
-/// What it is, and what was fetched.
+/// Accessors and the fetch buffer.
 impl PartitionState {
     pub(super) fn new(
         partition: Arc<Partition>,
@@ -62,58 +62,59 @@ impl PartitionState {
         self.is_paused = is_paused;
     }
 
-    /// Records that polls have returned.
+    /// Returns the number of records that polls have returned.
     pub(super) fn records_consumed(&self) -> u64 {
         self.records_consumed
     }
 
-    /// Whether the partition was deleted. A group takes it from its members, and until then their polls do not fail by
-    /// it; who has chosen it learns that it is gone.
+    /// Returns whether the partition was deleted. A group member's polls ignore that until the group revokes it. With
+    /// manual assignment, polls report it.
     pub(crate) fn is_gone(&self) -> bool {
         self.partition.check_exists().is_err()
     }
 
-    /// Whether records may be fetched and returned. Rule: Kafka's `SubscriptionState.isFetchable`.
+    /// Returns whether records may be fetched and returned. Follows Kafka's `SubscriptionState.isFetchable`.
     pub(crate) fn is_fetchable(&self) -> bool {
         !self.is_paused && self.position.offset().is_some()
     }
 
-    /// Whether a fetch has nothing to do with it until the application resumes it.
+    /// Returns whether fetches can ignore the partition until the application resumes it.
     pub(super) fn is_idle(&self) -> bool {
         self.is_paused && self.buffer.is_none() && self.position.offset().is_some()
     }
 
-    /// Whether it has fetched records that may be returned.
+    /// Returns whether it has buffered records that may be returned.
     pub(crate) fn is_ready(&self) -> bool {
         self.buffer.is_some() && self.is_fetchable()
     }
 
-    /// Bytes of log that what was fetched keeps.
+    /// Returns the number of log bytes that the buffer holds on to.
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.buffer.as_ref().map_or(0, |buffer| buffer.fetched_bytes())
     }
 
-    /// What was fetched is not for the application any more.
+    /// Discards the buffered records.
     pub(super) fn drop_fetched(&mut self) {
         self.buffer = None;
     }
 
-    /// Takes note of a fetch without records: it has passed over a hole that compaction left at the end.
+    /// Advances the position after a fetch without records, which may have skipped a gap that compaction left at the
+    /// end of the log.
     pub(crate) fn pass_over(&mut self, fetched: &Fetched) {
         if let Position::At(_, leader_epoch) = self.position {
             self.position = Position::At(fetched.next_offset(), leader_epoch);
         }
     }
 
-    /// Keeps what was fetched at its position.
+    /// Buffers the data that was fetched at the current position.
     pub(crate) fn keep(&mut self, fetched: Fetched, checks_crcs: bool) {
         self.read_ahead.note(&fetched);
         self.mark_read(Some(fetched.next_offset()));
         self.buffer = Some(Box::new(RecordQueue::new(fetched, checks_crcs)));
     }
 
-    /// Takes up to `count` records of those that were fetched, and moves behind them. What is damaged, and what is left when
-    /// the last one was taken, is dropped.
+    /// Takes up to `count` buffered records, and advances the position past them. The buffer is dropped once it is
+    /// empty or corrupt.
     pub(crate) fn take(&mut self, count: usize) -> Result<Option<(Records, Origin)>> {
         let Some(buffer) = &mut self.buffer else { return Ok(None) };
         let taken = buffer.take(count);
@@ -128,7 +129,7 @@ impl PartitionState {
         Ok(Some((records, Origin { leader_epoch, topic_id: Some(self.partition.topic_id()), delivery_count: None })))
     }
 
-    /// Tells the partition that all below an offset was read, or is not wanted.
+    /// Tells the partition that all records below `next` have been read or skipped.
     fn mark_read(&self, next: Option<Offset>) {
         if let (Some(mark), Some(next)) = (&self.read_mark, next) {
             mark.set(next);
@@ -136,28 +137,28 @@ impl PartitionState {
     }
 }
 
-/// Where it is read on.
+/// The position.
 impl PartitionState {
     pub(crate) fn position(&self) -> Position {
         self.position
     }
 
-    /// Goes elsewhere; what was fetched for another place is dropped.
+    /// Sets the position, and discards the buffered records.
     pub(super) fn move_to(&mut self, position: Position) {
         self.position = position;
         self.buffer = None;
         self.mark_read(position.offset());
     }
 
-    /// Where it is read on if nothing is committed, with the leader epoch of the record before that: where it was, or where the
-    /// application has moved it to.
+    /// Returns the offset to remember when the partition is unassigned, with the leader epoch of the preceding record.
+    /// A pending seek is resolved for this.
     pub(super) fn place(&self) -> Option<(Offset, Option<i32>)> {
         let found = match self.position {
             Position::Unknown => None,
             Position::At(..) | Position::Left(..) => Some(self.position),
             Position::Reset(wanted) => reset(&self.partition, self.level, wanted).ok()?,
             Position::Unchecked(offset, leader_epoch) => {
-                checked(&self.partition, self.level, (offset, leader_epoch), AutoOffsetReset::None).ok()?
+                checked(&self.partition, self.level, offset, leader_epoch, AutoOffsetReset::None).ok()?
             }
         };
         match found? {
@@ -166,11 +167,11 @@ impl PartitionState {
         }
     }
 
-    /// Finds out the position, which may be nowhere: `committed` counts if nobody has said another, `policy` if there is
-    /// nothing committed or if what was read is gone. `is_new` says that the group had subscribed before the
-    /// partition came.
+    /// Resolves the position, and returns it, or `None` if the policy is `none` and there is no offset. A seek takes
+    /// precedence over `committed`. `policy` applies if nothing is committed or the log was truncated. `is_new` means
+    /// that the partition was created after the group subscribed, so it is read from its start.
     ///
-    /// Rule: Kafka's `ClassicKafkaConsumer.updateFetchPositions`.
+    /// Follows Kafka's `ClassicKafkaConsumer.updateFetchPositions`.
     pub(super) fn resolve(
         &mut self,
         committed: Option<OffsetAndMetadata>,
@@ -185,7 +186,7 @@ impl PartitionState {
         let found = match self.position {
             Position::At(..) => Some(self.position),
             Position::Unchecked(offset, leader_epoch) => {
-                checked(&self.partition, self.level, (offset, leader_epoch), policy)?
+                checked(&self.partition, self.level, offset, leader_epoch, policy)?
             }
             Position::Reset(wanted) => reset(&self.partition, self.level, wanted)?,
             Position::Unknown if is_new && policy != AutoOffsetReset::None => {
@@ -204,18 +205,18 @@ impl PartitionState {
         Ok(self.position.offset())
     }
 
-    /// Moves a position that is not in the log to where `policy` leads.
+    /// Applies the reset `policy` after a fetch failed with `OffsetOutOfRange`.
     ///
     /// # Errors
     ///
-    /// `error` itself if it says something else, or if there is no policy.
+    /// Returns `error` if it is of another kind, or if the policy is `none`.
     pub(crate) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
         self.partition.note_unread();
         let Some(to) = reset(&self.partition, self.level, policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
-            // The application has seen records that are not there any more, or was told to begin where nothing is.
+            // Either records that the application saw were lost, or it set a position that never existed.
             tracing::warn!(%partition, requested, log_end, offset, "a position above the log end is reset");
             self.partition.fetch_limits().note_position_above_end();
         } else {
@@ -225,27 +226,28 @@ impl PartitionState {
         Ok(())
     }
 
-    /// Number of records between the position and the end.
+    /// Returns the number of records between the position and the readable end.
     pub(crate) fn lag(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         let end = self.partition.end_at(self.level).ok()?;
-        Some(u64::try_from(end - position.max(start)).unwrap_or(0)) // what is deleted does not come any more
+        Some(u64::try_from(end - position.max(start)).unwrap_or(0)) // deleted records do not count
     }
 
-    /// Number of records between the log start and the position: when there are none, retention catches up with the reader.
+    /// Returns the number of records between the log start and the position. At 0, retention is about to overtake the
+    /// consumer.
     pub(super) fn lead(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         Some(u64::try_from(position - start).unwrap_or(0))
     }
 }
 
-/// Where `policy` leads now; `None` if it leads nowhere.
+/// Returns the position that the reset `policy` currently gives, or `None` for the policy `none`.
 fn reset(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) -> Result<Option<Position>> {
     let offset = match policy {
         AutoOffsetReset::Earliest => partition.log_start()?,
         AutoOffsetReset::Latest => partition.end_at(level)?,
         AutoOffsetReset::ByDuration(age) => {
-            let end = partition.end_at(level)?; // asked before: what comes meanwhile is young enough
+            let end = partition.end_at(level)?; // read first, so that records appended meanwhile are not skipped
             let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
             let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
             partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
@@ -255,15 +257,16 @@ fn reset(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) 
     Ok(Some(Position::At(offset, None)))
 }
 
-/// Makes sure that the log still has what was read before an offset, where the records were of a leader epoch. After a crash
-/// it may have lost the last ones, and given their offsets to others in a later epoch: then the first offset that is not what
-/// it was is the place to go on, or `policy` says where.
+/// Validates that the log still has the record before `offset`, which was written in `leader_epoch`. A crash may have
+/// lost the log's tail, and a later epoch may have reused its offsets. The position then moves to the first diverging
+/// offset, or follows `policy` if the epoch is unknown. With the policy `none`, it fails with `LogTruncation` instead.
 ///
-/// Rule: KIP-320, `SubscriptionState.maybeCompleteValidation`.
+/// Follows KIP-320 and Kafka's `SubscriptionState.maybeCompleteValidation`.
 fn checked(
     partition: &Partition,
     level: IsolationLevel,
-    (offset, leader_epoch): (Offset, i32),
+    offset: Offset,
+    leader_epoch: i32,
     policy: AutoOffsetReset,
 ) -> Result<Option<Position>> {
     let diverges_at = match partition.log()?.end_of_epoch(leader_epoch).map(|(_, end)| end) {
@@ -275,7 +278,7 @@ fn checked(
         return Err(Error::new(kind).in_partition(partition.name()));
     }
     let name = partition.name();
-    tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "what was read is gone: its position is reset");
+    tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "the log was truncated below the consumer's position; resetting the position");
     match diverges_at {
         Some(end) => Ok(Some(Position::At(end, None))),
         None => reset(partition, level, policy),

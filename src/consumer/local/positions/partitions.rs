@@ -1,11 +1,11 @@
-//! The partitions of a consumer, and which of them are worth a look.
+//! A consumer's assigned partitions, divided into active and parked ones.
 //!
-//! Where there are many, those rest in which nothing was found: each has a waiter of its own in its partition's list, and takes
-//! part again when that is woken. So a poll costs as much as there are partitions with something new, not as much as there are
-//! partitions.
+//! With many partitions, those in which a fetch found nothing are parked. Each parked partition has its own waiter
+//! registered with the log, and becomes active again when that is woken. So the cost of a poll depends on the number of
+//! partitions with new data, not on the size of the assignment.
 //!
-//! Whoever may change a partition's state from outside a fetch wakes it by asking for it, so that no rule of who rests has to be
-//! known elsewhere: what is paused, or has no position yet, is never at rest when that changes.
+//! Every mutable access from outside a fetch activates the partition. So no other code needs to know about parking: a
+//! partition is always active when it is resumed or loses its position.
 
 use std::collections::{BTreeMap, HashMap};
 use std::task::{Wake, Waker};
@@ -17,22 +17,23 @@ use crate::topic::{Parked, Partition};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
-/// What a fetch found: by the partition's number, where anything can be read.
+/// The results of a fetch: each readable partition with its key in [`Partitions`] and its data.
 pub(crate) type Found = Vec<(u64, Arc<Partition>, Fetched)>;
 
-/// As many take part in each fetch: to look at them costs no more than to have them woken.
+/// Up to this many active partitions, none are parked, because checking them costs no more than waking them.
 const FEW: usize = 16;
 
-/// The partitions that a consumer reads, in the order in which they came.
+/// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
 #[derive(Debug, Default)]
 pub(crate) struct Partitions {
     places: BTreeMap<u64, Place>,
     numbers: HashMap<TopicPartition, u64>,
-    /// Those that take part in fetches, by their turn: one that yielded records goes to the end, so that none starves.
+    /// The keys of the active partitions, by fetch order. A partition that returned records moves to the end, so that
+    /// none starves.
     awake: BTreeMap<u64, u64>,
-    /// The last number or turn that was given.
+    /// The last value handed out as a key or as a fetch order.
     last: u64,
-    /// Those that were woken since somebody looked.
+    /// The keys of parked partitions that were woken and have not been activated yet.
     woken: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct Partitions {
 struct Place {
     state: PartitionState,
     turn: u64,
-    /// Has it woken, while it rests.
+    /// The waiter registration that wakes the partition while it is parked.
     rest: Option<Parked<Arc<Partition>>>,
 }
 
@@ -49,7 +50,7 @@ impl Partitions {
         self.places.values().map(|place| &place.state)
     }
 
-    /// The same, to change them. Wakes them all.
+    /// Iterates mutably over all partitions, and activates them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
         if self.awake.len() < self.places.len() {
             for (number, place) in &mut self.places {
@@ -64,7 +65,7 @@ impl Partitions {
         self.places.get(self.numbers.get(partition)?).map(|place| &place.state)
     }
 
-    /// The same, to change it. Wakes it.
+    /// Returns a partition's mutable state, and activates it.
     pub(super) fn get_mut(&mut self, partition: &TopicPartition) -> Option<&mut PartitionState> {
         let number = *self.numbers.get(partition)?;
         self.wake(number);
@@ -83,7 +84,7 @@ impl Partitions {
         });
     }
 
-    /// Adds partitions, of which none is there by its name.
+    /// Adds partitions. None of them may be present already.
     pub(super) fn extend(&mut self, new: impl IntoIterator<Item = PartitionState>) {
         for state in new {
             self.last += 1;
@@ -93,12 +94,13 @@ impl Partitions {
         }
     }
 
-    /// Those that do not rest, in fetch order. All without a position are among them, and all with something fetched.
+    /// Iterates over the active partitions in fetch order. They include all that have no position or have buffered
+    /// data.
     pub(crate) fn awake(&self) -> impl Iterator<Item = &PartitionState> {
         self.awake.values().filter_map(|number| self.places.get(number)).map(|place| &place.state)
     }
 
-    /// The same with their numbers, to change what a fetch changes.
+    /// Calls `visit` with the key and the mutable state of each active partition, in fetch order.
     pub(crate) fn visit_awake(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
         for number in self.awake.values() {
             if let Some(place) = self.places.get_mut(number) {
@@ -107,19 +109,19 @@ impl Partitions {
         }
     }
 
-    /// One that is awake, to change what a fetch changes.
+    /// Returns the mutable state of the partition with this key, without activating it. For use by fetches.
     pub(crate) fn at(&mut self, number: u64) -> Option<&mut PartitionState> {
         self.places.get_mut(&number).map(|place| &mut place.state)
     }
 
-    /// The first in fetch order that has something to return, with its number.
+    /// Returns the first partition in fetch order that has records to return, with its key.
     pub(crate) fn next_ready(&mut self) -> Option<(u64, &mut PartitionState)> {
         let is_ready = |number: &&u64| self.places.get(number).is_some_and(|place| place.state.is_ready());
         let number = *self.awake.values().find(is_ready)?;
         Some((number, self.at(number)?))
     }
 
-    /// Has one that is awake take its turn after all others.
+    /// Moves an active partition to the end of the fetch order.
     pub(crate) fn move_to_end(&mut self, number: u64) {
         let Some(place) = self.places.get_mut(&number).filter(|place| place.turn < self.last) else { return };
         self.awake.remove(&place.turn);
@@ -128,10 +130,12 @@ impl Partitions {
         self.awake.insert(place.turn, number);
     }
 
-    /// Has those take part again for which something has happened.
+    /// Activates the parked partitions that have been woken.
     pub(crate) fn wake_up(&mut self) {
         let woken = std::mem::take(&mut *self.woken.lock());
-        woken.into_iter().for_each(|number| self.wake(number));
+        for number in woken {
+            self.wake(number);
+        }
     }
 
     fn wake(&mut self, number: u64) {
@@ -141,15 +145,16 @@ impl Partitions {
         }
     }
 
-    /// Lets those rest of `found` in which there is nothing, if many are awake, and takes them out of it: `consumer` is woken when
-    /// one of them has to be looked at. Paused ones rest as well, until somebody asks for them.
+    /// If many partitions are active, parks those in `found` that have no data, and removes them from `found`.
+    /// `consumer` is woken when one of them gets data. Paused partitions are deactivated too, until they are next
+    /// accessed.
     pub(crate) fn let_rest(&mut self, found: &mut Found, consumer: &Arc<Waiter>) {
         if self.awake.len() <= FEW {
             return;
         }
         let Partitions { places, awake, woken, .. } = self;
         found.retain(|(number, partition, fetched)| {
-            // Where nothing will come any more it would be woken at once, again and again.
+            // Do not park a partition that can get no more records, because it would be woken immediately, in a loop.
             let is_quiet = fetched.is_empty() && fetched.stop() == Stop::End && partition.check_goes_on().is_ok();
             let Some(place) = places.get_mut(number).filter(|_| is_quiet) else { return true };
             awake.remove(&place.turn);
@@ -163,7 +168,7 @@ impl Partitions {
     }
 }
 
-/// Tells a consumer that a partition has to be looked at.
+/// The waker of a parked partition. It queues the partition for activation and wakes the consumer.
 #[derive(Debug)]
 struct Call {
     number: u64,
@@ -173,7 +178,7 @@ struct Call {
 
 impl Wake for Call {
     fn wake(self: Arc<Self>) {
-        self.woken.lock().push(self.number); // first: who is woken looks there
+        self.woken.lock().push(self.number); // before waking, because the consumer reads this list
         self.consumer.wake();
     }
 }
@@ -220,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn only_partitions_with_something_new_are_looked_at() {
+    fn poll_fetches_only_partitions_with_new_data() {
         let (_dir, _broker, producer, mut consumer) = with_many(ConsumerConfig::new());
         assert_eq!(awake(&consumer), 0);
         for partition in [7, 30, 7] {
@@ -233,17 +238,17 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(20));
                 send(&producer, 39);
             });
-            assert_eq!(polled(&mut consumer), [39], "a poll that waits is woken");
+            assert_eq!(polled(&mut consumer), [39], "a blocked poll is woken");
         });
     }
 
     #[test]
-    fn a_partition_at_rest_can_be_sought_and_paused() {
+    fn parked_partition_can_be_repositioned_and_paused() {
         let (_dir, broker, producer, mut consumer) = with_many(ConsumerConfig::new());
         send(&producer, 3);
         assert_eq!(polled(&mut consumer), [3]);
         consumer.seek_to_beginning(&[]).unwrap();
-        assert_eq!(polled(&mut consumer), [3], "what was read comes again");
+        assert_eq!(polled(&mut consumer), [3], "the record is delivered again after the seek");
         consumer.pause(&[name(3), name(4)]).unwrap();
         (3..6).for_each(|partition| send(&producer, partition));
         assert_eq!(polled(&mut consumer), [5]);
@@ -257,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_many_bytes_counts_those_of_all_partitions() {
+    fn fetch_min_bytes_counts_bytes_of_all_partitions() {
         let config = ConsumerConfig::new().fetch_min_bytes(150).fetch_max_wait(Duration::from_secs(600));
         let (_dir, _broker, producer, mut consumer) = with_many(config);
         (0..3).for_each(|partition| send(&producer, partition));

@@ -1,31 +1,31 @@
-//! Where a partition is read on.
+//! The position of a consumer in one partition.
 
 use crate::client::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
 use crate::consumer::records::to_commit;
 use crate::types::Offset;
 
-/// Where a partition is read on. Only one that is [known](Position::At) is fetched from and committed; the others become
-/// known by the next `poll` or `position`.
+/// The position of a partition, or how to find it. Only a [resolved](Position::At) position is fetched from and
+/// committed. The next `poll` or `position` call resolves the others.
 ///
-/// Rule: Kafka's `SubscriptionState.FetchStates`.
+/// Follows Kafka's `SubscriptionState.FetchStates`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position {
-    /// Nobody has said: where the group has committed, else where the policy leads.
+    /// Use the committed offset, or the reset policy if there is none.
     Unknown,
-    /// The same, but not further than where the consumer [was](super::left) when it gave the partition up.
+    /// Like `Unknown`, but the reset policy must not move past this [former position](super::former), which has an
+    /// optional leader epoch.
     Left(Offset, Option<i32>),
-    /// Where this policy leads, at the time when somebody has to know.
+    /// Apply this reset policy when the position is next needed.
     Reset(AutoOffsetReset),
-    /// An offset behind a record of this leader epoch, if the log still has that record.
+    /// An offset that must be validated: the log must still have the preceding record, which has this leader epoch.
     Unchecked(Offset, i32),
-    /// The offset of the next record that `poll` returns, at least, and the leader epoch of the record before it, if that was
-    /// read.
+    /// The offset from which `poll` returns records, and the leader epoch of the preceding record, if it was read.
     At(Offset, Option<i32>),
 }
 
 impl Position {
-    /// The offset, once it is known.
+    /// Returns the offset, if the position is resolved.
     pub(crate) fn offset(self) -> Option<Offset> {
         match self {
             Position::At(offset, _) => Some(offset),
@@ -33,12 +33,12 @@ impl Position {
         }
     }
 
-    /// Whether it depends on what the group has committed.
+    /// Returns whether resolving the position needs the group's committed offset.
     pub(crate) fn is_up_to_the_group(self) -> bool {
         matches!(self, Position::Unknown | Position::Left(..))
     }
 
-    /// What is committed for it.
+    /// Returns the value to commit for this position, if it is resolved.
     pub(super) fn consumed(self) -> Option<OffsetAndMetadata> {
         match self {
             Position::At(offset, leader_epoch) => Some(to_commit(offset, leader_epoch)),

@@ -1,4 +1,4 @@
-//! Finding out the positions that are not known.
+//! Resolution of unknown positions.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -15,32 +15,33 @@ use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
-/// Time between two looks at whether a transaction has ended that has offsets of the group.
+/// Interval between checks of whether a transaction with pending offset commits for the group has ended.
 pub(crate) const UNSTABLE_PAUSE: Duration = Duration::from_millis(10);
 
-/// What has come of finding out positions.
+/// The result of resolving all unknown positions.
 #[derive(Default)]
 pub(crate) struct Resolved {
     /// Whether a position may have moved.
     pub(crate) has_moved: bool,
-    /// Whether a partition is among them that came after the subscription, and for which nothing is committed.
+    /// Whether any of the partitions was created after the subscription and has no committed offset.
     pub(crate) has_new: bool,
-    /// Why the first partition has no position that has none.
+    /// The error of the first partition that could not be resolved.
     pub(crate) failure: Option<Error>,
 }
 
 impl Positions {
-    /// Whether a position is not known. Partitions at rest have one.
+    /// Returns whether any position is unresolved. It checks only active partitions, because parked ones always have a
+    /// position.
     pub(crate) fn has_unknown(&self) -> bool {
         self.partitions.awake().any(|state| state.position().offset().is_none())
     }
 
-    /// Whether a position has yet to be taken from what the group has committed.
+    /// Returns whether any position still needs the group's committed offset.
     pub(crate) fn waits_for_group(&self) -> bool {
         self.partitions.awake().any(|state| state.position().is_up_to_the_group())
     }
 
-    /// Finds out the position of one partition.
+    /// Resolves the position of one partition, and returns it.
     pub(in crate::consumer::local) fn resolve(
         &mut self,
         setup: &Setup,
@@ -54,7 +55,7 @@ impl Positions {
         offset.ok_or_else(|| no_offset(vec![partition.clone()]))
     }
 
-    /// Finds out every position that is not known. A partition that has none after this keeps the others from nothing.
+    /// Resolves every unknown position. A partition that cannot be resolved does not block the others.
     pub(in crate::consumer::local) fn resolve_all(&mut self, setup: &Setup, subscription: &Subscription) -> Resolved {
         let unstable = unstable(setup);
         let waits = |state: &PartitionState| {
@@ -88,13 +89,13 @@ impl Positions {
         Resolved { has_moved: true, has_new, failure }
     }
 
-    /// Finds out the positions that the application has moved, so that a commit which follows is about the new ones. Where that
-    /// fails, nothing is committed, and the next poll says why.
+    /// Resolves pending seeks, so that a following commit covers the new positions. A partition that fails is not
+    /// committed, and the next poll reports why.
     pub(super) fn resolve_sought(&mut self, policy: AutoOffsetReset) {
         let is_sought =
             |state: &PartitionState| matches!(state.position(), Position::Reset(_) | Position::Unchecked(..));
         if !self.partitions.awake().any(is_sought) {
-            return; // those at rest have a position, and are to go on resting
+            return; // avoid `iter_mut`, which would activate the parked partitions
         }
         for state in self.partitions.iter_mut().filter(|state| is_sought(state)) {
             let _ = state.resolve(None, policy, false);
@@ -102,8 +103,8 @@ impl Positions {
     }
 }
 
-/// Waits, for up to `default.api.timeout.ms`, until no open transaction has an offset of the group for these partitions.
-/// `check` says between two looks whether to go on.
+/// Waits up to `default.api.timeout.ms` until no open transaction has a pending offset commit of the group for these
+/// partitions. `check` is called between attempts, and can end the wait with an error.
 pub(in crate::consumer::local) fn wait_until_stable(
     setup: &Setup,
     partitions: &[TopicPartition],
@@ -113,7 +114,9 @@ pub(in crate::consumer::local) fn wait_until_stable(
     while let Some(partition) = unstable(setup).into_iter().find(|partition| partitions.contains(partition)) {
         let now = SystemClock.instant();
         if deadline <= now {
-            let what = "a transaction with an offset of the group did not end within default.api.timeout.ms".to_owned();
+            let what =
+                "a transaction with pending offset commits for the group did not end within default.api.timeout.ms"
+                    .to_owned();
             return Err(Error::new(ErrorKind::Timeout { what }).in_partition(&partition));
         }
         Waiter::default().wait_until(Some(now + UNSTABLE_PAUSE));
@@ -122,7 +125,8 @@ pub(in crate::consumer::local) fn wait_until_stable(
     Ok(())
 }
 
-/// Where the committed offset may be about to change: who began there would process records a second time (KIP-447).
+/// Returns the partitions whose committed offsets an open transaction may change. Starting at those offsets could
+/// process records twice (KIP-447).
 fn unstable(setup: &Setup) -> HashSet<TopicPartition> {
     setup.config().get_group_id().map(|group| setup.engine().coordinator.unstable(group)).unwrap_or_default()
 }

@@ -1,27 +1,27 @@
-//! Since when something is subscribed to.
+//! Tracking of when a subscription started, to recognize partitions that were created later.
 //!
-//! `auto.offset.reset` says where a group begins to read what was there before it. A partition that came later has no such
-//! records: whatever the policy says, the group reads it from its beginning, or the first ones would be lost with `latest`,
-//! which looks for the end when the partition is assigned. Kafka's consumers lose them. With `none` the application decides.
+//! `auto.offset.reset` decides whether a group reads the records that existed before it subscribed. A partition that
+//! was created later has no such records, so the group reads it from its start. Otherwise `latest`, which looks up the
+//! end at assignment time, would skip its first records, as it does in Kafka. With `none`, the application decides.
 //!
-//! Time is the version of the broker's topics, and begins anew with each open. The group remembers who was first, so that
-//! members which come later know it, too.
+//! Time is measured by the version of the broker's topic list, which restarts whenever the broker is opened. The group
+//! remembers the earliest subscription, so that members that join later use it too.
 
 use crate::client::TopicPattern;
 use crate::consumer::mode::Mode;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
-/// What a consumer has subscribed to, and since when its group has.
+/// The topics or the pattern that a consumer subscribes to, each with the time at which its group first did.
 #[derive(Debug, Default)]
 pub(super) struct Since {
-    /// Names of topics, sorted, or the text of one pattern, each with the version of the broker's topics.
+    /// Sorted topic names, or the text of one pattern, each with a version of the broker's topic list.
     wishes: Vec<(Arc<str>, u64)>,
     is_pattern: bool,
 }
 
 impl Since {
-    /// That of a subscription which is made at `version`.
+    /// Creates the start times for a subscription made at `version`.
     pub(super) fn new(mode: &Mode, topics: &[Arc<str>], version: u64) -> Self {
         let pattern: Option<Arc<str>> = match mode {
             Mode::Pattern(pattern) => Some(pattern.as_str().into()),
@@ -33,12 +33,12 @@ impl Since {
         Since { wishes, is_pattern }
     }
 
-    /// To compare them with what the group knows.
+    /// Returns the entries, for merging with the group's.
     pub(super) fn wishes_mut(&mut self) -> &mut [(Arc<str>, u64)] {
         &mut self.wishes
     }
 
-    /// Whether a partition came later.
+    /// Returns whether the subscription started before `partition` was created.
     pub(super) fn is_before(&self, partition: &Partition) -> bool {
         let topic = partition.name().topic();
         let found = if self.is_pattern {

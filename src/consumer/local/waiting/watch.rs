@@ -1,4 +1,4 @@
-//! What a consumer waits for when there is nothing to return.
+//! The wake-up sources of a poll that has nothing to return.
 
 use std::time::Instant;
 
@@ -9,21 +9,21 @@ use crate::sync::Arc;
 use crate::topic::{Parked, Partition};
 use crate::wait::{Ticket, Waiter};
 
-/// Has a consumer's waiter woken when another look may find more. Dropping it ends that.
+/// The registrations that wake a consumer when another poll attempt may succeed. Dropping the watch unregisters them.
 #[derive(Debug)]
 pub(crate) struct Watch {
     engine: Arc<Engine>,
-    /// In the lists of the partitions that it reads.
+    /// The waiter's registrations with the partitions that the consumer reads.
     parked: Parked<Arc<Partition>>,
-    /// When to look again in any case; `None`: never.
+    /// When to try again even without a wake-up, or `None` for never.
     until: Option<Instant>,
-    /// Has it woken then, where no thread waits that looks at the clock itself.
+    /// The timer for `until` in an async poll. A blocking poll uses a timed wait instead.
     ticket: Option<Arc<Ticket>>,
 }
 
 impl Watch {
-    /// Has `waiter` woken when the missing bytes have come behind what was found, when topics change, and when the broker
-    /// closes. That may have happened already: then it is woken at once.
+    /// Registers `waiter` to be woken when the missing bytes have been appended, when the topic list changes, or when
+    /// the broker closes. If that has already happened, it is woken immediately.
     pub(in crate::consumer::local) fn new(
         engine: &Arc<Engine>,
         waiter: &Arc<Waiter>,
@@ -31,7 +31,7 @@ impl Watch {
         Short { found, missing }: &Short,
         until: Option<Instant>,
     ) -> Self {
-        // Where nothing will come any more there is nothing to wait for.
+        // Do not wait on partitions that can get no more records.
         let waits = found.iter().filter(|(_, partition, _)| partition.check_goes_on().is_ok());
         let waits = waits.map(|(_, partition, fetched)| (Arc::clone(partition), Some(fetched)));
         let parked = Parked::new(waiter, waits, *missing);
@@ -48,7 +48,7 @@ impl Watch {
         self.until
     }
 
-    /// Has the waiter woken when it is time, too.
+    /// Schedules a timer that wakes the waiter at the deadline.
     pub(super) fn wake_in_time(&mut self) {
         self.ticket = self.until.map(|until| self.engine.deadlines.add(until, self.parked.waiter()));
     }
@@ -58,6 +58,6 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.ticket = None;
         self.engine.topics.waiters().remove(self.parked.waiter());
-        self.parked.waiter().forget_task(); // which a `Waker` would keep
+        self.parked.waiter().forget_task(); // an application's `Waker` would otherwise keep the task alive
     }
 }
