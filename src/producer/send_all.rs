@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::ack::{Ack, Sizes, waits_for_itself};
-use super::callbacks::is_in_callback;
+use super::local::callbacks::is_in_callback;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, Result};
