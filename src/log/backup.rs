@@ -80,7 +80,7 @@ impl Log {
             let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(refused)?;
             let len = FilePos::try_from(file.len().map_err(refused)?).unwrap_or(FilePos::MAX);
             let offsets = ScanOffsets { base, from: base, gaps_below: judge.gaps_below() };
-            let found = scan_whole(&*file, (0, len), offsets, |_, _| {}).map_err(refused)?;
+            let found = scan_whole(&*file, 0..len, offsets, |_, _| {}).map_err(refused)?;
             let (offset, next) = (found.next_offset, bases.get(at + 1).copied().unwrap_or(judge.vouched_for()));
             let damage = match found.damage {
                 Some(damage) => damage.to_string(),

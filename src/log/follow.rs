@@ -243,7 +243,7 @@ impl Looking<'_> {
             }
             let file = disk.open(&path, OpenMode::Read)?;
             let offsets = ScanOffsets { base: place.base, from: place.base, gaps_below: place.gaps_below };
-            let batches = scan_whole(&*file, (0, len), offsets, |_, _| {})?;
+            let batches = scan_whole(&*file, 0..len, offsets, |_, _| {})?;
             if shows_durable_only(self.place) {
                 file.sync(SyncPoint::FollowedSegment)?;
                 disk.sync_dir(&self.place.dir, SyncPoint::FollowedSegmentName)?;

@@ -108,7 +108,7 @@ impl PartitionWriter {
         let now = cached_clock::now(&*shared.engine.clock);
         target.queues.check(record, now, now).ok().filter(|size| *size <= ALONE_MAX)?;
         builder.clear();
-        builder.push_within(usize::MAX, now, (record.key, record.value), &record.headers)?;
+        builder.push_within(usize::MAX, now, record.key, record.value, &record.headers)?;
         let offset = target.partition.try_store(builder.finish(Compression::None, None).ok()?, now)?;
         if !target.partition.has_nobody_waiting() {
             target.partition.wake_waiters();

@@ -232,7 +232,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
-        self.measure(timestamp, key, value, measure_headers(headers)).size()
+        self.measure(timestamp, key, value, measure_headers(headers).1).size()
     }
 
     /// Returns the size of a batch that contains only this record.
@@ -242,7 +242,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
-        HEADER_LEN + BatchBuilder::new().measure(timestamp, key, value, measure_headers(headers)).size()
+        HEADER_LEN + BatchBuilder::new().measure(timestamp, key, value, measure_headers(headers).1).size()
     }
 
     /// Returns an upper bound on the size of a batch that contains only this record, for any timestamp.
@@ -263,7 +263,8 @@ impl BatchBuilder {
         &mut self,
         len_max: usize,
         timestamp: Timestamp,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> Option<usize> {
         if headers.is_empty()
@@ -275,7 +276,7 @@ impl BatchBuilder {
                 draft.size()
             });
         }
-        self.push_measured_within(len_max, timestamp, (key, value), headers)
+        self.push_measured_within(len_max, timestamp, key, value, headers)
     }
 
     /// The slow path of [`push_within`](BatchBuilder::push_within), which handles any record.
@@ -284,16 +285,17 @@ impl BatchBuilder {
         &mut self,
         len_max: usize,
         timestamp: Timestamp,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> Option<usize> {
         let headers = headers.iter().copied();
         let counted = measure_headers(headers.clone());
-        let measured = self.measure(timestamp, key, value, counted);
+        let measured = self.measure(timestamp, key, value, counted.1);
         if self.len() + measured.size() > len_max {
             return None;
         }
-        self.put(&measured, timestamp, (key, value), |out| write_headers(counted.0, headers, out));
+        self.put(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
         Some(measured.size())
     }
 
@@ -301,7 +303,7 @@ impl BatchBuilder {
     /// until the batch changes. Returns `None` for the rare records that need the slow path.
     #[inline]
     pub(super) fn draft(&self, timestamp: Timestamp, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Draft> {
-        Draft::new((timestamp, self.timestamp_delta(timestamp)), self.next_delta(), key, value)
+        Draft::new(timestamp, self.timestamp_delta(timestamp), self.next_delta(), key, value)
     }
 
     /// Appends a pre-encoded record with its key and value, and returns its offset delta.
@@ -350,7 +352,7 @@ impl BatchBuilder {
     ) {
         let counted = measure_headers(headers.clone());
         let measured = self.measure_at(offset_delta, timestamp, key, value, counted.1);
-        self.put(&measured, timestamp, (key, value), |out| write_headers(counted.0, headers, out));
+        self.put(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
     }
 
     /// Appends a copy of `record` with its timestamp and raw headers unchanged. `offset_delta` must be larger than that
@@ -359,7 +361,7 @@ impl BatchBuilder {
         let headers = record.headers_bytes();
         let (timestamp, key, value) = (record.timestamp(), record.key(), record.value());
         let measured = self.measure_at(offset_delta, timestamp, key, value, headers.len());
-        self.put(&measured, timestamp, (key, value), |out| out.extend_from_slice(headers));
+        self.put(&measured, timestamp, key, value, |out| out.extend_from_slice(headers));
     }
 
     /// Compresses the records if requested, fills in the header, and returns the batch.
@@ -422,13 +424,7 @@ impl BatchBuilder {
     }
 
     #[inline]
-    fn measure(
-        &self,
-        timestamp: Timestamp,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        (_, headers_len): (i32, usize),
-    ) -> Measured {
+    fn measure(&self, timestamp: Timestamp, key: Option<&[u8]>, value: Option<&[u8]>, headers_len: usize) -> Measured {
         self.measure_at(self.next_delta(), timestamp, key, value, headers_len)
     }
 
@@ -456,7 +452,8 @@ impl BatchBuilder {
         &mut self,
         measured: &Measured,
         timestamp: Timestamp,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         write_headers: impl FnOnce(&mut Vec<u8>),
     ) {
         let Measured { timestamp_delta, offset_delta, body } = *measured;
@@ -653,7 +650,7 @@ mod tests {
             twin.push(timestamp, Some(b"key"), Some(&value), headers.clone());
             let alone = BatchBuilder::size_alone(timestamp, Some(b"key"), Some(&value), headers.clone());
             assert_eq!(alone, twin.len());
-            let mut push = |len_max| builder.push_within(len_max, timestamp, (Some(b"key"), Some(&value)), &listed);
+            let mut push = |len_max| builder.push_within(len_max, timestamp, Some(b"key"), Some(&value), &listed);
             assert_eq!(push(before + alone - HEADER_LEN - 1), None);
             let size = push(before + alone).unwrap();
             assert_eq!(builder.last_offset_delta(), count);

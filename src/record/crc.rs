@@ -48,24 +48,24 @@ mod streams {
 
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     fn by_parts(bytes: &[u8]) -> u32 {
-        let (words, mut rest) = bytes.as_chunks();
-        let mut at = (u64::from(u32::MAX), words);
-        while let Some(next) = match at.1.len() {
+        let (mut words, mut rest) = bytes.as_chunks();
+        let mut crc = u64::from(u32::MAX);
+        while let Some(next) = match words.len() {
             0..25 => None,
-            25..49 => three_parts::<8>(at),
-            49..127 => three_parts::<16>(at),
-            127.. => three_parts::<42>(at),
+            25..49 => three_parts::<8>(crc, words),
+            49..127 => three_parts::<16>(crc, words),
+            127.. => three_parts::<42>(crc, words),
         } {
-            at = next;
+            (crc, words) = next;
         }
-        let next = match at.1.len() {
-            10..13 => three_parts::<3>(at),
-            13..16 => three_parts::<4>(at),
-            16..19 => three_parts::<5>(at),
-            19.. => three_parts::<6>(at),
+        let next = match words.len() {
+            10..13 => three_parts::<3>(crc, words),
+            13..16 => three_parts::<4>(crc, words),
+            16..19 => three_parts::<5>(crc, words),
+            19.. => three_parts::<6>(crc, words),
             _ => None,
         };
-        let (mut crc, mut words) = next.unwrap_or(at);
+        (crc, words) = next.unwrap_or((crc, words));
         while let Some((word, behind)) = words.split_first() {
             (crc, words) = (_mm_crc32_u64(crc, u64::from_le_bytes(*word)), behind);
         }
@@ -86,7 +86,7 @@ mod streams {
     /// remaining words.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
-    fn three_parts<const LEN: usize>((crc, words): (u64, &[Word])) -> Option<(u64, &[Word])> {
+    fn three_parts<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
         let (first, words) = words.split_first_chunk::<LEN>()?;
         let (second, words) = words.split_first_chunk::<LEN>()?;
         let (third, words) = words.split_first_chunk::<LEN>()?;

@@ -30,7 +30,8 @@ impl Draft {
     /// or more or a value of nearly 1 MiB.
     #[inline(always)]
     pub(super) fn new(
-        (timestamp, timestamp_delta): (Timestamp, i64),
+        timestamp: Timestamp,
+        timestamp_delta: i64,
         offset_delta: i32,
         key: Option<&[u8]>,
         value: Option<&[u8]>,

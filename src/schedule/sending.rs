@@ -292,7 +292,8 @@ impl Parcel {
         record: (Option<&[u8]>, Option<&[u8]>),
     ) -> bool {
         let len_max = if self.keys.is_empty() { usize::MAX } else { len_max };
-        let is_in = self.batch.push_within(len_max, scheduled.id.at(), record, &scheduled.headers).is_some();
+        let is_in =
+            self.batch.push_within(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
         if is_in {
             self.keys.push(key);
             self.durability = self.durability.max(scheduled.durability);

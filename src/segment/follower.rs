@@ -83,7 +83,7 @@ impl SegmentFollower {
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
         if len <= end.file_pos
             || !announces_batch(file, end.file_pos)?
-            || !holds_batch_behind(file, (end.file_pos, len), (base, end.offset))?
+            || !holds_batch_behind(file, end.file_pos..len, base, end.offset)?
         {
             return Ok(false);
         }
@@ -101,10 +101,10 @@ impl SegmentFollower {
             return Ok(());
         }
         let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };
-        let mut found = scan_whole(file, (from.file_pos, len), offsets, |_, _| {})?;
+        let mut found = scan_whole(file, from.file_pos..len, offsets, |_, _| {})?;
         if let Some(end) = durable_end.filter(|end| found.valid_end < end.file_pos && found.next_offset < end.offset) {
             // Expose the corrupt batches as the owning process does: reading them fails.
-            found = scan_whole(file, (end.file_pos, len), ScanOffsets { from: end.offset, ..offsets }, |_, _| {})?;
+            found = scan_whole(file, end.file_pos..len, ScanOffsets { from: end.offset, ..offsets }, |_, _| {})?;
         }
         if found.valid_end == from.file_pos {
             return Ok(());

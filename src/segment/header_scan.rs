@@ -28,7 +28,7 @@ pub(crate) struct Skim {
 
 /// Scans the batch headers in `file` up to byte `len`. Starts at `from`, or at the last indexed batch if that is later.
 /// Like [`scan`](super::scan()), it uses `pread` instead of a map.
-pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, (from, len): (End, FilePos)) -> io::Result<Skim> {
+pub(crate) fn skim(place: &SegmentPlace, file: &Arc<dyn DiskFile>, from: End, len: FilePos) -> io::Result<Skim> {
     let bytes = FileBytes::of_whole(ReadMode::Pread, Arc::clone(file), len)?;
     let mut headers = Headers::new(&bytes, End { offset: from.offset, file_pos: len });
     let indexed = last_indexed(place, &mut headers, len)?.filter(|(indexed, ..)| from.file_pos <= indexed.file_pos);

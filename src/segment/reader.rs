@@ -134,18 +134,18 @@ impl SegmentReader {
         end: End,
     ) -> Result<Option<(FilePos, BatchHeader, bool)>, ReadFailure> {
         let index = &self.indexes()?.offsets;
-        let entries = index.lookup(self.relative(offset));
-        self.bring_near(entries, offset);
-        if let Some((file_pos, batch)) = self.found_by(entries, offset, &mut self.headers(end))? {
+        let (below, above) = index.lookup(self.relative(offset));
+        self.bring_near(below, above, offset);
+        if let Some((file_pos, batch)) = self.found_by(below, above, offset, &mut self.headers(end))? {
             return Ok(Some((file_pos, batch, true)));
         }
-        Ok(self.find_from((index, entries.0), offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
+        Ok(self.find_from(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
     }
 
     /// Prefetches the headers between the index entry below `offset` and its batch, so that their cache misses overlap
     /// instead of occurring one by one. Does nothing if batches are large, because there are few headers to scan then.
     #[inline]
-    fn bring_near(&self, (below, above): (Option<IndexEntry>, Option<IndexEntry>), offset: Offset) {
+    fn bring_near(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
         const MOST: FilePos = 8192;
         let (Some(below), Some(above)) = (below, above) else { return };
         let bytes = above.file_pos - below.file_pos;
@@ -174,13 +174,14 @@ impl SegmentReader {
         offset: Offset,
         end: End,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
-        self.find_from((index, index.lookup(self.relative(offset)).0), offset, end)
+        self.find_from(index, index.lookup(self.relative(offset)).0, offset, end)
     }
 
     /// Like [`find`](SegmentReader::find), but starts from `below`, the largest entry of `index` at or below `offset`.
     fn find_from(
         &self,
-        (index, below): (&OffsetIndex, Option<IndexEntry>),
+        index: &OffsetIndex,
+        below: Option<IndexEntry>,
         offset: Offset,
         end: End,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
@@ -242,7 +243,8 @@ impl SegmentReader {
     #[inline]
     fn found_by(
         &self,
-        (below, above): (Option<IndexEntry>, Option<IndexEntry>),
+        below: Option<IndexEntry>,
+        above: Option<IndexEntry>,
         offset: Offset,
         headers: &mut Headers<'_>,
     ) -> io::Result<Option<(FilePos, BatchHeader)>> {
@@ -259,12 +261,7 @@ impl SegmentReader {
 
     /// Returns the last batch boundary at most `limit` bytes after the start of the batch `first`, which is at
     /// `file_pos`. The result always includes `first`, and never extends past `end` or a visibly corrupt header.
-    pub(crate) fn boundary(
-        &self,
-        (file_pos, first): (FilePos, &BatchHeader),
-        limit: usize,
-        end: End,
-    ) -> io::Result<End> {
+    pub(crate) fn boundary(&self, file_pos: FilePos, first: &BatchHeader, limit: usize, end: End) -> io::Result<End> {
         let target = u64::from(file_pos).saturating_add(limit as u64);
         if u64::from(end.file_pos) <= target {
             return Ok(end);
@@ -417,12 +414,8 @@ impl SegmentReader {
 
     /// Returns whether the log has a batch with the timestamp and offset of a time index entry. Index entries are only
     /// hints and must be verified.
-    fn is_time_of_batch(
-        &self,
-        index: &OffsetIndex,
-        (timestamp, relative): (Timestamp, u32),
-        end: End,
-    ) -> io::Result<bool> {
+    fn is_time_of_batch(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: End) -> io::Result<bool> {
+        let (timestamp, relative) = entry;
         let offset = self.base() + Offset::from(relative);
         let found = before_damage(self.find_by(index, offset, end))?;
         Ok(found.is_some_and(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp))

@@ -1,7 +1,7 @@
 //! The validating scan over the batches of a `.log` file, used by recovery and index rebuilding.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::reader::{bad_offsets, follows};
 use crate::record::{Batch, HEADER_LEN, Malformed};
@@ -70,11 +70,12 @@ impl std::fmt::Display for Damage {
 /// allows gaps.
 pub(crate) fn scan(
     file: &dyn DiskFile,
-    (from, end): (FilePos, FilePos),
+    range: Range<FilePos>,
     offsets: ScanOffsets,
     visit: impl FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<Scan> {
-    let mut found = scan_whole(file, (from, end), offsets, visit)?;
+    let end = range.end;
+    let mut found = scan_whole(file, range, offsets, visit)?;
     let Some(damage) = found.damage else { return Ok(found) };
     found.data_end = data_end(file, found.valid_end, end)?;
     if found.data_end == found.valid_end {
@@ -91,11 +92,11 @@ pub(crate) fn scan(
 /// range, and zeros are reported like any other invalid bytes.
 pub(crate) fn scan_whole(
     file: &dyn DiskFile,
-    (from, end): (FilePos, FilePos),
+    range: Range<FilePos>,
     offsets: ScanOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<Scan> {
-    scan_until(file, (from, end), offsets, |file_pos, batch| {
+    scan_until(file, range, offsets, |file_pos, batch| {
         visit(file_pos, batch);
         ControlFlow::Continue(())
     })
@@ -105,10 +106,11 @@ pub(crate) fn scan_whole(
 /// case.
 pub(crate) fn scan_until(
     file: &dyn DiskFile,
-    (from, end): (FilePos, FilePos),
+    range: Range<FilePos>,
     offsets: ScanOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> io::Result<Scan> {
+    let Range { start: from, end } = range;
     let mut found = Scan { valid_end: from, next_offset: offsets.from, batches: 0, damage: None, data_end: end };
     let mut piece = Piece::default();
     while found.valid_end < end {
@@ -164,10 +166,11 @@ fn walk(
 /// at the start of the range is more than a torn tail.
 pub(crate) fn holds_batch_behind(
     file: &dyn DiskFile,
-    range: (FilePos, FilePos),
-    offsets: (Offset, Offset),
+    range: Range<FilePos>,
+    base: Offset,
+    expected: Offset,
 ) -> io::Result<bool> {
-    Ok(!matches!(search(file, range, offsets, CANDIDATE_BYTES_MAX)?, Search::Nothing))
+    Ok(!matches!(search(file, range, base, expected, CANDIDATE_BYTES_MAX)?, Search::Nothing))
 }
 
 /// Limit on the bytes read to verify candidate batches. Producers control record content, and could make every position
@@ -187,10 +190,11 @@ enum Search {
 /// Tests every position for a plausible header, and verifies the CRC only at those.
 pub(crate) fn find_batch_behind(
     file: &dyn DiskFile,
-    range: (FilePos, FilePos),
-    offsets: (Offset, Offset),
+    range: Range<FilePos>,
+    base: Offset,
+    expected: Offset,
 ) -> io::Result<Option<FilePos>> {
-    match search(file, range, offsets, u64::MAX)? {
+    match search(file, range, base, expected, u64::MAX)? {
         Search::Found(file_pos) => Ok(Some(file_pos)),
         Search::Nothing | Search::GaveUp => Ok(None),
     }
@@ -198,10 +202,12 @@ pub(crate) fn find_batch_behind(
 
 fn search(
     file: &dyn DiskFile,
-    (from, end): (FilePos, FilePos),
-    (base, expected): (Offset, Offset),
+    range: Range<FilePos>,
+    base: Offset,
+    expected: Offset,
     bytes_max: u64,
 ) -> io::Result<Search> {
+    let Range { start: from, end } = range;
     let (mut piece, mut candidate) = (Piece::default(), Piece::default());
     let (mut at, mut bytes_left) = (from + 1, bytes_max);
     while at < end {
@@ -335,7 +341,7 @@ mod tests {
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(bytes, 0).unwrap();
         let offsets = ScanOffsets { base: 0, from: 0, gaps_below: 2 };
-        scan(&*file, (0, bytes.len() as FilePos), offsets, |_, _| {}).unwrap()
+        scan(&*file, 0..bytes.len() as FilePos, offsets, |_, _| {}).unwrap()
     }
 
     #[test]
@@ -432,7 +438,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
             file.write_at(bytes, 0).unwrap();
-            holds_batch_behind(&*file, (0, bytes.len() as FilePos), (0, 3)).unwrap()
+            holds_batch_behind(&*file, 0..bytes.len() as FilePos, 0, 3).unwrap()
         };
         let good = batch(3, b"good");
         for len in [1, 60, 61, 62, PIECE - 70, PIECE - 61, PIECE - 1, PIECE, PIECE + 1, 3 * PIECE] {
@@ -455,7 +461,7 @@ mod tests {
         header[60] = 1; // record count
         let bytes = header.repeat(2000);
         file.write_at(&bytes, 0).unwrap();
-        let found = |bytes_max| search(&*file, (0, bytes.len() as FilePos), (0, 3), bytes_max).unwrap();
+        let found = |bytes_max| search(&*file, 0..bytes.len() as FilePos, 0, 3, bytes_max).unwrap();
         assert!(matches!(found(1 << 20), Search::GaveUp), "the limit should cover only a few of the candidates");
         assert!(matches!(found(u64::MAX), Search::Nothing));
     }

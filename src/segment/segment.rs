@@ -11,8 +11,8 @@ use super::reader::{Readers, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
-    AppendFile, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, Window, WriteFailure,
-    replace_with_copy,
+    AppendFile, AppendFileOptions, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, Window,
+    WriteFailure, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -135,10 +135,10 @@ impl Segment {
         let file = disk.open(&path, OpenMode::Create)?;
         let (end, retired) = (End { offset: place.base, file_pos: 0 }, Arc::default());
         let created = AppendFile::new(
-            (&disk, path.clone()),
+            &disk,
+            path.clone(),
             Some(file),
-            (0, room.capacity),
-            room.promises,
+            AppendFileOptions { len: 0, capacity: room.capacity, requires_sync: room.promises },
             &place.open_files,
             Arc::clone(&retired),
         );
@@ -350,8 +350,10 @@ impl Segment {
             replace_with_copy(&**disk, &self.path(), u64::from(end.file_pos), SyncPoint::UnsharedSegment)?;
             disk.sync_dir(&self.place.dir, SyncPoint::UnsharedSegmentName)?;
         }
-        let (capacity, retired) = ((end.file_pos, room.capacity), Arc::clone(&files.retired));
-        let opened = AppendFile::new((disk, self.path()), None, capacity, room.promises, open_files, retired)?;
+        let file_options =
+            AppendFileOptions { len: end.file_pos, capacity: room.capacity, requires_sync: room.promises };
+        let retired = Arc::clone(&files.retired);
+        let opened = AppendFile::new(disk, self.path(), None, file_options, open_files, retired)?;
         let bytes = opened.bytes()?;
         let reader = SegmentReader::new(self.place.clone(), files.readers(), Arc::clone(&bytes), end, None);
         let (indexes, first_timestamp) = (Arc::clone(reader.indexes()?), reader.first_timestamp(end));

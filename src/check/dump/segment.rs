@@ -32,7 +32,7 @@ pub(super) fn dump_log(
             Ok(Ok(size)) => at.checked_add(size),
             Ok(Err(why)) => {
                 dump.damage(at, &why)?;
-                match find_batch_behind(file, (at, len), (base, dump.expected)) {
+                match find_batch_behind(file, at..len, base, dump.expected) {
                     Ok(found) => found,
                     Err(error) => return dump.damage(at, &format!("could not read on: {error}")),
                 }

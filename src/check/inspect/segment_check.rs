@@ -48,7 +48,7 @@ pub(in crate::check) fn walk_segment(file: &dyn DiskFile, place: &WalkPlace<'_>)
     let path = segment_path(place.dir, place.base, SegmentFile::Log);
     let mut batches = BatchCheck::new(path, place);
     let offsets = ScanOffsets { base: place.base, from: place.base, gaps_below: place.gaps_below };
-    let found = scan(file, (0, place.len), offsets, |file_pos, batch| {
+    let found = scan(file, 0..place.len, offsets, |file_pos, batch| {
         indexes.note(file_pos, batch);
         batches.note(file_pos, batch);
     })?;

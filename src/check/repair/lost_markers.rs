@@ -186,9 +186,7 @@ impl Replay {
         let holes = repair.iter().flat_map(|repair| &repair.holes).map(|hole| hole.bytes.clone());
         let mut from = 0;
         for skipped in holes.chain(std::iter::once(len..len)) {
-            scan_whole(&*file, (from, skipped.start), offsets, |_, batch| {
-                self.batches.extend(Transactional::of(batch))
-            })?;
+            scan_whole(&*file, from..skipped.start, offsets, |_, batch| self.batches.extend(Transactional::of(batch)))?;
             from = skipped.end;
         }
         self.indexes.extend(AbortedIndex::load(log, base)?.map(|index| (base, index)));

@@ -207,8 +207,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             // not a torn write.
             Some(_) => {
                 let file = self.disk().open(&self.segment_path(at), OpenMode::Read)?;
-                let range = (walk.found.valid_end, FilePos::try_from(len).unwrap_or(FilePos::MAX));
-                holds_batch_behind(&*file, range, (base, walk.found.next_offset))?
+                let range = walk.found.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+                holds_batch_behind(&*file, range, base, walk.found.next_offset)?
             }
         };
         if is_damaged { batches.plan(at, self.repairing.options.accept_loss) } else { Ok(None) }
@@ -339,7 +339,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
         let offsets = ScanOffsets { base, from: base, gaps_below: self.judge().gaps_below() };
         let mut end = End { offset: base, file_pos: 0 };
-        let range = (0, FilePos::try_from(len).unwrap_or(FilePos::MAX));
+        let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, |file_pos, batch| {
             if batch.next_offset() <= offset {
                 end = End { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };

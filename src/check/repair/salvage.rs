@@ -77,7 +77,7 @@ impl Salvage<'_> {
             let framed = self.batch_after_damaged_one(damage)?;
             let found = match framed {
                 Some(start) => Some(start),
-                None => find_batch_behind(self.file, (damage, self.len), (self.base, self.base))?,
+                None => find_batch_behind(self.file, damage..self.len, self.base, self.base)?,
             };
             let Some(start) = found else { break };
             let mut chain = self.chain_at(start)?;
@@ -103,7 +103,7 @@ impl Salvage<'_> {
         let header = self.header_at(file_pos)?;
         let Some(end) = announced_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
         let offsets = ScanOffsets { base: self.base, from: end.offset, gaps_below: 0 };
-        let found = scan_until(self.file, (end.file_pos, self.len), offsets, |_, _| ControlFlow::Break(()))?;
+        let found = scan_until(self.file, end.file_pos..self.len, offsets, |_, _| ControlFlow::Break(()))?;
         Ok((found.batches > 0).then_some(end.file_pos))
     }
 
@@ -115,7 +115,7 @@ impl Salvage<'_> {
             // A scan stops where offsets go backwards, so it is restarted with the base offset that the header claims.
             let from = self.header_at(chain.bytes.end)?.base_offset();
             let offsets = ScanOffsets { base: from, from, gaps_below: Offset::MAX };
-            let found = scan_until(self.file, (chain.bytes.end, self.len), offsets, |file_pos, batch| {
+            let found = scan_until(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
                 let is_indexed = self.index.get(&file_pos) == Some(&batch.last_offset());
                 chain.is_anchored |= is_indexed;
                 let records = batch.for_each_record(&mut inflater, |_| ControlFlow::<()>::Continue(()));

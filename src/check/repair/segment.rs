@@ -62,7 +62,7 @@ impl SegmentRepair {
             repair.add_hole(End { offset: limit, file_pos: len }, salvage.gaps_below, true);
         } else {
             let offsets = ScanOffsets { base, from: repair.end.offset, gaps_below: 0 };
-            let tail = scan(salvage.file, (repair.end.file_pos, len), offsets, |_, _| {})?;
+            let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
             let is_corrupt = tail.batches > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
             // An incomplete write past the recovery point is not damage.
             if is_corrupt || repair.end.offset < judge.vouched_for() {

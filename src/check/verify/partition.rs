@@ -225,7 +225,7 @@ impl PartitionCheck<'_> {
         let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.base_of(name));
         let Some(base) = base.filter(|_| self.is_replacing) else { return finished };
         let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
-        let range = (0, FilePos::try_from(len).unwrap_or(FilePos::MAX));
+        let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         let opened = self.place.disk.open(&self.path(name), OpenMode::Read);
         match opened.and_then(|file| scan(&*file, range, offsets, |_, _| {})) {
             Err(error) => (Severity::Error, None, format!("could not read: {error}")),
@@ -359,8 +359,8 @@ impl PartitionCheck<'_> {
 
     fn batch_behind(&self, path: &Path, (base, len): (Offset, u64), walk: &SegmentWalk) -> Option<FilePos> {
         let file = self.place.disk.open(path, OpenMode::Read).ok()?;
-        let range = (walk.found.valid_end, FilePos::try_from(len).ok()?);
-        find_batch_behind(&*file, range, (base, walk.found.next_offset)).ok()?
+        let range = walk.found.valid_end..FilePos::try_from(len).ok()?;
+        find_batch_behind(&*file, range, base, walk.found.next_offset).ok()?
     }
 
     /// Compares the checkpoint with the actual start and end of the log.

@@ -146,7 +146,7 @@ impl<'a> Cleaner<'a> {
         let end = segment.written().file_pos;
         let offsets = ScanOffsets { base: segment.base(), from: segment.base(), gaps_below: self.log.gaps_below() };
         let mut halt = None;
-        let found = scan_until(file, (0, end), offsets, |file_pos, batch| {
+        let found = scan_until(file, 0..end, offsets, |file_pos, batch| {
             if !self.goes_on(pace, batch.size()) {
                 halt = Some(Halt::Over);
                 return ControlFlow::Break(());

@@ -373,7 +373,7 @@ impl Log {
             return Ok(Stop::Budget);
         }
         let limit = (*left).max(first.size());
-        let to = reader.boundary((from, &first), limit, end).map_err(Unreadable::Io)?;
+        let to = reader.boundary(from, &first, limit, end).map_err(Unreadable::Io)?;
         fetched.behind = None;
         let taken = (to.file_pos - from) as usize;
         let stop = if to.file_pos < end.file_pos && is_vouched && taken == first.size() && limit - taken < HEADER_LEN {

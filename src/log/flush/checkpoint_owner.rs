@@ -120,7 +120,7 @@ fn compare(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<b
     }
     let mut reached = None;
     let offsets = ScanOffsets { base, from: base, gaps_below: checkpoint.gaps_below };
-    scan_until(&*file, (0, len), offsets, |file_pos, batch| {
+    scan_until(&*file, 0..len, offsets, |file_pos, batch| {
         let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
         if end.0 < anchor.offset && end.1 < anchor.file_pos {
             return ControlFlow::Continue(());

@@ -89,10 +89,10 @@ impl Recovering<'_> {
             return Ok(None);
         }
         let file = place.disk.open(&path, OpenMode::Write).map_err(refused)?;
-        let mut skim = skim(place, &file, (from, len)).map_err(refused)?;
+        let mut skim = skim(place, &file, from, len).map_err(refused)?;
         let last = skim.last;
         let offsets = ScanOffsets { base: place.base, from: last.offset, gaps_below: place.gaps_below };
-        let found = scan(&*file, (last.file_pos, len), offsets, |file_pos, batch| skim.note(place, file_pos, batch))
+        let found = scan(&*file, last.file_pos..len, offsets, |file_pos, batch| skim.note(place, file_pos, batch))
             .map_err(refused)?;
         let end = End { offset: found.next_offset, file_pos: found.valid_end };
         let is_torn = found.damage == Some(Damage::Torn);
@@ -100,8 +100,8 @@ impl Recovering<'_> {
             (None | Some(Damage::Zeros), Some(next)) => self.judge().leads_to(end.offset, next),
             (None | Some(Damage::Zeros), None) => self.judge().vouched_for() <= end.offset,
             (Some(Damage::Torn), None) => {
-                let range = (end.file_pos, len);
-                let holds_more = holds_batch_behind(&*file, range, (place.base, end.offset)).map_err(refused)?;
+                let range = end.file_pos..len;
+                let holds_more = holds_batch_behind(&*file, range, place.base, end.offset).map_err(refused)?;
                 self.judge().vouched_for() <= end.offset && !holds_more
             }
             _ => false,

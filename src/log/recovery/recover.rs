@@ -585,7 +585,7 @@ impl Recovering<'_> {
     ) -> Result<(Scan, Option<Indexes>)> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(place.index_interval));
         let offsets = ScanOffsets { base: place.base, from: from.offset, gaps_below: place.gaps_below };
-        let found = scan(file, (from.file_pos, len), offsets, |file_pos, batch| {
+        let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
             indexer.note(place.base, file_pos, batch, &indexes);
         })
         .map_err(|error| self.refused("read the segment", &place.path(SegmentFile::Log), error))?;
@@ -618,7 +618,7 @@ impl Recovering<'_> {
         let path = place.path(SegmentFile::Log);
         let refused = |error| self.refused("read the segment", &path, error);
         let file = place.disk.open(&path, OpenMode::Read).map_err(refused)?;
-        holds_batch_behind(&*file, (found.valid_end, *file_len), (place.base, found.next_offset)).map_err(refused)
+        holds_batch_behind(&*file, found.valid_end..*file_len, place.base, found.next_offset).map_err(refused)
     }
 
     pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {

@@ -139,7 +139,7 @@ impl Part {
     fn is_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
         let place = self.segment.place();
         let offsets = ScanOffsets { base: place.base, from: self.from.offset, gaps_below: place.gaps_below };
-        let found = scan_whole(file, (self.from.file_pos, self.end.file_pos), offsets, |_, _| {})?;
+        let found = scan_whole(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
         Ok(found.damage.is_none())
     }
 }

@@ -205,7 +205,7 @@ impl PartitionQueue {
             let Some(filling) = &mut open.filling else { break };
             let builder = &mut filling.share.builder;
             let batch = Arc::clone(&filling.batch); // first, because an atomic would wait for the stores below
-            let pushed = builder.push_within(filling.len_max, timestamp, (record.key, record.value), &record.headers);
+            let pushed = builder.push_within(filling.len_max, timestamp, record.key, record.value, &record.headers);
             if let Some(size) = pushed {
                 let before = builder.len();
                 attempt.taken = push_behind(builder, filling.len_max, timestamp, attempt.behind);
@@ -259,7 +259,7 @@ impl PartitionQueue {
         let batch = SentBatch::new(Arc::clone(self), partition, open.next_number, limits.acks, opened);
         open.next_number += 1;
         open.next_alone = i32::MIN;
-        let pushed = share.builder.push_within(usize::MAX, timestamp, (record.key, record.value), &record.headers);
+        let pushed = share.builder.push_within(usize::MAX, timestamp, record.key, record.value, &record.headers);
         let before = share.builder.len();
         attempt.taken = push_behind(&mut share.builder, len_max, timestamp, attempt.behind);
         let size = pushed.unwrap_or_default() + share.builder.len() - before; // the first push has no size limit
@@ -438,7 +438,7 @@ fn push_behind(
     records: &[ProducerRecord<'_>],
 ) -> usize {
     let push = |record: &&ProducerRecord<'_>| {
-        builder.push_within(len_max, timestamp, (record.key, record.value), &record.headers).is_some()
+        builder.push_within(len_max, timestamp, record.key, record.value, &record.headers).is_some()
     };
     records.iter().take_while(push).count()
 }

@@ -26,7 +26,7 @@ pub(super) fn inflate(
     while !input.is_empty() {
         let stream = behind_header(input).ok_or(BAD)?;
         let member = out.len();
-        let taken = inflate_member(state, stream, (out, start), limit)?;
+        let taken = inflate_member(state, stream, out, start, limit)?;
         let (trailer, rest) = stream.get(taken..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(BAD)?;
         let inflated = out.as_slice().get(member..).unwrap_or_default();
         let computed = u64::from(crc32fast::hash(inflated)) | (inflated.len() as u64) << 32;
@@ -43,7 +43,8 @@ pub(super) fn inflate(
 fn inflate_member(
     state: &mut Decompress,
     input: &[u8],
-    (out, start): (&mut InflateBuffer, usize),
+    out: &mut InflateBuffer,
+    start: usize,
     limit: usize,
 ) -> Result<usize, Malformed> {
     state.reset(false);

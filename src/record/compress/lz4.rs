@@ -34,7 +34,7 @@ pub(super) fn inflate(input: &[u8], out: &mut InflateBuffer, limit: usize) -> Re
         if flags & HAS_BLOCK_CHECKSUMS != 0 && *take(&mut rest)? != XxHash32::oneshot(0, block).to_le_bytes() {
             return Err(BAD);
         }
-        inflate_block(block, word & STORED != 0, block_max, (out, start), limit)?;
+        inflate_block(block, word & STORED != 0, block_max, out, start, limit)?;
     }
     if flags & HAS_CONTENT_CHECKSUM != 0 {
         let content = out.as_slice().get(start..).unwrap_or_default();
@@ -74,7 +74,8 @@ fn inflate_block(
     block: &[u8],
     stored: bool,
     block_max: usize,
-    (out, start): (&mut InflateBuffer, usize),
+    out: &mut InflateBuffer,
+    start: usize,
     limit: usize,
 ) -> Result<(), Malformed> {
     let most = limit - (out.len() - start); // the output so far never exceeds the limit

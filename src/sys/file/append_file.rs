@@ -106,18 +106,32 @@ pub(crate) enum WriteFailure {
     Torn(io::Error),
 }
 
+/// The initial length, size limit and durability requirement of an [`AppendFile`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppendFileOptions {
+    /// Number of bytes that the file already has and that are final.
+    pub(crate) len: FilePos,
+    /// Maximum size in bytes.
+    pub(crate) capacity: FilePos,
+    /// Whether appends will be synced, because they must survive more than a process crash.
+    pub(crate) requires_sync: bool,
+}
+
 impl AppendFile {
-    /// Opens the file at `path`, whose first `len` bytes are final, for appending up to `capacity` bytes.
+    /// Opens the file at `path` for appending. `file` is its descriptor if it is already open. The caller must set
+    /// `retired` before the path is reused for another file.
     ///
-    /// Fails if the file is shorter than `len`, because accessing the missing bytes through a map would raise a signal.
+    /// Fails if the file is shorter than `options.len`, because accessing the missing bytes through a map would raise a
+    /// signal.
     pub(crate) fn new(
-        (disk, path): (&Arc<dyn Disk>, PathBuf),
+        disk: &Arc<dyn Disk>,
+        path: PathBuf,
         file: Option<Arc<dyn DiskFile>>,
-        (len, capacity): (FilePos, FilePos),
-        promises: bool,
+        options: AppendFileOptions,
         open_files: &Arc<OpenFiles>,
         retired: Arc<AtomicBool>,
     ) -> io::Result<Self> {
+        let AppendFileOptions { len, capacity, requires_sync } = options;
         let mode = open_files.read_mode;
         let handle = Arc::new(Handle {
             disk: Arc::clone(disk),
@@ -127,7 +141,7 @@ impl AppendFile {
             used: AtomicBool::new(true),
             dirty: AtomicBool::new(false),
             sync_failed: Mutex::new(false),
-            syncs_before_close: AtomicBool::new(promises || mode == ReadMode::Pread),
+            syncs_before_close: AtomicBool::new(requires_sync || mode == ReadMode::Pread),
             retired,
         });
         if handle.file.lock().is_some() {
@@ -152,7 +166,7 @@ impl AppendFile {
             published,
             writing,
             synced_to: AtomicU32::new(len),
-            zeroes_ahead: promises,
+            zeroes_ahead: requires_sync,
         })
     }
 
@@ -211,7 +225,7 @@ impl AppendFile {
     pub(crate) fn bytes(&self) -> io::Result<Arc<FileBytes>> {
         let (file, mode) = (self.handle.get()?, self.handle.open_files.read_mode);
         let read = || ReadFile::Written(Arc::clone(&self.handle));
-        let bytes = FileBytes::new(mode, &*file, read, (self.capacity, &self.published));
+        let bytes = FileBytes::new(mode, &*file, read, self.capacity, &self.published);
         if !bytes.is_mapped() {
             self.promise();
         }
@@ -404,13 +418,17 @@ mod tests {
     use super::*;
     use crate::sys::{OpenMode, RealDisk};
 
+    fn synced(len: FilePos, capacity: FilePos) -> AppendFileOptions {
+        AppendFileOptions { len, capacity, requires_sync: true }
+    }
+
     fn new_file(capacity: FilePos) -> (tempfile::TempDir, AppendFile) {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         let path = dir.path().join("x.log");
         disk.open(&path, OpenMode::Create).unwrap();
         let file =
-            AppendFile::new((&disk, path), None, (0, capacity), true, &OpenFiles::new(1, 1), Arc::default()).unwrap();
+            AppendFile::new(&disk, path, None, synced(0, capacity), &OpenFiles::new(1, 1), Arc::default()).unwrap();
         (dir, file)
     }
 
@@ -474,8 +492,8 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         let path = dir.path().join("x.log");
         std::fs::write(&path, b"good and stale").unwrap();
-        let file = AppendFile::new((&disk, path.clone()), None, (4, 100), true, &OpenFiles::new(1, 1), Arc::default())
-            .unwrap();
+        let file =
+            AppendFile::new(&disk, path.clone(), None, synced(4, 100), &OpenFiles::new(1, 1), Arc::default()).unwrap();
         file.reserve().unwrap();
         let content = std::fs::read(&path).unwrap();
         assert!(content.starts_with(b"good") && content[4..].iter().all(|byte| *byte == 0), "{content:?}");
@@ -513,7 +531,7 @@ mod tests {
             .map(|number| {
                 let path = dir.path().join(number.to_string());
                 let file = disk.open(&path, OpenMode::Create).unwrap();
-                AppendFile::new((&disk, path), Some(file), (0, 1000), true, &open_files, Arc::default()).unwrap()
+                AppendFile::new(&disk, path, Some(file), synced(0, 1000), &open_files, Arc::default()).unwrap()
             })
             .collect();
         for round in 0..10u8 {

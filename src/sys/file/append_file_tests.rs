@@ -18,9 +18,8 @@ fn write_racing_with_sync_is_synced_before_eviction() {
         let path = dir.path().join("x.log");
         disk.open(&path, OpenMode::Create).unwrap();
         let open_files = OpenFiles::with_mode(mode, 1, 1);
-        let file =
-            AppendFile::new((&disk, path), None, (0, 1 << 20), mode == ReadMode::Mmap, &open_files, Arc::default())
-                .unwrap();
+        let options = AppendFileOptions { len: 0, capacity: 1 << 20, requires_sync: mode == ReadMode::Mmap };
+        let file = AppendFile::new(&disk, path, None, options, &open_files, Arc::default()).unwrap();
         faults.hold_writes();
         thread::scope(|scope| {
             let append = scope.spawn(|| file.append(b"hello").unwrap());

@@ -68,7 +68,8 @@ impl FileBytes {
         mode: ReadMode,
         file: &dyn DiskFile,
         read: impl FnOnce() -> ReadFile,
-        (capacity, published): (FilePos, &Arc<AtomicU32>),
+        capacity: FilePos,
+        published: &Arc<AtomicU32>,
     ) -> Self {
         let mapped = match mode {
             ReadMode::Mmap => Mapping::new(file.as_file(), capacity, published).inspect_err(on_map_refused).ok(),
@@ -86,7 +87,7 @@ impl FileBytes {
         if file.len()? < u64::from(len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(FileBytes::new(mode, &*file, || ReadFile::Open(Arc::clone(&file)), (len, &Arc::new(len.into()))))
+        Ok(FileBytes::new(mode, &*file, || ReadFile::Open(Arc::clone(&file)), len, &Arc::new(len.into())))
     }
 
     /// Returns the size in bytes that the file can grow to.
@@ -261,7 +262,7 @@ mod tests {
         for mode in MODES {
             let (_dir, file) = open(b"hello world");
             let read = || ReadFile::Open(Arc::clone(&file));
-            let bytes = FileBytes::new(mode, &*file, read, (100, &Arc::new(5.into())));
+            let bytes = FileBytes::new(mode, &*file, read, 100, &Arc::new(5.into()));
             assert_eq!((bytes.capacity(), bytes.published()), (100, 5));
             assert_eq!(*bytes.get(1..5).unwrap(), *b"ello");
             assert_eq!(bytes.get(1..6).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);

@@ -30,7 +30,7 @@ impl FollowedFile {
         let file = disk.open(path, OpenMode::Read)?;
         let mode = if map_follows_writes(file.as_file()) { mode } else { ReadMode::Pread };
         let read = || ReadFile::Open(Arc::clone(&file));
-        let bytes = Arc::new(FileBytes::new(mode, &*file, read, (capacity, &Arc::default())));
+        let bytes = Arc::new(FileBytes::new(mode, &*file, read, capacity, &Arc::default()));
         Ok(FollowedFile { path: path.to_owned(), file, bytes, sync_failed: false })
     }
 

@@ -53,8 +53,9 @@ pub(crate) fn write_by_way_of(
     beside: &str,
     path: &Path,
     content: &[u8],
-    [content_point, name_point]: [SyncPoint; 2],
+    points: [SyncPoint; 2],
 ) -> io::Result<()> {
+    let [content_point, name_point] = points;
     let dir = path.parent().unwrap_or(Path::new("."));
     let beside = dir.join(beside);
     let file = create_temporary(disk, &beside)?;

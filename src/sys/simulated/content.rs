@@ -1,6 +1,7 @@
 //! The durable content of one simulated file, and its unsynced changes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::cut::Chance;
 use super::random::Random;
@@ -66,7 +67,9 @@ impl Content {
     /// Adds a change and marks the whole page dirty, including changes that a failed sync left in it.
     fn add(&mut self, page: u64, piece: Piece) {
         let pieces = self.pages.entry(page).or_default();
-        pieces.iter_mut().for_each(|piece| piece.dirty = true);
+        for earlier in pieces.iter_mut() {
+            earlier.dirty = true;
+        }
         pieces.push(piece);
     }
 
@@ -103,7 +106,7 @@ impl Content {
         resize_with_zeros(&mut self.stable, longest as usize);
         for pieces in self.pages.values_mut() {
             for piece in pieces.iter().filter(|piece| piece.dirty) {
-                piece.apply(&mut self.stable, (piece.start, piece.end));
+                piece.apply(&mut self.stable, piece.start..piece.end);
             }
             pieces.retain(|piece| !piece.dirty);
         }
@@ -118,7 +121,7 @@ impl Content {
         let mut content = self.stable.clone();
         resize_with_zeros(&mut content, self.len as usize);
         for piece in self.pages.values().flatten().filter(|piece| piece.dirty) {
-            piece.apply(&mut content, (piece.start, piece.end));
+            piece.apply(&mut content, piece.start..piece.end);
         }
         content
     }
@@ -135,7 +138,9 @@ impl Content {
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
         let clean = |pieces: &[Piece]| pieces.iter().all(|piece| !piece.dirty);
         let dropped: Vec<_> = self.pages.iter().filter(|(_, pieces)| clean(pieces)).map(|(page, _)| *page).collect();
-        dropped.iter().for_each(|page| _ = self.pages.remove(page));
+        for page in &dropped {
+            self.pages.remove(page);
+        }
         let on_device = |page: u64| {
             let (start, end) = (page * PAGE, ((page + 1) * PAGE).min(self.len));
             let byte = |at: u64| self.stable.get(at as usize).copied().unwrap_or(0);
@@ -164,8 +169,8 @@ impl Content {
         for (page, pieces) in &self.pages {
             for sector in 0..PAGE / SECTOR {
                 let start = page * PAGE + sector * SECTOR;
-                let range = (start, start + SECTOR);
-                let touching = || pieces.iter().filter(|piece| piece.start < range.1 && range.0 < piece.end);
+                let range = start..start + SECTOR;
+                let touching = || pieces.iter().filter(|piece| piece.start < range.end && range.start < piece.end);
                 let count = touching().count();
                 if count == 0 || content.len() as u64 <= start {
                     continue;
@@ -174,14 +179,16 @@ impl Content {
                 let survive = if random.chance(chance.content) { count } else { random.below(count) };
                 let survive = if chance.content == 0 { 0 } else { survive };
                 if survive == 0 && stable_len <= start && start < len && chance.garbage && random.chance(2) {
-                    garble(&mut content, (start, range.1.min(len)), random);
+                    garble(&mut content, start, range.end.min(len), random);
                 }
                 if survive > 0 {
                     // The sector comes from the cache, which has zeros in place of the stale bytes.
-                    let stale = start.max(stable_len) as usize..range.1.min(stale_end) as usize;
+                    let stale = start.max(stable_len) as usize..range.end.min(stale_end) as usize;
                     content.get_mut(stale).unwrap_or_default().fill(0);
                 }
-                touching().take(survive).for_each(|piece| piece.apply(&mut content, range));
+                for piece in touching().take(survive) {
+                    piece.apply(&mut content, range.clone());
+                }
             }
         }
         let tail = content.split_off(len as usize);
@@ -191,9 +198,9 @@ impl Content {
 
 impl Piece {
     /// Applies the part of this change that lies within both `range` and `content`.
-    fn apply(&self, content: &mut [u8], range: (u64, u64)) {
-        let start = self.start.max(range.0);
-        let end = self.end.min(range.1).min(content.len() as u64);
+    fn apply(&self, content: &mut [u8], range: Range<u64>) {
+        let start = self.start.max(range.start);
+        let end = self.end.min(range.end).min(content.len() as u64);
         if end <= start {
             return;
         }
@@ -210,7 +217,7 @@ impl Piece {
     }
 }
 
-fn garble(content: &mut [u8], (start, end): (u64, u64), random: &mut Random) {
+fn garble(content: &mut [u8], start: u64, end: u64, random: &mut Random) {
     let end = end.min(content.len() as u64);
     if let Some(bytes) = content.get_mut(start as usize..end as usize) {
         bytes.fill_with(|| random.next() as u8);

@@ -153,8 +153,13 @@ impl SimulatedDisk {
 
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
-    pub fn switch_off_whereabouts(&self) {
+    pub fn switch_off_cache_identity(&self) {
         self.state.lock().tells_whereabouts = false;
+    }
+
+    /// Same as [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity).
+    pub fn switch_off_whereabouts(&self) {
+        self.switch_off_cache_identity();
     }
 
     /// Returns how many syncs were requested at `point`, including those that failed or were switched off.
@@ -245,7 +250,7 @@ impl Disk for SimulatedDisk {
             }
             None => state.create(place?, false, Operation::new("create", path)),
         };
-        Ok(Arc::new(SimulatedFile::new(self, &mut state, (inode, path), file, mode == OpenMode::Device)))
+        Ok(Arc::new(SimulatedFile::new(self, &mut state, inode, path, file, mode == OpenMode::Device)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -37,7 +37,8 @@ impl SimulatedFile {
     pub(super) fn new(
         disk: &SimulatedDisk,
         state: &mut DiskState,
-        (inode, path): (Inode, &Path),
+        inode: Inode,
+        path: &Path,
         file: Arc<dyn DiskFile>,
         of_device: bool,
     ) -> Self {

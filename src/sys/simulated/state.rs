@@ -293,13 +293,17 @@ impl DiskState {
     /// Resets the per-process state: operations succeed again, and no file counts as mapped.
     pub(super) fn restart(&mut self) {
         self.is_over = false;
-        self.nodes.iter_mut().for_each(|node| node.is_mapped = false);
+        for node in &mut self.nodes {
+            node.is_mapped = false;
+        }
     }
 
     pub(super) fn cut(&mut self, cut: &Cut) -> Survived {
         let (mut at, mut device) = self.replay.take().filter(|(at, _)| *at <= cut.at).unwrap_or_else(|| {
             let mut device = Device::default();
-            self.found.iter().for_each(|found| device.apply(found));
+            for change in &self.found {
+                device.apply(change);
+            }
             (0, device)
         });
         for change in self.changes.iter().take(cut.at).skip(at) {

@@ -203,7 +203,9 @@ impl Reserve {
     }
 
     fn take_back_in(&self, held: &mut Held) -> io::Result<()> {
-        held.inodes.iter_mut().for_each(SpareFiles::take_back);
+        if let Some(inodes) = &mut held.inodes {
+            inodes.take_back();
+        }
         if let Some(file) = held.space.as_mut().filter(|file| !file.is_complete()) {
             if 0 < held.last_attempts {
                 return if file.left < file.whole() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };

@@ -25,7 +25,7 @@ impl Content {
         let file = disk.open(path, OpenMode::Read)?;
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
         let mut records = 0;
-        let found = scan(&*file, (0, len), with_gaps(base, base), |_, batch| {
+        let found = scan(&*file, 0..len, with_gaps(base, base), |_, batch| {
             if log_start < batch.next_offset() {
                 records += u64::from(batch.record_count().unsigned_abs());
             }
@@ -54,7 +54,7 @@ pub(super) fn first_offset_in(
     let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
     let (mut from, mut limit, mut first) = (End { offset: base, file_pos: 0 }, Offset::MAX, None);
     loop {
-        let found = scan(&*file, (from.file_pos, len), with_gaps(base, from.offset), |_, batch| {
+        let found = scan(&*file, from.file_pos..len, with_gaps(base, from.offset), |_, batch| {
             let end = batch.next_offset().min(limit);
             let shared = |range: &Range<Offset>| (range.start.max(batch.base_offset())..range.end.min(end)).next();
             first = first.or_else(|| ranges.iter().find_map(shared));
@@ -62,7 +62,7 @@ pub(super) fn first_offset_in(
         if first.is_some() || matches!(found.damage, None | Some(Damage::Zeros)) {
             return Ok(first);
         }
-        let Some(file_pos) = find_batch_behind(&*file, (found.valid_end, len), (base, found.next_offset))? else {
+        let Some(file_pos) = find_batch_behind(&*file, found.valid_end..len, base, found.next_offset)? else {
             return Ok(None);
         };
         (from, limit) = (End { offset: found.next_offset, file_pos }, durable_end);

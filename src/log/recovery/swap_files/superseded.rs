@@ -56,7 +56,7 @@ fn count_inside(disk: &dyn Disk, dir: &Path, base: Offset, later: &[Offset]) -> 
 fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io::Result<Option<BatchHeader>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
-    scan_until(&*file, (0, len), with_gaps(base, base), |_, batch| {
+    scan_until(&*file, 0..len, with_gaps(base, base), |_, batch| {
         if batch.next_offset() != end {
             return ControlFlow::Continue(());
         }

@@ -86,7 +86,7 @@ impl PartitionQueue {
         }
         let store = |builder: &mut BatchBuilder| {
             builder.clear();
-            builder.push_within(usize::MAX, attempt.timestamp, (record.key, record.value), &record.headers);
+            builder.push_within(usize::MAX, attempt.timestamp, record.key, record.value, &record.headers);
             if let Some(identity) = &*identity {
                 identity.sign(builder);
             }
