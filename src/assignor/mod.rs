@@ -10,13 +10,14 @@
 //!
 //! All are functions of what members say: no clock, no chance, and the order in which members are listed means nothing.
 //! [`Pool`] turns topics and members into numbers, [`Claims`] says who had what, and the last three share how they deal with
-//! members that subscribe to different topics ([`unequal`]).
+//! members that subscribe to different topics ([`heterogeneous`]).
 //!
 //! None of them looks at racks, as an embedded log has no replicas in any.
 
 mod claims;
 mod cooperative_sticky;
-mod equal;
+mod heterogeneous;
+mod homogeneous;
 mod names;
 mod partition_list;
 mod pool;
@@ -25,7 +26,6 @@ mod round_robin;
 mod sticky;
 #[cfg(test)]
 mod tests;
-mod unequal;
 mod uniform;
 
 pub use cooperative_sticky::CooperativeStickyAssignor;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{Claims, Pool, equal, read_partitions, unequal, write_partitions};
+use super::{Claims, Pool, heterogeneous, homogeneous, read_partitions, write_partitions};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::sync::Arc;
@@ -69,9 +69,9 @@ impl PartitionAssignor for StickyAssignor {
 /// An owner for each partition. Rule: Kafka's AbstractStickyAssignor.
 pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
     if pool.has_equal_subscriptions() {
-        equal::share_out(pool, claims)
+        homogeneous::share_out(pool, claims)
     } else {
-        unequal::share_out(pool, claims, |topic| topic.subscribers.len())
+        heterogeneous::share_out(pool, claims, |topic| topic.subscribers.len())
     }
 }
 

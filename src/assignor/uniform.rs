@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{Claims, Pool, unequal};
+use super::{Claims, Pool, heterogeneous};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -34,7 +34,7 @@ impl PartitionAssignor for UniformAssignor {
             share_out(&pool, &claims)
         } else {
             // Topics with most partitions for each subscriber first. The fraction has 32 binary places.
-            unequal::share_out(&pool, &claims, |topic| {
+            heterogeneous::share_out(&pool, &claims, |topic| {
                 let per_subscriber = ((topic.count as u64) << 32) / topic.subscribers.len() as u64;
                 (Reverse(per_subscriber), topic.subscribers.len())
             })

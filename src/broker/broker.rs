@@ -434,7 +434,7 @@ impl Drop for Broker {
 mod tests {
     use super::*;
     use crate::client::ProducerRecord;
-    use crate::config::producer_tests::logged;
+    use crate::config::logged;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::consumer::Consumer;
     use crate::sys::FaultyDisk;

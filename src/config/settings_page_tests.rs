@@ -4,13 +4,13 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use super::broker_settings::BROKER_KEYS;
-use super::consumer_settings::CONSUMER_KEYS;
+use super::broker::settings::BROKER_KEYS;
+use super::consumer::settings::CONSUMER_KEYS;
 use super::keys::Key;
-use super::producer_settings::PRODUCER_KEYS;
-use super::server_settings::{SERVER_KEYS, ServerConfig};
-use super::share_settings::SHARE_CONSUMER_KEYS;
-use super::topic_settings::TOPIC_KEYS;
+use super::producer::settings::PRODUCER_KEYS;
+use super::server::{SERVER_KEYS, ServerConfig};
+use super::share::settings::SHARE_CONSUMER_KEYS;
+use super::topic::settings::TOPIC_KEYS;
 use super::{BrokerConfig, ConsumerConfig, ProducerConfig, ShareConsumerConfig, TopicConfig};
 
 const RENEW: &str = "THALWEG_RENEW";
@@ -26,11 +26,11 @@ Keys marked *no effect* are accepted for compatibility with Kafka, and change no
 ";
 
 const FOOT: &str = "
-[`BrokerConfig`]: ../config/broker_settings.rs
-[`ConsumerConfig`]: ../config/consumer_settings.rs
-[`ProducerConfig`]: ../config/producer_settings.rs
-[`ShareConsumerConfig`]: ../config/share_settings.rs
-[`TopicConfig`]: ../config/topic_settings.rs
+[`BrokerConfig`]: ../config/broker/settings.rs
+[`ConsumerConfig`]: ../config/consumer/settings.rs
+[`ProducerConfig`]: ../config/producer/settings.rs
+[`ShareConsumerConfig`]: ../config/share/settings.rs
+[`TopicConfig`]: ../config/topic/settings.rs
 ";
 
 /// What the page says of a key beyond its entry in the table of keys.

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::classic::{ClassicConfig, ClassicGroup, ClassicState};
+use super::coordinator::share::ShareGroup;
 use super::event::{MemberIdentity, Now, Refusal};
 use super::member::PROTOCOL_TYPE;
 use super::modern::{ConsumerGroupState, ModernConfig, ModernGroup, TopicsImage};
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
-use super::share::ShareGroup;
 use crate::client::OffsetAndMetadata;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::beginnings::{is_pattern, is_pattern_of};
 use super::classic::{ClassicConfig, ClassicGroup, Effects};
+use super::coordinator::start_offsets::{is_pattern, is_pattern_of};
 use super::event::{
     Answer, CallId, ConsumerHeartbeat, HeartbeatAnswer, JoinGroup, LeavingMember, MemberIdentity, Now, Refusal,
     SyncGroup,

@@ -11,47 +11,38 @@
 //! What is committed is forgotten when its group has not been used for `offsets.retention.minutes`, when the group or the
 //! topic is deleted, and never otherwise. The topic is compacted, so that its size follows what is known.
 
-mod administration;
-mod beginnings;
 mod classic;
 mod coordinator;
 mod description;
 mod event;
-mod forgetting;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod group;
-mod heartbeat;
-mod links;
+mod local_members;
 mod machine;
 mod member;
 #[cfg(feature = "server")]
 mod member_memory;
 mod modern;
 mod offsets_log;
-mod pending;
-mod preparation;
-mod progress;
+mod pending_offsets;
 mod protocol;
 mod read_only;
 mod readers;
 mod record;
 mod recorded;
-#[cfg(feature = "server")]
-pub(crate) mod remote;
-mod share;
-mod timer;
-mod transactional;
 
-pub(crate) use administration::SHARE_PROTOCOL_TYPE;
-pub(crate) use beginnings::has_yet_to_begin;
 pub(crate) use coordinator::Coordinator;
+pub(crate) use coordinator::administration::SHARE_PROTOCOL_TYPE;
+pub(crate) use coordinator::start_offsets::has_yet_to_begin;
+pub(crate) use coordinator::transactional::TransactionalCommit;
+#[cfg(feature = "server")]
+pub(crate) use coordinator::wire;
 pub use description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 pub(crate) use event::{Answer, Joined, JoinedMember, MemberIdentity, Protocol, Refusal};
 pub(crate) use member::{Call, Member, MemberSettings};
 pub(crate) use protocol::{Assignment, Subscription};
 pub(crate) use read_only::RecordedGroups;
 pub(crate) use record::{SharedTopic, TopicIdPartition};
-pub(crate) use transactional::TransactionalCommit;
 
 /// Decodes a record and, if it can be written, checks that it reads as the same again. For the fuzzer.
 #[cfg(feature = "_fuzzing")]

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::pending::Pending;
+use super::pending_offsets::Pending;
 use super::record::CoordinatorRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};

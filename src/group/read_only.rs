@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::HashMap;
 
-use super::administration::{SHARE_PROTOCOL_TYPE, compare, describe, listing, unknown};
+use super::coordinator::administration::{SHARE_PROTOCOL_TYPE, compare, describe, listing, unknown};
 use super::description::{GroupDescription, GroupListing, GroupState};
 use super::event::Now;
 use super::group::Kind;

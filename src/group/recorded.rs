@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::event::Now;
 use super::machine::GroupMachine;
-use super::pending::Pending;
+use super::pending_offsets::Pending;
 use super::record::CoordinatorRecord;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};

@@ -8,7 +8,7 @@ use super::protocol::{Closing, ErrorCode, Refused};
 use super::threads::{Lane, Lanes};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
-use crate::group::remote::MemberMemory;
+use crate::group::wire::MemberMemory;
 use crate::share::remote::{RemoteMembers, Session};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;

@@ -15,7 +15,7 @@ use super::threads::{Lanes, Threads};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
-use crate::group::remote::MemberMemory;
+use crate::group::wire::MemberMemory;
 use crate::share::remote::RemoteMembers;
 use crate::sync::Arc;
 

@@ -28,16 +28,16 @@
 //! if the logs have all [its acknowledged records](acknowledged). Other open transactions are aborted.
 
 mod acknowledged;
+mod completion;
 mod coordinator;
-mod ending;
 mod entry;
 mod record;
 mod recovery;
-#[cfg(any(test, feature = "server"))]
-mod remote;
 #[cfg(test)]
 mod restart_tests;
 mod state_log;
+#[cfg(any(test, feature = "server"))]
+mod wire;
 
 pub(crate) use coordinator::TransactionCoordinator;
 #[cfg(feature = "server")]

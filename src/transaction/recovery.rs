@@ -13,8 +13,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use super::completion::mark;
 use super::coordinator::TransactionCoordinator;
-use super::ending::mark;
 use super::entry::Entry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;

@@ -107,7 +107,3 @@ fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Re
         false => Err(Refusal::FencedMemberEpoch),
     }
 }
-
-#[cfg(test)]
-#[path = "admission_tests.rs"]
-mod tests;

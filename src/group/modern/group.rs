@@ -25,7 +25,7 @@ use crate::types::Timestamp;
 pub(crate) struct ModernGroup {
     name: String,
     config: Arc<ModernConfig>,
-    records: GroupRecords,
+    pub(super) records: GroupRecords,
     timers: Timers,
     /// When its epoch was recorded: for a group without members the time when the last one left.
     since: Option<Timestamp>,
@@ -152,7 +152,7 @@ impl ModernGroup {
     }
 
     /// When each member is over if it does nothing until then, and when new targets may be computed.
-    fn deadlines(&self, now: Now) -> impl Iterator<Item = (Option<&str>, Instant)> {
+    pub(super) fn deadlines(&self, now: Now) -> impl Iterator<Item = (Option<&str>, Instant)> {
         let members = self.timers.deadlines(&self.records, self.config.session_timeout);
         let wait = self.records.wait_for_targets(self.config.assignment_interval, now.timestamp);
         let members = members.map(|(member_id, deadline)| (Some(member_id), deadline));
@@ -246,16 +246,4 @@ impl ModernGroup {
 }
 
 /// The time after which is asked again for what was not applied.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-#[cfg(test)]
-#[path = "group_tests.rs"]
-mod tests;
-
-#[cfg(test)]
-#[path = "simulation_tests.rs"]
-mod simulation;
-
-#[cfg(test)]
-#[path = "kafka_stories_tests.rs"]
-mod kafka_stories;
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -35,8 +35,8 @@ const FORMAT: u8 = 0;
 mod tests {
     use uuid::Uuid;
 
-    use super::super::test_topics::TestTopics;
     use super::*;
+    use crate::group::modern::tests::TestTopics;
 
     /// The numbers come from Kafka 4.4.0, class `Utils`.
     #[test]

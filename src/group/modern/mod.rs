@@ -41,11 +41,7 @@ mod removal;
 mod subscriptions;
 mod targets;
 #[cfg(test)]
-mod test_assignor;
-#[cfg(test)]
-mod test_group;
-#[cfg(test)]
-mod test_topics;
+mod tests;
 mod timers;
 mod topics_image;
 
@@ -56,5 +52,5 @@ pub(crate) use description::ConsumerMemberDescription;
 pub(crate) use group::ModernGroup;
 pub(crate) use group_records::ConsumerGroupState;
 #[cfg(test)]
-pub(crate) use test_topics::TestTopics;
+pub(crate) use tests::TestTopics;
 pub(crate) use topics_image::{BrokerTopics, TopicsImage};

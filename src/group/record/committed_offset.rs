@@ -87,8 +87,8 @@ pub(super) const NO_TOPIC_ID: [u8; 16] = [0; 16];
 #[cfg(test)]
 mod tests {
     use super::super::error::MalformedOffsets;
-    use super::super::samples::*;
     use super::*;
+    use crate::group::record::tests::samples::*;
 
     #[test]
     fn committed_offsets_of_all_versions_are_read() {

@@ -261,7 +261,3 @@ const PARTITION_LEN_MAX: usize = 40;
 
 /// The tag of the metadata hash (KIP-1101), and of the timestamp of targets (KIP-1263).
 const I64_TAG: u32 = 0;
-
-#[cfg(test)]
-#[path = "consumer_group_record_tests.rs"]
-mod tests;

@@ -163,7 +163,3 @@ const GROUP_METADATA: i16 = 2;
 
 /// The versions of both values.
 const VERSIONS: Versions = Versions { newest: 4, flexible_since: 4 };
-
-#[cfg(test)]
-#[path = "coordinator_record_tests.rs"]
-mod tests;

@@ -118,7 +118,7 @@ const VERSION: i16 = 3;
 #[cfg(test)]
 mod tests {
     use super::super::CoordinatorRecord;
-    use super::super::samples::*;
+    use crate::group::record::tests::samples::*;
 
     #[test]
     fn group_metadata_is_written_and_read_in_version_3() {

@@ -72,11 +72,9 @@ mod coordinator_record;
 mod error;
 mod group_metadata;
 mod member_assignment;
-#[cfg(test)]
-mod samples;
 mod share_group_record;
 #[cfg(test)]
-mod strategies;
+mod tests;
 mod value;
 
 pub(crate) use committed_offset::CommittedOffset;

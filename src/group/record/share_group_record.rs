@@ -165,23 +165,19 @@ fn decode_epoch(reader: &mut Reader<'_>, _version: i16) -> Result<GroupEpoch, Ma
 
 // Record types (Kafka's CoordinatorRecordType).
 const MEMBER: i16 = 10;
-const EPOCH: i16 = 11;
+pub(super) const EPOCH: i16 = 11;
 const TARGET: i16 = 13;
 const ASSIGNMENT: i16 = 14;
-const TOPICS: i16 = 15;
+pub(super) const TOPICS: i16 = 15;
 
 /// Both values have one version.
 const VERSIONS: Versions = Versions { newest: 0, flexible_since: 0 };
 
 #[cfg(test)]
-#[path = "share_group_record_tests.rs"]
-mod written_by_kafka;
-
-#[cfg(test)]
 mod tests {
     use super::super::CoordinatorRecord;
-    use super::super::samples::bytes;
     use super::*;
+    use crate::group::record::tests::samples::bytes;
 
     #[test]
     fn bytes_are_kafkas() {

@@ -62,7 +62,7 @@ mod tests {
 
     use crate::broker::Broker;
     use crate::client::ProducerRecord;
-    use crate::config::producer_tests::logged;
+    use crate::config::logged;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::error::Result;
 

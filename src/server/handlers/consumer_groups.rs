@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::members::{check_member, leaving};
 use super::metadata::find_topic_by_id;
 use super::{millis, owned};
-use crate::group::remote::{ConsumerHeartbeat, ConsumerMemberDescription, Members};
+use crate::group::wire::{ConsumerHeartbeat, ConsumerMemberDescription, Members};
 use crate::group::{GroupState, TopicIdPartition};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;

@@ -1,7 +1,7 @@
 //! Handlers for group administration: listing, describing and deleting groups.
 
 use crate::group::GroupState;
-use crate::group::remote::{GroupMetadata, Members};
+use crate::group::wire::{GroupMetadata, Members};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::{Request, Underway, at_once, millis, owned};
-use crate::group::remote::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
+use crate::group::wire::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::{Client, ID_LEN_MAX};

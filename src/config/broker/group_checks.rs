@@ -1,0 +1,141 @@
+//! What the settings of a broker for its groups have to be together.
+
+use super::settings::BrokerConfig;
+use crate::config::keys::{Value, invalid, whole_millis};
+use crate::error::Result;
+
+/// Bytes of text that the record of an offset can hold.
+const METADATA_LEN_MAX: usize = i16::MAX as usize;
+
+/// The assignors that a coordinator has.
+pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
+
+/// The range of `group.consumer.assignors`.
+pub(super) fn are_assignors(names: &[String]) -> bool {
+    let is_new = |(at, name): (usize, &String)| !names.iter().take(at).any(|other| other == name);
+    !names.is_empty()
+        && names.iter().all(|name| ASSIGNORS.contains(&name.as_str()))
+        && names.iter().enumerate().all(is_new)
+}
+
+impl BrokerConfig {
+    /// Refuses values that contradict each other: `InvalidConfig`.
+    ///
+    /// Rule: GroupCoordinatorConfig's constructor, but for the bounds of the classic protocol, which Kafka does not compare.
+    pub(super) fn check_groups(&self) -> Result<()> {
+        if METADATA_LEN_MAX < self.offset_metadata_max_bytes {
+            tracing::warn!(
+                "offset.metadata.max.bytes is {}, but the record of an offset holds {METADATA_LEN_MAX}: longer texts are refused",
+                self.offset_metadata_max_bytes
+            );
+        }
+        let (session, heartbeat) = (self.group_consumer_session_timeout, self.group_consumer_heartbeat_interval);
+        let sessions = self.group_consumer_min_session_timeout..=self.group_consumer_max_session_timeout;
+        let heartbeats = self.group_consumer_min_heartbeat_interval..=self.group_consumer_max_heartbeat_interval;
+        let (key, value, expected) = if self.group_max_session_timeout < self.group_min_session_timeout {
+            ("group.max.session.timeout.ms", self.group_max_session_timeout, "at least group.min.session.timeout.ms")
+        } else if !sessions.contains(&session) {
+            const EXPECTED: &str = "group.consumer.min.session.timeout.ms to group.consumer.max.session.timeout.ms";
+            ("group.consumer.session.timeout.ms", session, EXPECTED)
+        } else if !heartbeats.contains(&heartbeat) {
+            const EXPECTED: &str =
+                "group.consumer.min.heartbeat.interval.ms to group.consumer.max.heartbeat.interval.ms";
+            ("group.consumer.heartbeat.interval.ms", heartbeat, EXPECTED)
+        } else if session <= heartbeat {
+            ("group.consumer.heartbeat.interval.ms", heartbeat, "less than group.consumer.session.timeout.ms")
+        } else {
+            return Ok(());
+        };
+        Err(invalid(key, &whole_millis(value).to_string(), expected))
+    }
+}
+
+/// A list of names.
+impl Value for Vec<String> {
+    fn to_text(&self) -> Option<String> {
+        Some(self.join(","))
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        Some(text.split(',').map(|name| name.trim().to_owned()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MAX_PARTITIONS;
+
+    fn read(properties: &[(&str, &str)]) -> Result<BrokerConfig> {
+        BrokerConfig::from_properties(properties.iter().copied())
+    }
+
+    #[test]
+    fn timeouts_and_intervals_lie_between_their_bounds() {
+        let (session, heartbeat) = ("group.consumer.session.timeout.ms", "group.consumer.heartbeat.interval.ms");
+        let (session_min, session_max) =
+            ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms");
+        let (heartbeat_min, heartbeat_max) =
+            ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms");
+        type Row<'a> = (&'a [(&'a str, &'a str)], Option<&'a str>);
+        let table: &[Row<'_>] = &[
+            (&[("group.min.session.timeout.ms", "1800000")], None),
+            (&[("group.min.session.timeout.ms", "1800001")], Some("group.max.session.timeout.ms cannot be 1800000: ")),
+            (&[(session, "60000")], None),
+            (&[(session, "60001")], Some("group.consumer.session.timeout.ms cannot be 60001: ")),
+            (&[(session, "44999")], Some("group.consumer.session.timeout.ms cannot be 44999: ")),
+            (&[(session, "44999"), (session_min, "44999")], None),
+            (&[(session_max, "44999")], Some("group.consumer.session.timeout.ms cannot be 45000: ")),
+            (&[(heartbeat, "15000")], None),
+            (&[(heartbeat, "15001")], Some("group.consumer.heartbeat.interval.ms cannot be 15001: ")),
+            (&[(heartbeat, "4999")], Some("group.consumer.heartbeat.interval.ms cannot be 4999: ")),
+            (&[(heartbeat, "4999"), (heartbeat_min, "1")], None),
+            (&[(heartbeat, "44999"), (heartbeat_max, "50000")], None),
+            (
+                &[(heartbeat, "45000"), (heartbeat_max, "50000")],
+                Some("group.consumer.heartbeat.interval.ms cannot be 45000: expected less than "),
+            ),
+        ];
+        for (properties, refusal) in table {
+            let outcome = read(properties).map_err(|error| error.to_string());
+            match refusal {
+                None => assert!(outcome.is_ok(), "{properties:?}: {outcome:?}"),
+                Some(refusal) => {
+                    assert!(outcome.as_ref().is_err_and(|error| error.starts_with(refusal)), "{outcome:?}")
+                }
+            }
+        }
+        for key in [session, session_min, session_max, heartbeat, heartbeat_min, heartbeat_max] {
+            for refused in ["0", "2147483648"] {
+                let error = read(&[(key, refused)]).unwrap_err().to_string();
+                assert!(error.ends_with("expected 1 to 2147483647 milliseconds"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn assignors_are_known_and_there_once() {
+        let assignors =
+            |text| read(&[("group.consumer.assignors", text)]).map(|config| config.group_consumer_assignors);
+        assert_eq!(assignors("range, uniform").unwrap(), ["range", "uniform"]);
+        for wrong in ["", "range,", "sticky", "range,range", "Range"] {
+            assert!(assignors(wrong).is_err(), "{wrong}");
+        }
+        assert!(BrokerConfig::new().group_consumer_assignors([""; 0]).check().is_err());
+    }
+
+    #[test]
+    fn groups_keep_their_protocol() {
+        let policy = "group.consumer.migration.policy";
+        assert_eq!(read(&[(policy, "DISABLED")]).unwrap(), BrokerConfig::new());
+        for other in ["bidirectional", "upgrade", "downgrade", ""] {
+            assert!(read(&[(policy, other)]).unwrap_err().to_string().contains("expected disabled"), "{other}");
+        }
+    }
+
+    #[test]
+    fn the_topic_of_offsets_has_no_more_partitions_than_others() {
+        BrokerConfig::new().offsets_topic_num_partitions(MAX_PARTITIONS).check().unwrap();
+        BrokerConfig::new().offsets_topic_num_partitions(MAX_PARTITIONS + 1).check().unwrap_err();
+    }
+}

@@ -1,0 +1,571 @@
+//! The settings of a broker.
+
+use std::time::Duration;
+
+use super::config::StoreFullPolicy;
+use super::group_checks::{ASSIGNORS, are_assignors};
+use crate::config::keys::{
+    ByteRate, I32_MAX, Key, Limit, Ratio, Value, accepts, holds, is_count, is_int_millis, is_some_millis, settings,
+};
+use crate::config::topic::config::in_whole_millis;
+use crate::types::{Durability, ReadMode};
+
+settings! {
+    /// The resource limits and background intervals of a broker, for [`Broker::open_with`]. These settings are not stored, so
+    /// pass them at every open.
+    ///
+    /// Setters are named after their keys, with `_` for `.` and without the unit if they take a [`Duration`]. They accept any
+    /// value. The call that uses the configuration reports a value out of range as
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    ///
+    /// The key `group.consumer.migration.policy` has no setter and can only be `disabled`. A group must be empty to change its
+    /// protocol.
+    ///
+    /// [`Broker::open_with`]: crate::Broker::open_with
+    ///
+    /// ```
+    /// use thalweg::config::{BrokerConfig, StoreFullPolicy};
+    ///
+    /// let config = BrokerConfig::new().store_max_bytes(Some(10 << 30)).store_full_policy(StoreFullPolicy::DropOldest);
+    /// let properties = config.to_properties();
+    /// let again = BrokerConfig::from_properties(properties.iter().map(|(key, value)| (*key, value.as_str())))?;
+    /// assert_eq!(again, config);
+    /// # Ok::<(), thalweg::Error>(())
+    /// ```
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct BrokerConfig in BROKER_KEYS {
+        /// `fetch.max.bytes`: the broker's cap on the bytes that one fetch returns. The first batch is always returned. Default
+        /// 57671680 (55 MiB), range 1024 to 2147483647.
+        ///
+        /// Smaller: more fetches for the same records. Larger: one fetch can pin more of the log.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().fetch_max_bytes(8 << 20);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "fetch.max.bytes" in "1024 to 2147483647 bytes" if |bytes| (1024..=I32_MAX as usize).contains(bytes);
+        fetch_max_bytes: usize = 57_671_680;
+        fn fetch_max_bytes(bytes: usize) = bytes, get_fetch_max_bytes;
+
+        /// `fetch.cross.segments` (not a Kafka key): whether a fetch continues into the next segment until it reaches its
+        /// limits. Default true. With false, a fetch reads one segment, as in Kafka.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().fetch_cross_segments(false);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "fetch.cross.segments" in "true or false";
+        fetch_cross_segments: bool = true;
+        fn fetch_cross_segments(cross: bool) = cross, get_fetch_cross_segments;
+
+        /// `read.mode` (not a Kafka key): how segments are read. Default `mmap`.
+        ///
+        /// `mmap` reads through memory maps. Cached data needs no system call and no copy. A device error, or a file that
+        /// another program truncates, terminates the process with `SIGBUS`. Use it for local file systems.
+        ///
+        /// `pread` copies with system calls and maps no segment. A device or network failure is then an
+        /// [`Io`](crate::ErrorKind::Io) error of the reading call. Use it if files can become unreachable or be changed by
+        /// others, or if maps do not reflect writes immediately. This applies to NFS, SMB and FUSE, which the [durability
+        /// guarantees](crate::manual::durability#requirements) do not cover.
+        ///
+        /// With `pread`, each fetch costs a few system calls and a copy. Indexes of cold segments are built by reading one
+        /// header at a time. Each segment that is being read needs a file handle, and handles are scarcer than
+        /// [maps](BrokerConfig::max_mapped_segments).
+        ///
+        /// ```
+        /// # use thalweg::{BrokerConfig, ReadMode};
+        /// let config = BrokerConfig::new().read_mode(ReadMode::Pread);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "read.mode" in "mmap or pread";
+        read_mode: ReadMode = ReadMode::Mmap;
+        fn read_mode(mode: ReadMode) = mode, get_read_mode;
+
+        /// `max.mapped.segments` (not a Kafka key): the maximum number of finished segments that are mapped for reading.
+        /// Default 1024, range 1 to 2147483647. A value below the default also limits the number of mapped active segments.
+        /// Otherwise those can use up to half of the maps that the OS allows a process.
+        ///
+        /// Smaller: readers of many segments have to remap them often. Larger: fewer maps remain for the application's memory
+        /// and threads. Linux allows 65530 by default (`vm.max_map_count`).
+        ///
+        /// Segments that a reader holds stay mapped regardless of this limit. If the logs of a process use three quarters of
+        /// its maps, or the OS refuses a map, segments are read as with [`ReadMode::Pread`]. In that mode this setting limits
+        /// the segments that are open for reading, and is capped by `max.open.files`.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().max_mapped_segments(100);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "max.mapped.segments" in "1 to 2147483647" if is_count;
+        max_mapped_segments: usize = 1024;
+        fn max_mapped_segments(count: usize) = count, get_max_mapped_segments;
+
+        /// `max.open.files` (not a Kafka key): the maximum number of files that are open for writing. The default, `None` (-1),
+        /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647.
+        ///
+        /// Smaller: appends to many partitions have to reopen files often. Larger: fewer handles remain for the application.
+        /// The broker briefly uses a few more handles while it opens, reads or creates files.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().max_open_files(Some(64));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "max.open.files" in "1 to 2147483647, or -1 for a quarter of what the process may have"
+            if |limit| limit.0.as_ref().is_none_or(is_count);
+        max_open_files: Limit<usize> = Limit(None);
+        fn max_open_files(count: Option<usize>) = Limit(count);
+
+        /// `portable.topic.names` (not a Kafka key): whether to reject topic names that are not valid directory names on every
+        /// system. Set it if the data directory may move to another system. Default false. Windows and macOS always behave as
+        /// if it were true.
+        ///
+        /// It rejects device names (`con`, `aux`, `nul`, `com1`, also before a dot), a trailing dot, and names that differ from
+        /// another topic only in case. Existing topics keep their names.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().portable_topic_names(true);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "portable.topic.names" in "true or false";
+        portable_topic_names: bool = false;
+        fn portable_topic_names(portable: bool) = portable, get_portable_topic_names;
+
+        /// `sync.barrier` (not a Kafka key): whether a sync on macOS only orders writes (`F_BARRIERFSYNC`) instead of flushing
+        /// the drive's cache (`F_FULLFSYNC`). Default false. It has no effect on other systems.
+        ///
+        /// With true, durable sends are much faster. Acknowledged records still survive a crash of the process or the OS, but a
+        /// power loss can lose those in the drive's cache. The remaining log has no gaps.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().sync_barrier(true);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "sync.barrier" in "true or false";
+        sync_barrier: bool = false;
+        fn sync_barrier(barrier: bool) = barrier, get_sync_barrier;
+
+        /// `metrics.file` (not a Kafka key): whether the broker writes its [metrics](crate::manual::metrics) to `thalweg.prom`
+        /// in the data directory, in Prometheus's text format. `thalweg top` and textfile collectors read that file. Default
+        /// false.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().metrics_file(true);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "metrics.file" in "true or false";
+        metrics_file: bool = false;
+        fn metrics_file(is_written: bool) = is_written, get_metrics_file;
+
+        /// `metrics.interval.ms` (not a Kafka key): how often the broker writes the metrics file and, with the feature
+        /// `metrics`, reports to the recorder. Default 5000, range 100 to 2147483647.
+        ///
+        /// Shorter: fresher metrics, but more work if there are many groups and partitions.
+        "metrics.interval.ms" in "100 to 2147483647 milliseconds"
+            if |interval| Duration::from_millis(100) <= *interval && is_int_millis(interval);
+        metrics_interval: Duration = Duration::from_secs(5);
+        fn metrics_interval(interval: Duration) = in_whole_millis(interval), get_metrics_interval;
+
+        /// `log.flush.offset.checkpoint.interval.ms`: how often the broker checks how much of each log would need recovery
+        /// after a crash. If that is more than a few MiB, it syncs the log and advances the recovery point. It checks
+        /// `segment.roll.timer` at the same time. Default 60000 (1 minute), range 1 ms to no limit.
+        ///
+        /// Shorter: faster recovery, but more syncs in every durability mode.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_flush_offset_checkpoint_interval(Duration::from_secs(10));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.flush.offset.checkpoint.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
+        checkpoint_interval: Duration = Duration::from_secs(60);
+        fn log_flush_offset_checkpoint_interval(interval: Duration) = in_whole_millis(interval), get_checkpoint_interval;
+
+        /// `log.retention.check.interval.ms`: how often the broker applies the retention settings of topics. Default 300000 (5
+        /// minutes), range 1 ms to no limit.
+        ///
+        /// Shorter: space is freed sooner, but each check visits every partition. Longer: logs grow further beyond
+        /// `retention.bytes`.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_retention_check_interval(Duration::from_secs(30));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
+        retention_check_interval: Duration = Duration::from_secs(5 * 60);
+        fn log_retention_check_interval(interval: Duration) = in_whole_millis(interval), get_retention_check_interval;
+
+        /// `log.cleaner.backoff.ms`: how long the cleaner sleeps when no log needs compaction. Default 15000, range 1 ms to no
+        /// limit, which turns background compaction off.
+        ///
+        /// A finished segment wakes the cleaner early. The periodic check therefore matters only for logs that become due
+        /// through the age of their records. Each check visits every compacted partition.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_cleaner_backoff(Duration::from_secs(60));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.cleaner.backoff.ms" in "1 to 9223372036854775807 milliseconds" if |backoff| !backoff.is_zero();
+        log_cleaner_backoff: Duration = Duration::from_secs(15);
+        fn log_cleaner_backoff(backoff: Duration) = in_whole_millis(backoff), get_log_cleaner_backoff;
+
+        /// `log.cleaner.dedupe.buffer.size`: the maximum memory for the keys of the log that is being compacted. Each key takes
+        /// 33 to 67 bytes. Default 134217728 (128 MiB), range 1048576 (1 MiB) to 2147483647.
+        ///
+        /// Smaller: if the new keys of a log do not fit, all its keys go to a temporary file in its directory, with 20 bytes
+        /// per record. If there is no space for that file, or the log has more than three records per byte of this buffer,
+        /// compaction rewrites the log in several passes. Larger: more memory use during compaction.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_cleaner_dedupe_buffer_size(8 << 20);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.cleaner.dedupe.buffer.size" in "1048576 to 2147483647 bytes"
+            if |bytes| (1 << 20..=I32_MAX as usize).contains(bytes);
+        log_cleaner_dedupe_buffer_size: usize = 128 << 20;
+        fn log_cleaner_dedupe_buffer_size(bytes: usize) = bytes, get_log_cleaner_dedupe_buffer_size;
+
+        /// `log.cleaner.io.buffer.load.factor`: how full the hash table in
+        /// [`log_cleaner_dedupe_buffer_size`](BrokerConfig::log_cleaner_dedupe_buffer_size) may become. Despite Kafka's name,
+        /// it does not concern I/O. Default 0.9, range 0.1 to 1. Kafka has no bounds, but lower values only waste memory.
+        ///
+        /// Smaller: fewer keys fit. Larger: lookups become slow near 1.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_cleaner_io_buffer_load_factor(0.75);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.cleaner.io.buffer.load.factor" in "0.1 to 1" if |factor| (0.1..=1.0).contains(&factor.0);
+        log_cleaner_io_buffer_load_factor: Ratio = Ratio(0.9);
+        fn log_cleaner_io_buffer_load_factor(factor: f64) = Ratio(factor);
+
+        /// `log.cleaner.io.max.bytes.per.second`: the maximum average rate of compaction, reads and writes together. The
+        /// default, `None` (-1), means no limit. Range 1 to 9223372036854775807. Properties also accept Kafka's floating-point
+        /// values: fractions are rounded up, and values above the range, such as Kafka's default, mean no limit.
+        ///
+        /// Smaller: appends and fetches get more of the disk, and compaction takes longer. If the limit is below the rate of
+        /// appends to compacted topics, these topics grow without bound.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().log_cleaner_io_max_bytes_per_second(Some(50 << 20));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "log.cleaner.io.max.bytes.per.second" in "1 to 9223372036854775807 bytes, or -1 for no limit"
+            if |rate| rate.0.as_ref().is_none_or(|bytes| (1..=i64::MAX as u64).contains(bytes));
+        log_cleaner_io_max_bytes_per_second: ByteRate = ByteRate(None);
+        fn log_cleaner_io_max_bytes_per_second(bytes: Option<u64>) = ByteRate(bytes);
+
+        /// `offsets.retention.minutes`: how long a committed offset is kept after its commit, or after the last member left its
+        /// group if that is later. Default 10080 (7 days), range 1 to 2147483647 minutes. Fractions of a minute are rounded up.
+        ///
+        /// A group keeps the offsets of topics that its members subscribe to. A consumer with
+        /// [assigned](crate::Consumer::assign) partitions is not a member, so only its commits count. After a crash, members
+        /// count as having left at the next open. After a jump of the wall clock, older commits age from the jump. The same
+        /// rules apply to offsets that were taken over from Kafka.
+        ///
+        /// Shorter: a group that pauses for longer loses its offsets and starts at `auto.offset.reset`, which can skip or
+        /// repeat records. Longer: the offsets of unused groups take memory, and time at every open.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().offsets_retention(Duration::from_secs(30 * 24 * 3600));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "offsets.retention.minutes" in "1 to 2147483647 minutes" if |minutes| (1..=I32_MAX).contains(minutes);
+        offsets_retention_minutes: u64 = 7 * 24 * 60;
+        fn offsets_retention(time: Duration) = {
+            let minutes = time.as_nanos().div_ceil(Duration::from_secs(60).as_nanos());
+                u64::try_from(minutes).unwrap_or(I32_MAX).min(I32_MAX)
+            };
+
+        /// `offsets.retention.check.interval.ms`: how often the broker deletes expired offsets. Default 600000 (10 minutes),
+        /// range 1 ms to no limit.
+        ///
+        /// Shorter: offsets are deleted more promptly, but each check visits all of them.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().offsets_retention_check_interval(Duration::from_secs(3600));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "offsets.retention.check.interval.ms" in "1 to 9223372036854775807 milliseconds" if |interval| !interval.is_zero();
+        offsets_retention_check_interval: Duration = Duration::from_secs(10 * 60);
+        fn offsets_retention_check_interval(interval: Duration)
+            = in_whole_millis(interval), get_offsets_retention_check_interval;
+
+        /// `group.min.session.timeout.ms`: the minimum `session.timeout.ms` of a member with the classic protocol. Default
+        /// 6000, range 0 to 2147483647.
+        ///
+        /// Shorter: a brief pause of a process can exceed a member's timeout. Longer: dead members are detected later.
+        "group.min.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        group_min_session_timeout: Duration = Duration::from_secs(6);
+        fn group_min_session_timeout(time: Duration) = in_whole_millis(time), get_group_min_session_timeout;
+
+        /// `group.max.session.timeout.ms`: the maximum `session.timeout.ms` of a member with the classic protocol. Default
+        /// 1800000 (30 minutes), range [`group_min_session_timeout`](Self::group_min_session_timeout) to 2147483647.
+        ///
+        /// Longer: the partitions of a dead member can stay unread for longer.
+        "group.max.session.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        group_max_session_timeout: Duration = Duration::from_secs(30 * 60);
+        fn group_max_session_timeout(time: Duration) = in_whole_millis(time), get_group_max_session_timeout;
+
+        /// `group.initial.rebalance.delay.ms`: how long an empty group with the classic protocol waits for more members before
+        /// its first assignment. Default 0, range 0 to 2147483647.
+        ///
+        /// Kafka's default is 3000. Within one process, members join almost simultaneously and rebalances are cheap. Longer:
+        /// fewer rebalances when many consumers start, but the first record arrives later.
+        "group.initial.rebalance.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        group_initial_rebalance_delay: Duration = Duration::ZERO;
+        fn group_initial_rebalance_delay(time: Duration) = in_whole_millis(time), get_group_initial_rebalance_delay;
+
+        /// `group.max.size`: the maximum number of members of a group with the classic protocol. Further members are rejected
+        /// with [`GroupMaxSizeReached`](crate::ErrorKind::GroupMaxSizeReached). Default 2147483647, range 1 to 2147483647.
+        "group.max.size" in "1 to 2147483647" if is_count;
+        group_max_size: usize = I32_MAX as usize;
+        fn group_max_size(count: usize) = count, get_group_max_size;
+
+        /// `group.consumer.session.timeout.ms`: how long a member may send no heartbeat before it is removed and its partitions
+        /// are reassigned. Like all `group.consumer` keys, it applies to groups with the consumer protocol. Default 45000 (45
+        /// s), range [`group_consumer_min_session_timeout`](Self::group_consumer_min_session_timeout) to
+        /// [`group_consumer_max_session_timeout`](Self::group_consumer_max_session_timeout).
+        ///
+        /// Shorter: dead members are detected sooner, but a member that is only delayed can be removed too. Longer: the
+        /// partitions of a dead member stay unread for longer.
+        "group.consumer.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_session_timeout: Duration = Duration::from_secs(45);
+        fn group_consumer_session_timeout(time: Duration) = in_whole_millis(time), get_group_consumer_session_timeout;
+
+        /// `group.consumer.min.session.timeout.ms`: the lower bound of
+        /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 45000, range 1 to 2147483647.
+        "group.consumer.min.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_min_session_timeout: Duration = Duration::from_secs(45);
+        fn group_consumer_min_session_timeout(time: Duration) = in_whole_millis(time);
+
+        /// `group.consumer.max.session.timeout.ms`: the upper bound of
+        /// [`group_consumer_session_timeout`](Self::group_consumer_session_timeout). Default 60000, range 1 to 2147483647.
+        "group.consumer.max.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_max_session_timeout: Duration = Duration::from_secs(60);
+        fn group_consumer_max_session_timeout(time: Duration) = in_whole_millis(time);
+
+        /// `group.consumer.heartbeat.interval.ms`: the time between two heartbeats of a member. It must be less than the
+        /// session timeout. Default 5000, range
+        /// [`group_consumer_min_heartbeat_interval`](Self::group_consumer_min_heartbeat_interval) to
+        /// [`group_consumer_max_heartbeat_interval`](Self::group_consumer_max_heartbeat_interval).
+        ///
+        /// Shorter: members learn of new assignments sooner. Longer: it takes fewer missed heartbeats to remove a member.
+        "group.consumer.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_heartbeat_interval: Duration = Duration::from_secs(5);
+        fn group_consumer_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_consumer_heartbeat_interval;
+
+        /// `group.consumer.min.heartbeat.interval.ms`: the lower bound of
+        /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 5000, range 1 to 2147483647.
+        "group.consumer.min.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_min_heartbeat_interval: Duration = Duration::from_secs(5);
+        fn group_consumer_min_heartbeat_interval(time: Duration) = in_whole_millis(time);
+
+        /// `group.consumer.max.heartbeat.interval.ms`: the upper bound of
+        /// [`group_consumer_heartbeat_interval`](Self::group_consumer_heartbeat_interval). Default 15000, range 1 to 2147483647.
+        "group.consumer.max.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        group_consumer_max_heartbeat_interval: Duration = Duration::from_secs(15);
+        fn group_consumer_max_heartbeat_interval(time: Duration) = in_whole_millis(time);
+
+        /// `group.consumer.max.size`: as [`group_max_size`](Self::group_max_size), for groups with the consumer protocol.
+        "group.consumer.max.size" in "1 to 2147483647" if is_count;
+        group_consumer_max_size: usize = I32_MAX as usize;
+        fn group_consumer_max_size(count: usize) = count, get_group_consumer_max_size;
+
+        /// `group.consumer.assignors`: the assignors that the broker offers: `uniform`, `range` or both. The first one is used
+        /// unless members choose another with `group.remote.assignor`. Default `uniform`, then `range`.
+        "group.consumer.assignors" in "uniform, range or both" if |names| are_assignors(names);
+        group_consumer_assignors: Vec<String> = ASSIGNORS.map(str::to_owned).to_vec();
+        fn group_consumer_assignors(names: impl IntoIterator<Item = impl Into<String>>)
+            = names.into_iter().map(Into::into).collect();
+
+        /// `group.consumer.assignment.interval.ms`: the minimum time between two assignments of a group. Default 0, range 0 to
+        /// 15000.
+        ///
+        /// Kafka's default is 1000, which would make the second member of a process wait a second for its partitions. Longer:
+        /// fewer partitions move when many members join or leave, but new members wait longer.
+        "group.consumer.assignment.interval.ms" in "0 to 15000 milliseconds" if |interval| *interval <= Duration::from_secs(15);
+        group_consumer_assignment_interval: Duration = Duration::ZERO;
+        fn group_consumer_assignment_interval(time: Duration) = in_whole_millis(time), get_group_consumer_assignment_interval;
+
+        /// `group.consumer.regex.refresh.interval.ms`: accepted, but has no effect. Kafka matches topics against the patterns
+        /// of members at this interval. Here a topic is matched when it is created. Default 600000 (10 minutes), range 10000 to
+        /// 2147483647.
+        "group.consumer.regex.refresh.interval.ms" in "10000 to 2147483647 milliseconds"
+            if |interval| Duration::from_secs(10) <= *interval && is_int_millis(interval);
+        group_consumer_regex_refresh_interval: Duration = Duration::from_secs(10 * 60);
+        fn group_consumer_regex_refresh_interval(time: Duration) = in_whole_millis(time);
+
+        /// `offset.metadata.max.bytes`: the maximum size of the text that is committed with an offset. Longer texts are
+        /// rejected with [`OffsetMetadataTooLarge`](crate::ErrorKind::OffsetMetadataTooLarge). Default 4096, range 0 to
+        /// 2147483647. The format holds at most 32767 bytes, so a higher limit is accepted with a warning.
+        ///
+        /// Larger: committed offsets can take more memory, and more time at an open.
+        "offset.metadata.max.bytes" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        offset_metadata_max_bytes: usize = 4096;
+        fn offset_metadata_max_bytes(bytes: usize) = bytes, get_offset_metadata_max_bytes;
+
+        /// `offsets.commit.timeout.ms`: accepted, but has no effect. In Kafka it limits how long a commit waits for replicas.
+        /// Here a commit waits for the disk without a limit. Default 5000, range 1 to 2147483647.
+        "offsets.commit.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        offsets_commit_timeout: Duration = Duration::from_secs(5);
+        fn offsets_commit_timeout(time: Duration) = in_whole_millis(time);
+
+        /// `offsets.topic.num.partitions`: the number of partitions of `__consumer_offsets`. It is fixed when the directory
+        /// gets its first group, because it determines where each group is stored. Default 50, range 1 to 10000.
+        ///
+        /// Fewer: less to open. More: fewer groups share a log and its syncs.
+        "offsets.topic.num.partitions" in "1 to 10000" if |count| (1..=10_000).contains(count);
+        offsets_topic_num_partitions: i32 = 50;
+        fn offsets_topic_num_partitions(count: i32) = count, get_offsets_topic_num_partitions;
+
+        /// `offsets.topic.durability` (not a Kafka key): what a completed commit survives. Default
+        /// [`Fsync`](Durability::Fsync).
+        ///
+        /// With a weaker mode, commits do not wait for a sync. After a power loss, groups may then resume at older offsets and
+        /// read records again.
+        "offsets.topic.durability" in "os, interval or fsync";
+        offsets_topic_durability: Durability = Durability::Fsync;
+        fn offsets_topic_durability(durability: Durability) = durability, get_offsets_topic_durability;
+
+        /// `share.coordinator.state.topic.num.partitions`: the number of partitions of `__share_group_state`. It is fixed when
+        /// the directory gets its first share group. Default 50, range 1 to 10000.
+        "share.coordinator.state.topic.num.partitions" in "1 to 10000" if |count| (1..=10_000).contains(count);
+        share_coordinator_state_topic_num_partitions: i32 = 50;
+        fn share_coordinator_state_topic_num_partitions(count: i32)
+            = count, get_share_coordinator_state_topic_num_partitions;
+
+        /// `share.coordinator.state.topic.segment.bytes`: the segment size of `__share_group_state`. Default 1048576 (1 MiB),
+        /// range 1048576 to 2147483647.
+        ///
+        /// Larger: more to read at an open.
+        "share.coordinator.state.topic.segment.bytes" in "1048576 to 2147483647 bytes"
+            if |bytes| (1 << 20..=I32_MAX).contains(bytes);
+        share_coordinator_state_topic_segment_bytes: u64 = 1 << 20;
+        fn share_coordinator_state_topic_segment_bytes(bytes: u64)
+            = bytes, get_share_coordinator_state_topic_segment_bytes;
+
+        /// `share.coordinator.state.topic.durability` (not a Kafka key): what an acknowledgement in a share group survives once
+        /// it has been waited for. Default [`Fsync`](Durability::Fsync). Acknowledgements that no thread waits for are synced
+        /// within a second.
+        "share.coordinator.state.topic.durability" in "os, interval or fsync";
+        share_coordinator_state_topic_durability: Durability = Durability::Fsync;
+        fn share_coordinator_state_topic_durability(durability: Durability)
+            = durability, get_share_coordinator_state_topic_durability;
+
+        /// `producer.id.expiration.ms`: how long a partition remembers an idle idempotent producer. The broker checks every 10
+        /// minutes, and always keeps producers with an open transaction. Default 86400000 (1 day), range 1 ms to no limit.
+        ///
+        /// Shorter: less memory if there are many short-lived producers, each of which takes about 200 bytes per partition.
+        /// However, a batch that is retried after this time is stored twice.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().producer_id_expiration(Duration::from_secs(3600));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "producer.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
+        producer_id_expiration: Duration = Duration::from_secs(24 * 3600);
+        fn producer_id_expiration(idle: Duration) = in_whole_millis(idle), get_producer_id_expiration;
+
+        /// `transaction.max.timeout.ms`: the maximum `transaction.timeout.ms` of a producer. Default 900000 (15 minutes), range
+        /// 1 ms to no limit.
+        ///
+        /// Shorter: producers with long transactions are rejected. Longer: a stuck producer blocks readers for longer.
+        "transaction.max.timeout.ms" in "1 to 9223372036854775807 milliseconds" if |time| !time.is_zero();
+        transaction_max_timeout: Duration = Duration::from_secs(15 * 60);
+        fn transaction_max_timeout(time: Duration) = in_whole_millis(time), get_transaction_max_timeout;
+
+        /// `transactional.id.expiration.ms`: how long the broker remembers a `transactional.id` without a transaction. The
+        /// broker checks every hour. Default 604800000 (7 days), range 1 ms to no limit.
+        ///
+        /// Shorter: a producer that has been idle for longer must be recreated. Longer: more memory if there are many
+        /// short-lived ids.
+        "transactional.id.expiration.ms" in "1 to 9223372036854775807 milliseconds" if |idle| !idle.is_zero();
+        transactional_id_expiration: Duration = Duration::from_secs(7 * 24 * 3600);
+        fn transactional_id_expiration(idle: Duration) = in_whole_millis(idle), get_transactional_id_expiration;
+
+        /// `store.max.bytes` (not a Kafka key): the maximum total size of the record batches in all logs, including active
+        /// segments and internal topics. The default, `None` (-1), means no limit. Range 1 to 9223372036854775807.
+        /// [`store_full_policy`](BrokerConfig::store_full_policy) selects what happens at the limit.
+        ///
+        /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
+        /// can exceed the limit by that much. Commits count but are never rejected, because consumers must be able to make
+        /// progress. Their topic is compacted and stays small.
+        ///
+        /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
+        /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.
+        ///
+        /// Space is freed in whole segments, so keep `segment.bytes` much smaller than this limit.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().store_max_bytes(Some(1 << 30));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "store.max.bytes" in "1 to 9223372036854775807 bytes, or -1 for no limit"
+            if |limit| limit.0.as_ref().is_none_or(|bytes| (1..=i64::MAX as u64).contains(bytes));
+        store_max_bytes: Limit<u64> = Limit(None);
+        fn store_max_bytes(bytes: Option<u64>) = Limit(bytes);
+
+        /// `store.reserve.bytes` (not a Kafka key): the disk space that the broker reserves, in a file of the data directory.
+        /// Default 1048576 (1 MiB), range 0 (no reserve) to 9223372036854775807.
+        ///
+        /// On a full disk, the broker releases the reserve in steps, so that it can delete records and topics, commit offsets
+        /// and close cleanly. Until the reserve is complete again, records are rejected with
+        /// [`StorageFull`](crate::ErrorKind::StorageFull). The reserve is smaller if the disk has less free space when the
+        /// broker opens. There is none if the file system cannot reserve space (`fallocate`). A few empty files also reserve
+        /// inodes.
+        ///
+        /// The file is larger than this while a queue has a backlog, so that the queue can be worked off on a full disk.
+        ///
+        /// Compaction may use half of the reserve. It works on a full disk if the surviving records of a segment fit into that.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().store_reserve_bytes(16 << 20);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "store.reserve.bytes" in "0 to 9223372036854775807 bytes" if |bytes| *bytes <= i64::MAX as u64;
+        store_reserve_bytes: u64 = 1 << 20;
+        fn store_reserve_bytes(bytes: u64) = bytes, get_store_reserve_bytes;
+
+        /// `store.full.policy` (not a Kafka key): what happens to a record that would exceed
+        /// [`store_max_bytes`](BrokerConfig::store_max_bytes). Default `refuse`.
+        ///
+        /// ```
+        /// # use thalweg::{BrokerConfig, StoreFullPolicy};
+        /// let config = BrokerConfig::new().store_full_policy(StoreFullPolicy::Block);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "store.full.policy" in "refuse, block or drop-oldest";
+        store_full_policy: StoreFullPolicy = StoreFullPolicy::Refuse;
+        fn store_full_policy(policy: StoreFullPolicy) = policy, get_store_full_policy;
+    } and Key {
+        name: "group.consumer.migration.policy",
+        range: "disabled, because groups cannot change their protocol in this version",
+        instead: "another key: the nearest is group.consumer.migration.policy",
+        get: |_| Some("disabled".to_owned()),
+        set: |_, text| text.eq_ignore_ascii_case("disabled"),
+        accepts: |_| true,
+    };
+}

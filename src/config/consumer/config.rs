@@ -1,0 +1,256 @@
+//! Settings of a consumer.
+
+use std::time::Duration;
+
+use super::assignment_strategy::{AssignmentStrategy, common_protocol, names};
+use super::group_protocol::GroupProtocol;
+use super::settings::{CONSUMER, CONSUMER_KEYS, ConsumerConfig};
+use crate::client::{ConsumerInterceptor, RebalanceProtocol};
+use crate::config::keys::client::{NAME_LEN_MAX, UnknownKey};
+use crate::config::keys::{self, Value, invalid, whole_millis};
+use crate::error::{Error, ErrorKind, Result};
+use crate::sync::Arc;
+
+impl ConsumerConfig {
+    /// Kafka's defaults.
+    pub fn new() -> Self {
+        ConsumerConfig::defaults()
+    }
+
+    /// Reads keys and values in the spelling of Kafka's consumer, such as `("max.poll.records", "100")`. Keys that are
+    /// missing keep their default; of a key that is there twice the last value counts.
+    ///
+    /// All keys of Kafka's consumer are taken. Those that only mean something between machines, such as
+    /// `bootstrap.servers`, `receive.buffer.bytes` and those of TLS and SASL, are kept and have no effect, and the log says
+    /// so. Those that name Java classes have none either, but for `partition.assignment.strategy`, whose classes are here.
+    /// Other keys are in [`unknown_keys`](Self::unknown_keys), and in the log as a warning.
+    ///
+    /// ```
+    /// use thalweg::ConsumerConfig;
+    ///
+    /// let config = ConsumerConfig::from_properties([("group.id", "g"), ("auto.offset.rest", "earliest")])?;
+    /// assert_eq!(config.unknown_keys()[0].nearest, "auto.offset.reset");
+    /// let error = ConsumerConfig::from_properties([("max.poll.records", "0")]).unwrap_err();
+    /// assert_eq!(error.to_string(), "max.poll.records cannot be 0: expected 1 to 2147483647");
+    /// # Ok::<(), thalweg::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidConfig`](ErrorKind::InvalidConfig) for a value that is not of the key's type or out of its range, for a key
+    /// that the `group.protocol` does not have, for automatic commits without a `group.id`, and for an assignor that is not
+    /// here. [`InvalidGroupId`](ErrorKind::InvalidGroupId) for a blank `group.id`.
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a `heartbeat.interval.ms` that is not below the
+    /// `session.timeout.ms`.
+    pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
+        let mut config = ConsumerConfig::new();
+        for (name, text) in keys::as_typed(properties) {
+            CONSUMER.read_one(&mut config, name, text)?;
+        }
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// Every key that has a value, in a fixed order and in the spelling that [`from_properties`](Self::from_properties)
+    /// reads; among them, in plain text, passwords that were read. A list with a strategy of the application's own has no
+    /// spelling and is left out.
+    ///
+    /// ```
+    /// let properties = thalweg::ConsumerConfig::new().to_properties();
+    /// assert!(properties.contains(&("max.poll.records", "500".to_owned())));
+    /// ```
+    pub fn to_properties(&self) -> Vec<(&'static str, String)> {
+        let mut properties = keys::write(CONSUMER_KEYS, self);
+        properties.extend(self.others.kept.0.iter().cloned());
+        properties
+    }
+
+    /// The keys given to [`from_properties`](Self::from_properties) that no consumer has, with those that may have been
+    /// meant. They have no effect.
+    pub fn unknown_keys(&self) -> &[UnknownKey] {
+        &self.others.unknown
+    }
+
+    /// As [`validate`](Self::validate), and warns of what would go wrong with a broker on another machine.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.validate()?;
+        let idle = self.others.kept.get("connections.max.idle.ms").and_then(Duration::from_text);
+        if self.group_protocol == GroupProtocol::Classic && idle.is_some_and(|idle| idle < self.max_poll_interval) {
+            tracing::warn!(
+                "connections.max.idle.ms is less than max.poll.interval.ms: between machines, a member that waits for a \
+                 rebalance can lose its connection"
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses values out of range and values that contradict each other.
+    ///
+    /// Rule: Kafka's ConsumerConfig.postProcessParsedConfig, then the constructors of the consumer and of its
+    /// coordinator, which is only there with a `group.id`.
+    fn validate(&self) -> Result<()> {
+        keys::check(CONSUMER_KEYS, self)?;
+        self.check_protocol()?;
+        let Some(group) = &self.group_id else {
+            if self.enable_auto_commit == Some(true) {
+                return Err(invalid("enable.auto.commit", "true", "false, or a group.id"));
+            }
+            return Ok(());
+        };
+        if group.trim().is_empty() {
+            return Err(Error::new(ErrorKind::InvalidGroupId));
+        }
+        if group.len() > GROUP_ID_LEN_MAX {
+            return Err(invalid("group.id", group, "at most 32767 bytes"));
+        }
+        match self.group_protocol {
+            GroupProtocol::Classic => self.check_classic_member(),
+            GroupProtocol::Consumer => Ok(()),
+        }
+    }
+
+    /// Refuses what is set and belongs to another protocol, or to another kind of consumer.
+    fn check_protocol(&self) -> Result<()> {
+        let (foreign, expected) = match self.group_protocol {
+            GroupProtocol::Classic => (
+                vec![("group.remote.assignor", self.group_remote_assignor.clone())],
+                "no value, because group.protocol is classic",
+            ),
+            GroupProtocol::Consumer => (
+                vec![
+                    ("partition.assignment.strategy", self.partition_assignment_strategy.as_deref().map(names)),
+                    ("heartbeat.interval.ms", self.heartbeat_interval.to_text()),
+                    ("session.timeout.ms", self.session_timeout.to_text()),
+                ],
+                "no value, because group.protocol is consumer",
+            ),
+        };
+        let share = [
+            ("share.acknowledgement.mode", self.share_acknowledgement_mode.clone()),
+            ("share.acquire.mode", self.share_acquire_mode.clone()),
+        ];
+        let foreign = foreign.into_iter().map(|(key, value)| (key, value, expected));
+        let share = share.into_iter().map(|(key, value)| (key, value, "no value, because it is for share consumers"));
+        for (key, value, expected) in foreign.chain(share) {
+            if let Some(value) = value.filter(|value| !value.trim().is_empty()) {
+                return Err(invalid(key, &value, expected));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_classic_member(&self) -> Result<()> {
+        let (heartbeat, session) = (self.get_heartbeat_interval(), self.get_session_timeout());
+        if session <= heartbeat {
+            let (heartbeat, session) = (whole_millis(heartbeat), whole_millis(session));
+            return Err(Error::illegal_argument(format!(
+                "heartbeat.interval.ms is {heartbeat} and has to be less than session.timeout.ms, which is {session}"
+            )));
+        }
+        let strategies = self.get_partition_assignment_strategy();
+        let is_repeated = |(at, strategy): (usize, &AssignmentStrategy)| {
+            strategies.iter().take(at).any(|other| other.name() == strategy.name())
+        };
+        if strategies.iter().enumerate().any(is_repeated) {
+            return Err(invalid("partition.assignment.strategy", &names(strategies), "each name once"));
+        }
+        if !strategies.is_empty() && self.get_rebalance_protocol().is_none() {
+            let names = names(strategies);
+            return Err(Error::illegal_argument(format!(
+                "the strategies of partition.assignment.strategy, {names}, have no rebalance protocol in common"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Longest group id, in bytes: its length is 16 bits in the records of the group.
+const GROUP_ID_LEN_MAX: usize = 32_767;
+
+impl ConsumerConfig {
+    /// `interceptor.classes`: adds an interceptor behind those that are there. Default none.
+    ///
+    /// Consumers that are made from clones of this configuration share the interceptors.
+    pub fn interceptor(mut self, interceptor: impl ConsumerInterceptor + 'static) -> Self {
+        self.interceptors.push(Arc::new(interceptor));
+        self
+    }
+}
+
+/// What the engine reads. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+impl ConsumerConfig {
+    pub(crate) fn get_interceptors(&self) -> &[Arc<dyn ConsumerInterceptor>] {
+        &self.interceptors
+    }
+
+    pub(crate) fn get_group_id(&self) -> Option<&str> {
+        self.group_id.as_deref()
+    }
+
+    /// Whether to commit automatically, and how often.
+    pub(crate) fn get_auto_commit(&self) -> Option<Duration> {
+        self.enable_auto_commit.unwrap_or(self.group_id.is_some()).then_some(self.auto_commit_interval)
+    }
+
+    /// In order of preference. Where there is none, a consumer cannot subscribe.
+    pub(crate) fn get_partition_assignment_strategy(&self) -> &[AssignmentStrategy] {
+        const DEFAULT: &[AssignmentStrategy] = &[AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky];
+        self.partition_assignment_strategy.as_deref().unwrap_or(DEFAULT)
+    }
+
+    /// The protocol that all strategies work with, the cooperative one if there is a choice.
+    pub(crate) fn get_rebalance_protocol(&self) -> Option<RebalanceProtocol> {
+        common_protocol(self.get_partition_assignment_strategy())
+    }
+
+    pub(crate) fn get_session_timeout(&self) -> Duration {
+        self.session_timeout.unwrap_or(Duration::from_secs(45))
+    }
+
+    pub(crate) fn get_heartbeat_interval(&self) -> Duration {
+        self.heartbeat_interval.unwrap_or(Duration::from_secs(3))
+    }
+}
+
+impl ConsumerConfig {
+    pub(crate) fn get_group_instance_id(&self) -> Option<&str> {
+        self.group_instance_id.as_deref()
+    }
+
+    /// `client.id`, or `consumer-<group>-<instance id>`, with `number` for members that have no instance id. Of a group's id that
+    /// is as long as a client's may be, only the beginning is in it.
+    ///
+    /// Rule: ConsumerConfig.maybeOverrideClientId.
+    pub(crate) fn get_client_id(&self, number: u64) -> String {
+        if !self.client_id.is_empty() {
+            return self.client_id.clone();
+        }
+        let group = self.group_id.as_deref().unwrap_or("null");
+        let end = (0..=NAME_LEN_MAX - 300).rev().find(|end| group.is_char_boundary(*end));
+        let group = group.get(..end.unwrap_or(0)).unwrap_or_default();
+        match &self.group_instance_id {
+            Some(id) => format!("consumer-{group}-{id}"),
+            None => format!("consumer-{group}-{number}"),
+        }
+    }
+
+    pub(crate) fn get_client_rack(&self) -> Option<&str> {
+        Some(self.client_rack.as_str()).filter(|rack| !rack.is_empty())
+    }
+
+    /// The coordinator's assignor that the member asks for.
+    pub(crate) fn get_group_remote_assignor(&self) -> Option<&str> {
+        self.group_remote_assignor.as_deref().filter(|name| !name.trim().is_empty())
+    }
+
+    /// The first and the longest time between two attempts.
+    pub(crate) fn get_retry_backoff(&self) -> (Duration, Duration) {
+        (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
+    }
+}
+
+impl Default for ConsumerConfig {
+    fn default() -> Self {
+        ConsumerConfig::new()
+    }
+}

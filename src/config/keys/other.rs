@@ -1,0 +1,440 @@
+//! Keys of Kafka's topics and brokers that have no field here, so that a file which Kafka reads need not be cut down first.
+//!
+//! What has no meaning here and does no harm is accepted, and the log says why it has no effect. What would promise something
+//! that is not done here is refused, and the error says why and what to do instead. A default for all topics does no harm if
+//! topics have it anyway.
+
+use super::client::is_none;
+use crate::config::broker::settings::BROKER_KEYS;
+use crate::config::keys::{self, I32_MAX};
+use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
+
+/// The keys of a topic or a broker that have no field.
+pub(in crate::config) struct OtherKeys {
+    rows: &'static [OtherKey],
+    /// What an error expects instead of a key that is none of these either.
+    pub(in crate::config) unknown: fn(&str) -> &'static str,
+}
+
+/// A key without a field.
+pub(in crate::config) struct OtherKey {
+    /// Kafka's spelling; with a `*` behind it, all keys that begin so.
+    name: &'static str,
+    /// What an error shows after "expected".
+    pub(in crate::config) expected: &'static str,
+    /// Whether a value does no harm.
+    pub(in crate::config) accepts: fn(&str) -> bool,
+    /// Why a value that does no harm has no effect.
+    pub(in crate::config) reason: &'static str,
+}
+
+impl OtherKeys {
+    /// The row for the key `name`: its own one, or else one for all that begin like it.
+    pub(in crate::config) fn find(&self, name: &str) -> Option<&'static OtherKey> {
+        let begins = |key: &&OtherKey| key.name.strip_suffix('*').is_some_and(|begin| name.starts_with(begin));
+        self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(begins))
+    }
+}
+
+const fn other(name: &'static str, expected: &'static str, accepts: fn(&str) -> bool) -> OtherKey {
+    OtherKey { name, expected, accepts, reason: "there is one broker, and it is in this process" }
+}
+
+const fn no_effect(name: &'static str) -> OtherKey {
+    other(name, "any text", |_| true)
+}
+
+const fn no_effect_because(name: &'static str, reason: &'static str) -> OtherKey {
+    OtherKey { reason, ..no_effect(name) }
+}
+
+/// A default of Kafka's for all topics: its name, the values that do no harm as text, the setter of [`TopicConfig`] that takes
+/// the others, and the harmless values as a condition.
+macro_rules! for_topics {
+    ($name:literal, $harmless:literal, $setter:literal, $accepts:expr) => {
+        OtherKey {
+            reason: concat!("each topic has its own TopicConfig::", $setter),
+            ..other(
+                $name,
+                concat!(
+                    $harmless,
+                    ", as topics have it; give those that need another one their TopicConfig::",
+                    $setter
+                ),
+                $accepts,
+            )
+        }
+    };
+}
+
+/// Those of topics (Kafka's `TopicConfig`).
+pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
+    rows: &[
+        other("min.insync.replicas", ONE_COPY, is_one),
+        other("unclean.leader.election.enable", "true or false", is_bool),
+        OtherKey {
+            reason: OTHER_WAY,
+            ..other("segment.index.bytes", "4 to 2147483647 bytes", |text| is_in(text, 4, I32_MAX as i64))
+        },
+        OtherKey {
+            reason: OTHER_WAY,
+            ..other("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| is_in(text, 0, i64::MAX))
+        },
+        no_effect("leader.replication.throttled.replicas"),
+        no_effect("follower.replication.throttled.replicas"),
+        other("remote.storage.enable", "false, because all segments stay on this disk", is_false),
+        other("remote.log.copy.disable", "true or false", is_bool),
+        other("remote.log.delete.on.disable", "true or false", is_bool),
+        other("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| is_in(text, -2, i64::MAX)),
+        other("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| is_in(text, -2, i64::MAX)),
+        // Kafka had them until version 4.
+        OtherKey { reason: OTHER_WAY, ..other("message.downconversion.enable", "true or false", is_bool) },
+        no_effect_because("message.format.version", OTHER_WAY),
+    ],
+    unknown: |name| {
+        if BROKER_KEYS.iter().any(|key| key.name == name) {
+            "another key: it is one of brokers, for BrokerConfig"
+        } else {
+            "another key: TopicConfig::to_properties lists those of topics, and Kafka's others are known, too"
+        }
+    },
+};
+
+/// Those of brokers.
+pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
+    rows: &[
+        // What a file says and the application decides.
+        other(
+            "auto.create.topics.enable",
+            "false, because a topic is there once Broker::create_topic has made it",
+            is_false,
+        ),
+        other("delete.topic.enable", "true, because Broker::delete_topic is always there", is_true),
+        other(
+            "log.cleaner.enable",
+            "true; log.cleaner.backoff.ms=9223372036854775807 compacts on request only",
+            is_true,
+        ),
+        other("authorizer.class.name", "no class, because whoever is in the process may do everything", is_none),
+        other("create.topic.policy.class.name", NO_POLICY, is_none),
+        other("alter.config.policy.class.name", NO_POLICY, is_none),
+        no_effect_because("log.dir", DIRECTORY),
+        no_effect_because("log.dirs", DIRECTORY),
+        no_effect_because("num.partitions", "Broker::create_topic is told how many"),
+        // Copies.
+        other("default.replication.factor", ONE_COPY, is_one),
+        other("offsets.topic.replication.factor", ONE_COPY, is_one),
+        other("min.insync.replicas", ONE_COPY, is_one),
+        other("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
+        // Defaults of topics. Smaller segments than asked for, and more of them, do no harm.
+        for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
+        for_topics!("log.retention.minutes", "10080", "retention", |text| is_in(text, 10_080, 10_080)),
+        for_topics!("log.retention.hours", "168", "retention", |text| is_in(text, 168, 168)),
+        for_topics!("log.retention.bytes", "-1", "retention_bytes", |text| is_default("retention.bytes", text)),
+        for_topics!("log.segment.bytes", "134217728 or more", "segment_bytes", |text| {
+            is_in(text, 134_217_728, I32_MAX as i64)
+        }),
+        for_topics!("log.roll.ms", "604800000 or more", "segment_age", |text| is_in(text, 604_800_000, i64::MAX)),
+        for_topics!("log.roll.hours", "168 or more", "segment_age", |text| is_in(text, 168, I32_MAX as i64)),
+        for_topics!("log.cleanup.policy", "delete", "cleanup_policy", |text| is_default("cleanup.policy", text)),
+        for_topics!("message.max.bytes", "1048588", "max_message_bytes", |text| is_default("max.message.bytes", text)),
+        for_topics!("log.message.timestamp.type", "CreateTime", "message_timestamp_type", |text| {
+            is_default("message.timestamp.type", text)
+        }),
+        for_topics!(
+            "log.message.timestamp.before.max.ms",
+            "9223372036854775807",
+            "message_timestamp_before_max",
+            |text| { is_default("message.timestamp.before.max.ms", text) }
+        ),
+        for_topics!("log.message.timestamp.after.max.ms", "3600000", "message_timestamp_after_max", |text| {
+            is_default("message.timestamp.after.max.ms", text)
+        }),
+        for_topics!("log.cleaner.min.cleanable.ratio", "0.5", "min_cleanable_dirty_ratio", |text| {
+            is_default("min.cleanable.dirty.ratio", text)
+        }),
+        for_topics!("log.cleaner.min.compaction.lag.ms", "0", "min_compaction_lag", |text| {
+            is_default("min.compaction.lag.ms", text)
+        }),
+        for_topics!("log.cleaner.max.compaction.lag.ms", "9223372036854775807", "max_compaction_lag", |text| {
+            is_default("max.compaction.lag.ms", text)
+        }),
+        for_topics!("log.cleaner.delete.retention.ms", "86400000", "delete_retention", |text| {
+            is_default("delete.retention.ms", text)
+        }),
+        for_topics!("compression.type", "producer", "compression_type", |text| is_default("compression.type", text)),
+        no_effect_because("compression.*", "each topic has its own TopicConfig::compression_type"),
+        no_effect_because(
+            "log.flush.interval.*",
+            "each topic has its own TopicConfig::durability, by default a sync before each answer",
+        ),
+        no_effect_because("log.index.interval.bytes", "each topic has its own TopicConfig::index_interval_bytes"),
+        no_effect_because("log.preallocate", "each topic has its own TopicConfig::preallocate"),
+        no_effect_because("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
+        // How Kafka does its work.
+        no_effect_because("background.threads", OTHER_WAY),
+        no_effect_because("config.providers", OTHER_WAY),
+        no_effect_because("delete.records.purgatory.*", OTHER_WAY),
+        no_effect_because("fetch.purgatory.*", OTHER_WAY),
+        no_effect_because("group.coordinator.*", OTHER_WAY),
+        no_effect_because("internal.metadata.*", OTHER_WAY),
+        no_effect_because("log.cleaner.io.buffer.size", OTHER_WAY),
+        no_effect_because("log.cleaner.threads", OTHER_WAY),
+        no_effect_because("log.dir.failure.timeout.ms", OTHER_WAY),
+        no_effect_because("log.flush.scheduler.interval.ms", OTHER_WAY),
+        no_effect_because("log.flush.start.offset.checkpoint.interval.ms", OTHER_WAY),
+        no_effect_because("log.index.size.max.bytes", OTHER_WAY),
+        no_effect_because("log.initial.task.delay.ms", OTHER_WAY),
+        no_effect_because("log.segment.delete.delay.ms", OTHER_WAY),
+        no_effect_because("num.recovery.threads.per.data.dir", OTHER_WAY),
+        no_effect_because("offsets.load.buffer.size", OTHER_WAY),
+        no_effect_because("offsets.topic.compression.codec", OTHER_WAY),
+        no_effect_because("offsets.topic.segment.bytes", OTHER_WAY),
+        no_effect_because("producer.id.expiration.check.interval.ms", OTHER_WAY),
+        no_effect_because("producer.purgatory.*", OTHER_WAY),
+        no_effect_because("server.max.startup.time.ms", OTHER_WAY),
+        no_effect_because("unstable.*", OTHER_WAY),
+        no_effect_because("log.message.downconversion.enable", OTHER_WAY), // until version 4, as the next one
+        no_effect_because("log.message.format.version", OTHER_WAY),
+        no_effect_because("offsets.commit.required.acks", OTHER_WAY),
+        // Between machines.
+        no_effect("advertised.*"),
+        no_effect("allow.everyone.if.no.acl.found"),
+        no_effect("alter.log.dirs.*"),
+        no_effect("auto.leader.rebalance.enable"),
+        no_effect("bootstrap.servers"),
+        no_effect("broker.*"),
+        no_effect("client.quota.callback.class"),
+        no_effect("connection.failed.authentication.delay.ms"),
+        no_effect("connections.max.*"),
+        no_effect("control.plane.*"),
+        no_effect("controlled.shutdown.*"),
+        no_effect("controller.*"),
+        no_effect("delegation.token.*"),
+        no_effect("early.start.listeners"),
+        no_effect("follower.replication.*"),
+        no_effect("host.name"),
+        no_effect("initial.broker.registration.timeout.ms"),
+        no_effect("inter.broker.*"),
+        no_effect("kafka.metrics.*"),
+        no_effect("leader.*"),
+        no_effect("listener.*"),
+        no_effect("listeners"),
+        no_effect("log.local.retention.*"),
+        no_effect("max.connection*"),
+        no_effect("max.incremental.*"),
+        no_effect("max.request.*"),
+        no_effect("metadata.*"),
+        no_effect("metric.reporters"),
+        no_effect("metrics.*"),
+        no_effect("node.id"),
+        no_effect("num.io.threads"),
+        no_effect("num.network.threads"),
+        no_effect("num.replica.*"),
+        no_effect("password.encoder.*"),
+        no_effect("port"),
+        no_effect("principal.builder.class"),
+        no_effect("process.roles"),
+        no_effect("queued.max.*"),
+        no_effect("quota.*"),
+        no_effect("remote.*"),
+        no_effect("replica.*"),
+        no_effect("replication.quota.*"),
+        no_effect("request.timeout.ms"),
+        no_effect("reserved.broker.max.id"),
+        no_effect("sasl.*"),
+        no_effect("security.*"),
+        no_effect("socket.*"),
+        no_effect("ssl.*"),
+        no_effect("super.users"),
+        no_effect("telemetry.*"),
+        no_effect("unclean.leader.election.*"),
+        no_effect("zookeeper.*"),
+        // What this version does not have.
+        no_effect_because("add.partitions.to.txn.*", OWN_COORDINATOR),
+        no_effect_because("transaction.*", OWN_COORDINATOR),
+        no_effect_because("errors.deadletterqueue.*", "the application chooses the topics for its dead letters"),
+        no_effect_because("group.share.*", "each ShareConsumerConfig has the settings of its group"),
+        no_effect_because("share.*", "there is one copy of the state of share groups, which is in this process"),
+        no_effect_because("group.streams.*", "this version has no groups of Kafka Streams"),
+    ],
+    unknown: |name| {
+        if TOPIC_KEYS.iter().any(|key| key.name == name) {
+            "another key: it is one of topics, for the TopicConfig that Broker::create_topic takes"
+        } else {
+            "another key: BrokerConfig::to_properties lists those of brokers, and Kafka's others are known, too"
+        }
+    },
+};
+
+const ONE_COPY: &str = "1, because there is one copy, which is on this machine";
+const NO_POLICY: &str = "no class, because the application decides which topics it creates";
+const DIRECTORY: &str = "the directory is an argument of Broker::open";
+const OTHER_WAY: &str = "it is about how Kafka works inside";
+const OWN_COORDINATOR: &str = "the coordinator of transactions is in this process and needs no tuning";
+
+/// Whether a topic has this value unless it is given another one.
+fn is_default(key: &str, text: &str) -> bool {
+    let mut config = TopicConfig::new();
+    matches!(keys::read_one(TOPIC_KEYS, &mut config, key, text), Ok(true)) && config == TopicConfig::new()
+}
+
+pub(in crate::config) fn is_in(text: &str, low: i64, high: i64) -> bool {
+    text.parse().is_ok_and(|number: i64| (low..=high).contains(&number))
+}
+
+pub(in crate::config) fn is_bool(text: &str) -> bool {
+    is_true(text) || is_false(text)
+}
+
+fn is_true(text: &str) -> bool {
+    text.eq_ignore_ascii_case("true")
+}
+
+fn is_false(text: &str) -> bool {
+    text.eq_ignore_ascii_case("false")
+}
+
+fn is_one(text: &str) -> bool {
+    is_in(text, 1, 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::logged;
+    use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
+
+    /// The keys that Kafka's files `server.properties` set, from version 3 with its ZooKeeper to version 4.
+    const STOCK: &[(&str, &str)] = &[
+        ("process.roles", "broker,controller"),
+        ("node.id", "1"),
+        ("controller.quorum.bootstrap.servers", "localhost:9093"),
+        ("controller.quorum.voters", "1@localhost:9093"),
+        ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
+        ("inter.broker.listener.name", "PLAINTEXT"),
+        ("advertised.listeners", "PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093"),
+        ("controller.listener.names", "CONTROLLER"),
+        ("listener.security.protocol.map", "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT"),
+        ("num.network.threads", "3"),
+        ("num.io.threads", "8"),
+        ("socket.send.buffer.bytes", "102400"),
+        ("socket.receive.buffer.bytes", "102400"),
+        ("socket.request.max.bytes", "104857600"),
+        ("log.dirs", "/tmp/kraft-combined-logs"),
+        ("num.partitions", "1"),
+        ("num.recovery.threads.per.data.dir", "1"),
+        ("offsets.topic.replication.factor", "1"),
+        ("share.coordinator.state.topic.replication.factor", "1"),
+        ("share.coordinator.state.topic.min.isr", "1"),
+        ("transaction.state.log.replication.factor", "1"),
+        ("transaction.state.log.min.isr", "1"),
+        ("log.flush.interval.messages", "10000"),
+        ("log.flush.interval.ms", "1000"),
+        ("log.retention.hours", "168"),
+        ("log.segment.bytes", "1073741824"),
+        ("broker.id", "0"),
+        ("zookeeper.connect", "localhost:2181"),
+        ("zookeeper.connection.timeout.ms", "18000"),
+    ];
+
+    #[test]
+    fn the_file_that_comes_with_kafka_is_accepted_and_the_log_says_what_has_no_effect() {
+        assert_eq!(BrokerConfig::from_properties(STOCK.iter().copied()).unwrap(), BrokerConfig::new());
+        let lines = logged(|| BrokerConfig::from_properties(STOCK.iter().copied()).map(drop));
+        assert_eq!(lines.len(), STOCK.len());
+        for (line, (key, _)) in lines.iter().zip(STOCK) {
+            assert!(line.starts_with(&format!("INFO {key} has no effect: ")), "{line}");
+        }
+        let line = |key: &str| lines.iter().find(|line| line.contains(key)).unwrap().as_str();
+        assert_eq!(line("node.id"), "INFO node.id has no effect: there is one broker, and it is in this process");
+        assert_eq!(line("log.dirs"), "INFO log.dirs has no effect: the directory is an argument of Broker::open");
+        assert!(line("log.retention.hours").ends_with("each topic has its own TopicConfig::retention"));
+        let used = [("log.retention.check.interval.ms", "300000"), ("group.initial.rebalance.delay.ms", "0")];
+        assert!(logged(|| BrokerConfig::from_properties(used).map(drop)).is_empty());
+    }
+
+    /// All keys of Kafka 4.2.1's brokers with their defaults, as `KafkaConfig.configDef` has them.
+    #[test]
+    fn every_key_of_kafkas_brokers_has_an_answer() {
+        let all = include_str!("../../../tests/fixtures/kafka_broker_keys.tsv").lines();
+        let all = all.map(|line| line.split_once('\t').unwrap());
+        let refused = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
+        let refused: Vec<_> = refused.map(|error| error.to_string()).collect();
+        let expected = [
+            "auto.create.topics.enable cannot be true: expected false, because a topic is there once ",
+            "group.consumer.migration.policy cannot be bidirectional: expected disabled, because ",
+            "offsets.topic.replication.factor cannot be 3: expected 1, because there is one copy",
+        ];
+        assert_eq!(refused.len(), expected.len(), "{refused:#?}");
+        assert!(refused.iter().zip(expected).all(|(error, expected)| error.starts_with(expected)), "{refused:#?}");
+    }
+
+    #[test]
+    fn what_has_no_meaning_for_one_topic_here_is_accepted_and_logged() {
+        let rows = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "False"), ("retention.ms", "5")];
+        let config = TopicConfig::from_properties(rows).unwrap();
+        assert_eq!(config, TopicConfig::new().retention(Some(std::time::Duration::from_millis(5))));
+        let expected = "has no effect: there is one broker, and it is in this process";
+        assert_eq!(
+            logged(|| TopicConfig::from_properties(rows).map(drop)),
+            [format!("INFO min.insync.replicas {expected}"), format!("INFO unclean.leader.election.enable {expected}")]
+        );
+    }
+
+    #[test]
+    fn what_would_promise_something_else_is_refused_with_the_reason() {
+        let topic = |key, value| TopicConfig::from_properties([(key, value)]).unwrap_err().to_string();
+        let expected =
+            "min.insync.replicas cannot be 2: expected 1, because there is one copy, which is on this machine";
+        assert_eq!(topic("min.insync.replicas", "2"), expected);
+        assert!(topic("remote.storage.enable", "true").contains("all segments stay on this disk"));
+        assert!(topic("unclean.leader.election.enable", "").contains("expected true or false"));
+        for (key, value, reason) in [
+            (
+                "log.retention.hours",
+                "24",
+                "168, as topics have it; give those that need another one their TopicConfig::retention",
+            ),
+            ("log.retention.minutes", "168", "TopicConfig::retention"),
+            ("log.retention.ms", "-1", "TopicConfig::retention"),
+            ("log.retention.bytes", "1073741824", "TopicConfig::retention_bytes"),
+            ("log.segment.bytes", "1048576", "134217728 or more, as topics have it"),
+            ("log.roll.hours", "1", "TopicConfig::segment_age"),
+            ("log.cleanup.policy", "compact", "TopicConfig::cleanup_policy"),
+            ("log.cleaner.min.compaction.lag.ms", "24", "TopicConfig::min_compaction_lag"),
+            ("message.max.bytes", "10485760", "TopicConfig::max_message_bytes"),
+            ("auto.create.topics.enable", "true", "Broker::create_topic"),
+            ("default.replication.factor", "3", "there is one copy"),
+            ("authorizer.class.name", "org.example.Authorizer", "no class"),
+        ] {
+            let error = BrokerConfig::from_properties([(key, value)]).unwrap_err().to_string();
+            assert!(
+                error.starts_with(&format!("{key} cannot be {value}: expected ")) && error.contains(reason),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_unknown_key_of_brokers_is_no_wrong_value() {
+        for (key, expected) in [
+            ("store.max.byte", "the nearest is store.max.bytes"),
+            ("offsetsRetentionMinutes", "the nearest is offsets.retention.minutes"),
+            ("retention.ms", "it is one of topics, for the TopicConfig that Broker::create_topic takes"),
+            (
+                "schema.registry.url",
+                "BrokerConfig::to_properties lists those of brokers, and Kafka's others are known, too",
+            ),
+        ] {
+            let error = BrokerConfig::from_properties([(key, "1")]).unwrap_err().to_string();
+            assert_eq!(error, format!("unknown setting {key}: {expected}"));
+        }
+    }
+
+    #[test]
+    fn an_empty_cleanup_policy_keeps_everything() {
+        let config = TopicConfig::from_properties([("cleanup.policy", " ")]).unwrap();
+        assert_eq!(config, TopicConfig::new().cleanup_policy(CleanupPolicy::Keep));
+        assert!(config.to_properties().contains(&("cleanup.policy", String::new())));
+    }
+}

@@ -1,0 +1,65 @@
+//! The keys of a producer that other clients do not have.
+
+use super::settings::{PRODUCER_KEYS, ProducerConfig};
+use crate::client::RoundRobinPartitioner;
+use crate::config::keys::client::{ClientKeys, is_none};
+use crate::config::keys::{self, invalid};
+use crate::error::Result;
+
+const PRODUCER: ClientKeys<ProducerConfig> = ClientKeys {
+    client: "producer",
+    fields: PRODUCER_KEYS,
+    no_effect: &[
+        "client.rack",
+        "metadata.max.age.ms",
+        "metadata.max.idle.ms",
+        "partitioner.availability.timeout.ms",
+        "partitioner.rack.aware",
+    ],
+    classes: &[
+        ("key.serializer", "typed::Producer::new takes a Serializer of keys"),
+        ("value.serializer", "typed::Producer::new takes a Serializer of values"),
+        ("interceptor.classes", "ProducerConfig::interceptor takes a ProducerInterceptor"),
+        (PARTITIONER_CLASS, "ProducerConfig::partitioner takes a Partitioner"),
+    ],
+    others: |config| &mut config.others,
+};
+
+const PARTITIONER_CLASS: &str = "partitioner.class";
+
+/// Takes one property. Ranges of fields are left to [`keys::check`].
+pub(super) fn read_one(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
+    if name == PARTITIONER_CLASS {
+        return read_partitioner(config, text);
+    }
+    PRODUCER.read_one(config, name, text)
+}
+
+/// The keys that are kept, behind those that have a field.
+pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
+    let mut properties = keys::write(PRODUCER_KEYS, config);
+    if config.round_robin_by_name {
+        properties.push((PARTITIONER_CLASS, ROUND_ROBIN.to_owned()));
+    }
+    properties.extend(config.others.kept.0.iter().cloned());
+    properties
+}
+
+/// The one class of Kafka's that is here.
+fn read_partitioner(config: &mut ProducerConfig, text: &str) -> Result<()> {
+    const EXPECTED: &str = "nothing or RoundRobinPartitioner; others are given to ProducerConfig::partitioner";
+    let class = text.trim();
+    let is_round_robin = class.strip_prefix(PACKAGE).unwrap_or(class) == ROUND_ROBIN;
+    if is_round_robin {
+        config.set_partitioner(RoundRobinPartitioner::new());
+    } else if is_none(class) {
+        config.partitioner = None;
+    } else {
+        return Err(invalid(PARTITIONER_CLASS, text, EXPECTED));
+    }
+    config.round_robin_by_name = is_round_robin;
+    Ok(())
+}
+
+const ROUND_ROBIN: &str = "RoundRobinPartitioner";
+const PACKAGE: &str = "org.apache.kafka.clients.producer.";

@@ -1,0 +1,235 @@
+//! The settings of a producer.
+
+use std::time::Duration;
+
+use super::acks::Acks;
+use crate::client::{Partitioner, ProducerInterceptor};
+use crate::config::keys::client::{OtherProperties, is_name};
+use crate::config::keys::{I32_MAX, Key, Value, accepts, holds, is_count, is_int_millis, settings};
+use crate::config::topic::config::in_whole_millis;
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::sync::Arc;
+use crate::types::Compression;
+
+settings! {
+    /// Settings of a producer, with Kafka's names and defaults. Checked by [`Broker::producer`].
+    ///
+    /// Setters are named after their keys with `_` for `.`; where the argument is a [`Duration`], the key's unit is left out.
+    /// Times are rounded up to whole milliseconds. Setters accept everything; a value out of range
+    /// is reported with [`InvalidConfig`](ErrorKind::InvalidConfig) by the call that uses the configuration.
+    ///
+    /// [`Broker::producer`]: crate::Broker::producer
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use thalweg::ProducerConfig;
+    ///
+    /// let config = ProducerConfig::new().batch_size(64 * 1024).linger(Duration::from_millis(20));
+    /// let same = ProducerConfig::from_properties([("batch.size", "65536"), ("linger.ms", "20")])?;
+    /// assert_eq!(config.to_properties(), same.to_properties());
+    /// # Ok::<(), thalweg::Error>(())
+    /// ```
+    #[derive(Clone, Debug)]
+    pub struct ProducerConfig in PRODUCER_KEYS {
+        /// `acks`: what an acknowledgement waits for. Default [`All`](Acks::All).
+        ///
+        /// With other values, acknowledgements arrive sooner and guarantee less, and idempotence is off.
+        "acks" in "all, -1, 0 or 1";
+        acks: Acks = Acks::All;
+        fn acks(acks: Acks) = acks, get_acks;
+
+        /// `enable.idempotence`: whether the log recognises a retried batch and stores it only once. The default is true,
+        /// unless `retries` is 0 or `acks` is not `all`. Setting it to true in those cases is an error.
+        ///
+        /// Turning it off saves a little work per batch. A batch whose response was lost can then be stored twice.
+        "enable.idempotence" in "true or false";
+        enable_idempotence: Option<bool> = None;
+        fn enable_idempotence(enable: bool) = Some(enable);
+
+        /// `retries`: how often a batch is retried after a transient error. Default 2147483647, range 0 to 2147483647.
+        ///
+        /// Fewer: records can fail before [`delivery_timeout`](Self::delivery_timeout) expires. With 0, idempotence is off. The
+        /// timeout ends retries in any case.
+        "retries" in "0 to 2147483647" if |count| u64::from(*count) <= I32_MAX;
+        retries: u32 = i32::MAX.cast_unsigned();
+        fn retries(count: u32) = count, get_retries;
+
+        /// `delivery.timeout.ms`: the time limit from a batch's first `send` to its success or failure. The minimum is the sum
+        /// of [`linger`](Self::linger) and [`request_timeout`](Self::request_timeout), and the maximum is 2147483647. The
+        /// default is 120000 (2 minutes), or the minimum if that is higher.
+        ///
+        /// Shorter: records fail that might have succeeded. Longer: errors are reported later, and waiting records take memory.
+        "delivery.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        delivery_timeout: Option<Duration> = None;
+        fn delivery_timeout(time: Duration) = Some(in_whole_millis(time));
+
+        /// `request.timeout.ms`: the time limit of one request to a Kafka cluster. Default 30000 (30 s), range 0 to 2147483647.
+        ///
+        /// With a local broker, it only affects the minimum of [`delivery_timeout`](Self::delivery_timeout).
+        "request.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        request_timeout: Duration = Duration::from_secs(30);
+        fn request_timeout(time: Duration) = in_whole_millis(time);
+
+        /// `max.block.ms`: how long `send` may block. It waits for [`buffer_memory`](Self::buffer_memory), for a missing topic
+        /// or partition, and for space in a full store whose `store.full.policy` is
+        /// [`block`](crate::config::StoreFullPolicy::Block). Default 60000 (1 minute), range 0 to 9223372036854775807.
+        ///
+        /// Shorter: `send` fails when the disk is briefly slow. Longer: the sending thread can block for longer.
+        "max.block.ms" in "0 to 9223372036854775807 milliseconds";
+        max_block: Duration = Duration::from_secs(60);
+        fn max_block(time: Duration) = in_whole_millis(time), get_max_block;
+
+        /// `batch.size`: a partition's batch is written when it reaches this many bytes. Default 16384, range 0 (a batch for
+        /// each record) to 2147483647.
+        ///
+        /// Larger: fewer writes and checksums per record, and better compression. Smaller: records are written sooner.
+        "batch.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        batch_size: usize = 16_384;
+        fn batch_size(bytes: usize) = bytes, get_batch_size;
+
+        /// `linger.ms`: a batch that is not full is written this long after its first record. Zero writes every record
+        /// immediately, and so does waiting for an acknowledgement. Default 5, range 0 to 9223372036854775807. As in Kafka,
+        /// values above 2147483647 are capped.
+        ///
+        /// Longer: fuller batches, but consumers see records later.
+        "linger.ms" in "0 to 9223372036854775807 milliseconds";
+        linger: Duration = Duration::from_millis(5);
+        fn linger(time: Duration) = in_whole_millis(time);
+
+        /// `buffer.memory`: the maximum total size of unwritten batches. A record larger than this is rejected. Default
+        /// 33554432 (32 MiB), range 0 to 9223372036854775807.
+        ///
+        /// Smaller: `send` blocks sooner when the disk is slow. Larger: more memory use, and a crash of the process can lose
+        /// more unacknowledged records.
+        "buffer.memory" in "0 to 9223372036854775807 bytes" if |bytes| *bytes <= i64::MAX as u64;
+        buffer_memory: u64 = 33_554_432;
+        fn buffer_memory(bytes: u64) = bytes, get_buffer_memory;
+
+        /// `max.request.size`: the maximum size of a record, measured as an uncompressed batch of its own. The topic's
+        /// `max.message.bytes` also applies. Default 1048576, range 0 (rejects every record) to 2147483647.
+        ///
+        /// Smaller: rejects records that the topic would accept. Larger: a single record can take more of the buffer.
+        "max.request.size" in "0 to 2147483647 bytes" if |bytes| *bytes <= I32_MAX as usize;
+        max_request_size: usize = 1_048_576;
+        fn max_request_size(bytes: usize) = bytes, get_max_request_size;
+
+        /// `compression.type`: the codec that compresses each batch. Default none.
+        ///
+        /// Batches of similar records become several times smaller, on disk and in the page cache. Larger batches compress
+        /// better. Writing then takes time for compression, and reading takes time for decompression and a copy.
+        "compression.type" in "none, gzip, snappy, lz4 or zstd, if this build has it" if |codec| codec.is_supported();
+        compression_type: Compression = Compression::None;
+        fn compression_type(compression: Compression) = compression, get_compression_type;
+
+        /// `compression.gzip.level`: default -1, which is the codec's default; range 1 to 9, or -1. Higher levels give smaller
+        /// batches and are slower.
+        "compression.gzip.level" in "1 to 9, or -1 for the codec's own" if |level| *level == -1 || (1..=9).contains(level);
+        compression_gzip_level: i32 = -1;
+        fn compression_gzip_level(level: i32) = level;
+
+        /// `compression.lz4.level`: accepted, but has no effect. Every level uses lz4's fast compressor, as Kafka's default
+        /// level does. Default 9, range 1 to 17.
+        "compression.lz4.level" in "1 to 17" if |level| (1..=17).contains(level);
+        compression_lz4_level: i32 = 9;
+        fn compression_lz4_level(level: i32) = level;
+
+        /// `compression.zstd.level`: default 3, range -131072 to 22. Higher levels give smaller batches and are slower.
+        "compression.zstd.level" in "-131072 to 22" if |level| (-131_072..=22).contains(level);
+        compression_zstd_level: i32 = 3;
+        fn compression_zstd_level(level: i32) = level;
+
+        /// `max.in.flight.requests.per.connection`: default 5, range 1 to 2147483647, or 1 to 5 with idempotence.
+        ///
+        /// It has an effect only on a cluster. A local broker writes the batches of a partition one at a time.
+        "max.in.flight.requests.per.connection" in "1 to 2147483647" if is_count;
+        max_in_flight: usize = 5;
+        fn max_in_flight_requests_per_connection(count: usize) = count;
+
+        /// `partitioner.ignore.keys`: whether keys are ignored in the choice of partitions. Default false.
+        ///
+        /// With true, batches fill as if no record had a key, and records with the same key are not ordered.
+        "partitioner.ignore.keys" in "true or false";
+        partitioner_ignore_keys: bool = false;
+        fn partitioner_ignore_keys(ignore: bool) = ignore, get_partitioner_ignore_keys;
+
+        /// `partitioner.adaptive.partitioning.enable`: whether partitions with a write backlog get fewer records without a key.
+        /// Default true.
+        ///
+        /// With false, all partitions get the same share, and a slow one holds up the producer.
+        "partitioner.adaptive.partitioning.enable" in "true or false";
+        partitioner_adaptive: bool = true;
+        fn partitioner_adaptive(enable: bool) = enable, get_partitioner_adaptive;
+
+        /// `partitioner.availability.timeout.ms`: default 0, range 0 to 9223372036854775807. No effect: the partitions of an
+        /// open broker are available.
+        "partitioner.availability.timeout.ms" in "0 to 9223372036854775807 milliseconds";
+        partitioner_availability_timeout: Duration = Duration::ZERO;
+        fn partitioner_availability_timeout(time: Duration) = in_whole_millis(time);
+
+        /// `partitioner.rack.aware`: default false. No effect: there are no racks.
+        "partitioner.rack.aware" in "true or false";
+        partitioner_rack_aware: bool = false;
+        fn partitioner_rack_aware(aware: bool) = aware;
+
+        /// `transactional.id`: makes the producer transactional. No default. Such a producer can send only within
+        /// [transactions](crate::manual::transactions), and fences earlier producers with the same id.
+        "transactional.id" in "a name that is not empty" if |id| id.as_deref() != Some("");
+        transactional_id: Option<String> = None;
+        fn transactional_id(id: impl Into<String>) = Some(id.into());
+
+        /// `transaction.timeout.ms`: how long a transaction may stay open. Default 60000 (1 minute), range 0 to 2147483647. It
+        /// has no effect without transactions.
+        "transaction.timeout.ms" in "0 to 2147483647 milliseconds" if |time| time.as_ref().is_none_or(is_int_millis);
+        transaction_timeout: Option<Duration> = None;
+        fn transaction_timeout(time: Duration) = Some(in_whole_millis(time));
+
+        /// `transaction.two.phase.commit.enable`: default false. Two-phase commit is not supported: true with a
+        /// `transactional.id` is rejected with [`UnsupportedVersion`](ErrorKind::UnsupportedVersion). True also excludes a
+        /// [`transaction_timeout`](Self::transaction_timeout).
+        "transaction.two.phase.commit.enable" in "true or false";
+        two_phase_commit: bool = false;
+        fn transaction_two_phase_commit_enable(enable: bool) = enable;
+
+        /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: changes of topics are seen at once.
+        "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
+        metadata_max_age: Duration = Duration::from_secs(5 * 60);
+        fn metadata_max_age(time: Duration) = in_whole_millis(time);
+
+        /// `metadata.max.idle.ms`: default 300000, range 5000 to 9223372036854775807. No effect, as
+        /// [`metadata_max_age`](Self::metadata_max_age).
+        "metadata.max.idle.ms" in "5000 to 9223372036854775807 milliseconds" if |time| Duration::from_secs(5) <= *time;
+        metadata_max_idle: Duration = Duration::from_secs(5 * 60);
+        fn metadata_max_idle(time: Duration) = in_whole_millis(time);
+
+        /// `retry.backoff.ms`: the wait before the first retry of a batch. It doubles with each retry. Default 100, range 0 to
+        /// 9223372036854775807.
+        ///
+        /// Shorter: more load on a failing disk. Longer: records are written later after the disk has recovered.
+        "retry.backoff.ms" in "0 to 9223372036854775807 milliseconds";
+        retry_backoff: Duration = Duration::from_millis(100);
+        fn retry_backoff(time: Duration) = in_whole_millis(time);
+
+        /// `retry.backoff.max.ms`: the longest wait before a retry, even if [`retry_backoff`](Self::retry_backoff) is higher.
+        /// Default 1000 (1 s), range 0 to 9223372036854775807.
+        "retry.backoff.max.ms" in "0 to 9223372036854775807 milliseconds";
+        retry_backoff_max: Duration = Duration::from_secs(1);
+        fn retry_backoff_max(time: Duration) = in_whole_millis(time);
+
+        /// `client.id`: the name of the producer in logs. Default `producer-<n>`.
+        "client.id" in "at most 32700 bytes" if |id| is_name(id);
+        client_id: String = String::new();
+        fn client_id(id: impl Into<String>) = id.into();
+
+        /// `client.rack`: default empty. No effect: there are no racks.
+        "client.rack" in "at most 32700 bytes" if |rack| is_name(rack);
+        client_rack: String = String::new();
+        fn client_rack(rack: impl Into<String>) = rack.into();
+    } without keys {
+        partitioner: Option<Arc<dyn Partitioner>> = None;
+        /// Whether `partitioner` was named by a property.
+        round_robin_by_name: bool = false;
+        interceptors: Vec<Arc<dyn ProducerInterceptor>> = Vec::new();
+        others: OtherProperties = OtherProperties::default();
+    }
+}

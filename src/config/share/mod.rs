@@ -1,0 +1,4 @@
+//! [`ShareConsumerConfig`](settings::ShareConsumerConfig) and its value types.
+
+pub(super) mod modes;
+pub(super) mod settings;

@@ -1,0 +1,251 @@
+//! The settings of a member of a share group, and of the group.
+
+use std::time::Duration;
+
+use super::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
+use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
+use crate::config::consumer::isolation_level::IsolationLevel;
+use crate::config::keys::client::{ClientKeys, OtherProperties, UnknownKey, is_name};
+use crate::config::keys::{
+    self, Key, Value, accepts, holds, invalid, is_count, is_int_millis, is_some_millis, settings,
+};
+use crate::config::topic::config::in_whole_millis;
+use crate::error::{Error, ErrorKind, Result};
+
+settings! {
+    /// Settings of a [`ShareConsumer`](crate::queue::ShareConsumer) and of its group, with Kafka's names. Setters accept
+    /// everything; a value out of range is reported with [`InvalidConfig`](ErrorKind::InvalidConfig) by
+    /// [`Broker::share_consumer`](crate::Broker::share_consumer).
+    ///
+    /// The settings of the group, which in Kafka begin with `group.`, are passed by each member. All current members must
+    /// pass the same values.
+    ///
+    /// ```
+    /// use thalweg::queue::ShareConsumerConfig;
+    ///
+    /// let config = ShareConsumerConfig::new().group_id("mail").share_delivery_count_limit(10);
+    /// assert!(config.to_properties().contains(&("share.delivery.count.limit", "10".to_owned())));
+    /// ```
+    #[derive(Clone, Debug)]
+    pub struct ShareConsumerConfig in SHARE_CONSUMER_KEYS {
+        /// `group.id`: the group whose members share the records. It has to be set. At most 32767 bytes.
+        "group.id" in "any text";
+        group_id: Option<String> = None;
+        fn group_id(id: impl Into<String>) = Some(id.into());
+
+        /// `client.id`: the name of the member in descriptions. Default empty.
+        "client.id" in "at most 32700 bytes" if |id| is_name(id);
+        client_id: String = String::new();
+        fn client_id(id: impl Into<String>) = id.into();
+
+        /// `max.poll.records`: the maximum number of records that one `poll` returns. Default 500, range 1 to 2147483647.
+        "max.poll.records" in "1 to 2147483647" if is_count;
+        max_poll_records: usize = 500;
+        fn max_poll_records(count: usize) = count, get_max_poll_records;
+
+        /// `max.poll.interval.ms`: how long a worker may hold a [`Delivery`](crate::queue::Delivery), from when it was taken or
+        /// last renewed. The record then goes to another worker. Default 300000 (5 minutes), range 1 to 2147483647.
+        ///
+        /// Shorter: a stuck worker is detected sooner, but a slow one can lose its record too.
+        "max.poll.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
+        max_poll_interval: Duration = Duration::from_secs(5 * 60);
+        fn max_poll_interval(time: Duration) = in_whole_millis(time), get_max_poll_interval;
+
+        /// `share.acknowledgement.mode`: whether records are acknowledged by the next poll or by the application. Default
+        /// [`Implicit`](AcknowledgementMode::Implicit).
+        "share.acknowledgement.mode" in "implicit or explicit";
+        share_acknowledgement_mode: AcknowledgementMode = AcknowledgementMode::Implicit;
+        fn share_acknowledgement_mode(mode: AcknowledgementMode) = mode, get_share_acknowledgement_mode;
+
+        /// `share.acquire.mode`: whether a poll may return more than `max.poll.records`. Default
+        /// [`RecordLimit`](AcquireMode::RecordLimit); Kafka has `batch_optimized`.
+        "share.acquire.mode" in "batch_optimized or record_limit";
+        share_acquire_mode: AcquireMode = AcquireMode::RecordLimit;
+        fn share_acquire_mode(mode: AcquireMode) = mode, get_share_acquire_mode;
+
+        /// `share.auto.offset.reset`: where the group starts in a partition that it has never read: `earliest`, `latest` or
+        /// `by_duration`. The default is [`Earliest`](AutoOffsetReset::Earliest), which includes records from before the first
+        /// member joined. Kafka's default is `latest`.
+        "share.auto.offset.reset" in "earliest, latest or by_duration:PnDTnHnMn.nS, which is not negative"
+            if |reset| *reset != AutoOffsetReset::None;
+        share_auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Earliest;
+        fn share_auto_offset_reset(policy: AutoOffsetReset) = policy, get_share_auto_offset_reset;
+
+        /// `share.record.lock.duration.ms`: how long the records of a `poll` are locked for the member. Default 30000, range
+        /// 1000 to 86400000.
+        "share.record.lock.duration.ms" in "1000 to 86400000 milliseconds"
+            if |time| (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(time);
+        share_record_lock_duration: Duration = Duration::from_secs(30);
+        fn share_record_lock_duration(time: Duration) = in_whole_millis(time), get_share_record_lock_duration;
+
+        /// `share.delivery.count.limit`: the maximum number of delivery attempts for a record. Default 5, range 1 to 32767.
+        "share.delivery.count.limit" in "1 to 32767" if |count| (1..=32_767).contains(count);
+        share_delivery_count_limit: i32 = 5;
+        fn share_delivery_count_limit(count: i32) = count, get_share_delivery_count_limit;
+
+        /// `share.partition.max.record.locks`: the maximum number of records of a partition that are in flight, across all
+        /// members. Default 2000, range 1 to 100000.
+        "share.partition.max.record.locks" in "1 to 100000" if |count| (1..=100_000).contains(count);
+        share_partition_max_record_locks: usize = 2000;
+        fn share_partition_max_record_locks(count: usize) = count, get_share_partition_max_record_locks;
+
+        /// `share.isolation.level`: which records of transactions are delivered. Default
+        /// [`ReadUncommitted`](IsolationLevel::ReadUncommitted).
+        "share.isolation.level" in "read_uncommitted or read_committed";
+        share_isolation_level: IsolationLevel = IsolationLevel::ReadUncommitted;
+        fn share_isolation_level(level: IsolationLevel) = level, get_share_isolation_level;
+
+        /// `share.renew.acknowledge.enable`: whether members may renew the lock on a record. Default true.
+        "share.renew.acknowledge.enable" in "true or false";
+        share_renew_acknowledge_enable: bool = true;
+        fn share_renew_acknowledge_enable(enable: bool) = enable, get_share_renew_acknowledge_enable;
+
+        /// `errors.deadletterqueue.topic.name`: the topic for records that have failed permanently. It is created when it is
+        /// first needed. The default is `dlq.<group.id>`, and an empty name turns dead letters off. Names that start with `__`
+        /// are rejected.
+        "errors.deadletterqueue.topic.name" in "the name of a topic that does not begin with __, or empty"
+            if |name| name.as_deref().is_none_or(|name| !name.starts_with("__"));
+        errors_deadletterqueue_topic_name: Option<String> = None;
+        fn errors_deadletterqueue_topic_name(name: impl Into<String>) = Some(name.into());
+
+        /// `errors.deadletterqueue.copy.record.enable`: whether a dead letter includes the key, value and headers of the
+        /// record. Otherwise it only gives the record's location. Default true; Kafka's default is false.
+        "errors.deadletterqueue.copy.record.enable" in "true or false";
+        errors_deadletterqueue_copy_record_enable: bool = true;
+        fn errors_deadletterqueue_copy_record_enable(copy: bool) = copy, get_errors_deadletterqueue_copy_record_enable;
+
+        /// `share.retry.backoff.ms` (not a Kafka key): how long a record waits after its first failed delivery. After the nth
+        /// it waits n⁴ times as long, plus or minus 10%, up to [`share_retry_backoff_max`](Self::share_retry_backoff_max). With
+        /// the default of 1000, five attempts take six minutes. Range 0 (no wait) to 2147483647.
+        "share.retry.backoff.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        share_retry_backoff: Duration = Duration::from_secs(1);
+        fn share_retry_backoff(time: Duration) = in_whole_millis(time), get_share_retry_backoff;
+
+        /// `share.retry.backoff.max.ms` (not a Kafka key): the longest wait before a retry. Default 86400000 (1 day), range 0
+        /// to 2147483647.
+        "share.retry.backoff.max.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        share_retry_backoff_max: Duration = Duration::from_secs(86_400);
+        fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
+
+        /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting for a
+        /// retry, no new records are taken from it. Records that wait for their key do not count.
+        /// Each takes up to 200 bytes of memory. Default 100000, range 100 to
+        /// 10000000.
+        "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
+        share_partition_max_waiting_records: usize = 100_000;
+        fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
+
+        /// `share.order` (not a Kafka key): whether records with the same key are processed one at a time. Default
+        /// [`None`](ShareOrder::None).
+        "share.order" in "none or key";
+        share_order: ShareOrder = ShareOrder::None;
+        fn share_order(order: ShareOrder) = order, get_share_order;
+
+        /// `share.topic.order` (not a Kafka key): which of several topics supplies the next record. Default
+        /// [`Rotate`](ShareTopicOrder::Rotate).
+        "share.topic.order" in "rotate or subscription";
+        share_topic_order: ShareTopicOrder = ShareTopicOrder::Rotate;
+        fn share_topic_order(order: ShareTopicOrder) = order, get_share_topic_order;
+    } without keys {
+        others: OtherProperties = OtherProperties::default();
+    }
+}
+
+/// The keys that are a member's own. The others are the group's, and the same for all members.
+const OWN_KEYS: [&str; 6] = [
+    "group.id",
+    "client.id",
+    "max.poll.records",
+    "max.poll.interval.ms",
+    "share.acknowledgement.mode",
+    "share.acquire.mode",
+];
+
+/// Longest group id, in bytes: its length is 16 bits in the records of the group.
+const GROUP_ID_LEN_MAX: usize = 32_767;
+
+const SHARE_CONSUMER: ClientKeys<ShareConsumerConfig> = ClientKeys {
+    client: "share consumer",
+    fields: SHARE_CONSUMER_KEYS,
+    no_effect: &[],
+    classes: &[],
+    others: |config| &mut config.others,
+};
+
+impl ShareConsumerConfig {
+    /// The defaults.
+    pub fn new() -> Self {
+        ShareConsumerConfig::defaults()
+    }
+
+    /// Reads keys and values, such as `("max.poll.records", "100")`, as
+    /// [`ConsumerConfig::from_properties`](crate::ConsumerConfig::from_properties) does.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidConfig`](ErrorKind::InvalidConfig), [`InvalidGroupId`](ErrorKind::InvalidGroupId).
+    pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
+        let mut config = ShareConsumerConfig::new();
+        for (name, text) in keys::as_typed(properties) {
+            SHARE_CONSUMER.read_one(&mut config, name, text)?;
+        }
+        keys::check(SHARE_CONSUMER_KEYS, &config)?;
+        Ok(config)
+    }
+
+    /// Every key that has a value, in a fixed order and in the spelling that [`from_properties`](Self::from_properties) reads.
+    pub fn to_properties(&self) -> Vec<(&'static str, String)> {
+        let mut properties = keys::write(SHARE_CONSUMER_KEYS, self);
+        properties.extend(self.others.kept.0.iter().cloned());
+        properties
+    }
+
+    /// The keys given to [`from_properties`](Self::from_properties) that no share consumer has. They have no effect.
+    pub fn unknown_keys(&self) -> &[UnknownKey] {
+        &self.others.unknown
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        keys::check(SHARE_CONSUMER_KEYS, self)?;
+        let group = self.get_group_id();
+        if group.trim().is_empty() {
+            return Err(Error::new(ErrorKind::InvalidGroupId));
+        }
+        if GROUP_ID_LEN_MAX < group.len() {
+            return Err(invalid("group.id", group, "at most 32767 bytes"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn get_group_id(&self) -> &str {
+        self.group_id.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn get_client_id(&self) -> &str {
+        &self.client_id
+    }
+
+    /// The topic for dead letters; `None` if there is to be none.
+    pub(crate) fn get_dead_letter_topic(&self) -> Option<String> {
+        let name = self.errors_deadletterqueue_topic_name.clone();
+        Some(name.unwrap_or_else(|| format!("dlq.{}", self.get_group_id()))).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the settings that are stored with a queue: those of the group, and the time limit of a job.
+    pub(crate) fn of_queue(&self) -> Vec<(&'static str, String)> {
+        let properties = keys::write(SHARE_CONSUMER_KEYS, self);
+        properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
+    }
+
+    /// What all members of the group have to agree on, with its values.
+    pub(crate) fn of_group(&self) -> Vec<(&'static str, String)> {
+        let properties = keys::write(SHARE_CONSUMER_KEYS, self);
+        properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key)).collect()
+    }
+}
+
+impl Default for ShareConsumerConfig {
+    fn default() -> Self {
+        ShareConsumerConfig::new()
+    }
+}

@@ -1,0 +1,186 @@
+//! What can be configured per topic.
+
+use std::time::Duration;
+
+use super::settings::{TOPIC_KEYS, TopicConfig};
+use crate::config::keys::other::OTHER_TOPIC_KEYS;
+use crate::config::keys::{self, whole_millis};
+use crate::error::{Error, ErrorKind, Result};
+use crate::types::Durability;
+
+impl TopicConfig {
+    /// Kafka's defaults, with three exceptions that suit an engine without replicas: `durability` is `fsync`,
+    /// `flush.ms` is one second (it matters for `durability=interval` only), and `segment.bytes` is 128 MiB.
+    pub fn new() -> Self {
+        TopicConfig::defaults()
+    }
+
+    /// Reads keys and values in Kafka's spelling, such as `("segment.bytes", "1048576")`. Keys that are missing keep
+    /// their default; of a key that is there twice the last value counts.
+    ///
+    /// Keys of Kafka's that only mean something with more than one machine, such as `min.insync.replicas=1`, have no effect,
+    /// and the log says so. Blanks around keys and values do not count, and keys that begin with `#` or `!` are comments.
+    ///
+    /// ```
+    /// use thalweg::TopicConfig;
+    ///
+    /// let config = TopicConfig::from_properties([("cleanup.policy", "compact"), ("segment.ms", "3600000")])?;
+    /// let error = TopicConfig::from_properties([("segment.byte", "1048576")]).unwrap_err();
+    /// assert!(error.to_string().contains("the nearest is segment.bytes"));
+    /// # assert_ne!(config, TopicConfig::new());
+    /// # Ok::<(), thalweg::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidConfig`] for a key that this version does not honour, for a value that is not of the key's
+    /// type or out of its range, for one that asks for what this engine does not do, such as `min.insync.replicas=2`, and for
+    /// values that contradict each other.
+    pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
+        let mut config = TopicConfig::new();
+        keys::read((TOPIC_KEYS, &OTHER_TOPIC_KEYS), &mut config, properties)?;
+        config.check()?;
+        Ok(config)
+    }
+
+    /// Every key with its value, in a fixed order and in the spelling that
+    /// [`from_properties`](TopicConfig::from_properties) reads. `internal.segment.bytes` is there only if it was set.
+    ///
+    /// ```
+    /// let properties = thalweg::TopicConfig::new().to_properties();
+    /// assert!(properties.contains(&("durability", "fsync".to_owned())));
+    /// ```
+    pub fn to_properties(&self) -> Vec<(&'static str, String)> {
+        keys::write(TOPIC_KEYS, self)
+    }
+
+    /// Refuses values out of range and values that contradict each other: [`ErrorKind::InvalidConfig`].
+    pub(crate) fn check(&self) -> Result<()> {
+        keys::check(TOPIC_KEYS, self)?;
+        self.check_compaction_lags()?;
+        self.check_interval_has_a_bound()
+    }
+
+    /// A record cannot be compacted at the latest before it may be at all. Rule: `LogConfig.validateValues`.
+    fn check_compaction_lags(&self) -> Result<()> {
+        if self.max_compaction_lag < self.min_compaction_lag {
+            return Err(Error::new(ErrorKind::InvalidConfig {
+                key: "min.compaction.lag.ms".to_owned(),
+                value: whole_millis(self.min_compaction_lag).to_string(),
+                expected: "at most max.compaction.lag.ms",
+            }));
+        }
+        Ok(())
+    }
+
+    /// `durability=interval` without a bound would promise what it never does.
+    fn check_interval_has_a_bound(&self) -> Result<()> {
+        let unbounded = self.flush_interval == NO_LIMIT && self.flush_messages == i64::MAX as u64;
+        if self.durability == Durability::Interval && unbounded {
+            return Err(Error::new(ErrorKind::InvalidConfig {
+                key: "flush.ms".to_owned(),
+                value: whole_millis(self.flush_interval).to_string(),
+                expected: "a bound in flush.ms or flush.messages, because durability is interval",
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// What the engine reads. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+impl TopicConfig {
+    /// The size at which a segment rolls, in bytes: `internal.segment.bytes` if it was set, else `segment.bytes`.
+    pub(crate) fn get_segment_bytes(&self) -> u64 {
+        self.internal_segment_bytes.unwrap_or(self.segment_bytes)
+    }
+
+    /// Bytes that a compressed batch may grow to that somebody else made and hands in: 64 times
+    /// `max.message.bytes`, and not less than its default allows. What is in the log is read whatever it takes.
+    pub(crate) fn inflated_max(&self) -> usize {
+        64 * self.max_message_bytes.max(MAX_MESSAGE_BYTES_DEFAULT)
+    }
+
+    /// `retention.ms`; `None` for no limit.
+    pub(crate) fn get_retention(&self) -> Option<Duration> {
+        self.retention.0
+    }
+
+    /// `retention.bytes`; `None` for no limit.
+    pub(crate) fn get_retention_bytes(&self) -> Option<u64> {
+        self.retention_bytes.0
+    }
+
+    /// `min.cleanable.dirty.ratio`, from 0 to 1.
+    pub(crate) fn get_min_cleanable_dirty_ratio(&self) -> f64 {
+        self.min_cleanable_dirty_ratio.0
+    }
+}
+
+impl Default for TopicConfig {
+    fn default() -> Self {
+        TopicConfig::new()
+    }
+}
+
+/// The resolution of Kafka's keys. Rounded up, so that a short time does not become zero, which often means "always".
+pub(in crate::config) fn in_whole_millis(time: Duration) -> Duration {
+    let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let rounded = if whole < time { whole.saturating_add(Duration::from_millis(1)) } else { whole };
+    rounded.min(NO_LIMIT)
+}
+
+/// Kafka's "no limit" for times: `i64::MAX` milliseconds.
+pub(in crate::config) const NO_LIMIT: Duration = Duration::from_millis(i64::MAX as u64);
+
+/// 1 MiB of records and the 12 bytes before the part of a batch that its length field counts.
+pub(in crate::config) const MAX_MESSAGE_BYTES_DEFAULT: usize = (1 << 20) + 12;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_rounded_up_to_milliseconds_and_capped_at_kafkas_largest() {
+        let config = TopicConfig::new().flush_interval(Duration::from_micros(1500)).segment_age(Duration::MAX);
+        assert_eq!(config.get_flush_interval(), Duration::from_millis(2));
+        assert_eq!(config.get_segment_age(), NO_LIMIT);
+        assert_eq!(TopicConfig::new().segment_age(Duration::from_nanos(1)).get_segment_age().as_millis(), 1);
+        assert_eq!(TopicConfig::new().flush_interval(Duration::ZERO).get_flush_interval(), Duration::ZERO);
+        let almost = NO_LIMIT + Duration::from_nanos(1);
+        assert_eq!(TopicConfig::new().segment_age(almost).get_segment_age(), NO_LIMIT);
+    }
+
+    #[test]
+    fn the_internal_segment_size_wins() {
+        let config = TopicConfig::new().internal_segment_bytes(300);
+        assert_eq!(config.get_segment_bytes(), 300);
+        assert_eq!(TopicConfig::new().get_segment_bytes(), 134_217_728);
+        config.check().unwrap();
+    }
+
+    #[test]
+    fn a_record_may_be_compacted_before_it_has_to_be() {
+        let lags = |min, max| {
+            let config = TopicConfig::new().min_compaction_lag(Duration::from_millis(min));
+            config.max_compaction_lag(Duration::from_millis(max)).check()
+        };
+        lags(7, 7).unwrap();
+        let error = lags(8, 7).unwrap_err();
+        assert_eq!(error.to_string(), "min.compaction.lag.ms cannot be 8: expected at most max.compaction.lag.ms");
+        TopicConfig::new().min_compaction_lag(Duration::MAX).check().unwrap();
+    }
+
+    #[test]
+    fn interval_needs_a_bound() {
+        let unbounded = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::MAX);
+        let error = unbounded.check().unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "flush.ms cannot be 9223372036854775807: expected a bound in flush.ms or flush.messages, because \
+             durability is interval"
+        );
+        unbounded.clone().flush_messages(1).check().unwrap();
+        unbounded.clone().flush_interval(Duration::from_secs(3600)).check().unwrap();
+        unbounded.durability(Durability::Os).check().unwrap();
+    }
+}

@@ -1,0 +1,246 @@
+//! Tests of the settings of topics.
+
+use std::time::Duration;
+
+use super::settings::TOPIC_KEYS;
+use crate::config::{CleanupPolicy, TopicConfig};
+use crate::error::ErrorKind;
+use crate::types::{Compression, Durability, OnCorruption, TimestampType};
+
+/// For every key a value that is not the default.
+const OTHER_VALUES: &[(&str, &str)] = &[
+    ("segment.bytes", "1048577"),
+    ("internal.segment.bytes", "4096"),
+    ("segment.ms", "3600000"),
+    ("segment.jitter.ms", "60000"),
+    ("segment.roll.timer", "true"),
+    ("preallocate", "true"),
+    ("index.interval.bytes", "512"),
+    ("max.message.bytes", "65536"),
+    ("compression.type", "gzip"),
+    ("compression.gzip.level", "9"),
+    ("compression.lz4.level", "1"),
+    ("compression.zstd.level", "-5"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("message.timestamp.before.max.ms", "86400000"),
+    ("message.timestamp.after.max.ms", "0"),
+    ("cleanup.policy", "compact,delete"),
+    ("retention.ms", "-1"),
+    ("retention.bytes", "1000000"),
+    ("delete.retention.ms", "1000"),
+    ("min.cleanable.dirty.ratio", "0.25"),
+    ("min.compaction.lag.ms", "2000"),
+    ("max.compaction.lag.ms", "3000"),
+    ("durability", "interval"),
+    ("flush.ms", "250"),
+    ("flush.messages", "100"),
+    ("on.corruption", "quarantine"),
+    ("retention.share.hold", "true"),
+    ("errors.deadletterqueue.group.enable", "true"),
+];
+
+fn owned(properties: &[(&'static str, &str)]) -> Vec<(&'static str, String)> {
+    properties.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()
+}
+
+fn refusal(key: &str, value: &str) -> String {
+    TopicConfig::from_properties([(key, value)]).unwrap_err().to_string()
+}
+
+#[test]
+fn the_table_holds_the_defaults() {
+    let defaults = TopicConfig::new();
+    defaults.check().unwrap();
+    assert_eq!(TopicConfig::from_properties([]).unwrap(), defaults);
+}
+
+#[test]
+fn every_key_makes_the_round_trip() {
+    assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(TOPIC_KEYS.iter().map(|key| key.name)));
+    let config = TopicConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap();
+    assert_eq!(config.to_properties(), owned(OTHER_VALUES));
+    for &(key, value) in OTHER_VALUES {
+        let config = TopicConfig::from_properties([(key, value)]).unwrap();
+        assert_ne!(config, TopicConfig::new(), "{key} sets nothing");
+        assert!(config.to_properties().contains(&(key, value.to_owned())), "{key}");
+        let text = config.to_properties();
+        let again = TopicConfig::from_properties(text.iter().map(|(key, value)| (*key, value.as_str()))).unwrap();
+        assert_eq!(again, config, "{key}");
+    }
+}
+
+#[test]
+fn properties_and_setters_mean_the_same_fields() {
+    let set = TopicConfig::new()
+        .segment_bytes(1_048_577)
+        .internal_segment_bytes(4096)
+        .segment_age(Duration::from_secs(3600))
+        .segment_jitter(Duration::from_secs(60))
+        .segment_roll_timer(true)
+        .preallocate(true)
+        .index_interval_bytes(512)
+        .max_message_bytes(65_536)
+        .compression_type(Compression::Gzip)
+        .compression_gzip_level(9)
+        .compression_lz4_level(1)
+        .compression_zstd_level(-5)
+        .message_timestamp_type(TimestampType::LogAppendTime)
+        .message_timestamp_before_max(Duration::from_secs(24 * 3600))
+        .message_timestamp_after_max(Duration::ZERO)
+        .cleanup_policy(CleanupPolicy::CompactAndDelete)
+        .retention(None)
+        .retention_bytes(Some(1_000_000))
+        .delete_retention(Duration::from_secs(1))
+        .min_cleanable_dirty_ratio(0.25)
+        .min_compaction_lag(Duration::from_secs(2))
+        .max_compaction_lag(Duration::from_secs(3))
+        .durability(Durability::Interval)
+        .flush_interval(Duration::from_millis(250))
+        .flush_messages(100)
+        .on_corruption(OnCorruption::Quarantine)
+        .retention_share_hold(true)
+        .errors_deadletterqueue_group_enable(true);
+    assert_eq!(TopicConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap(), set);
+    assert_eq!(set.get_index_interval_bytes(), 512);
+    assert_eq!(set.get_max_message_bytes(), 65_536);
+    assert_eq!(set.get_message_timestamp_type(), TimestampType::LogAppendTime);
+    assert_eq!(set.get_message_timestamp_before_max(), Duration::from_secs(24 * 3600));
+    assert_eq!(set.get_message_timestamp_after_max(), Duration::ZERO);
+    assert_eq!(set.get_cleanup_policy(), CleanupPolicy::CompactAndDelete);
+    assert_eq!(set.get_delete_retention(), Duration::from_secs(1));
+    assert_eq!(set.get_min_cleanable_dirty_ratio().to_string(), "0.25");
+    assert_eq!(set.get_min_compaction_lag(), Duration::from_secs(2));
+    assert_eq!(set.get_max_compaction_lag(), Duration::from_secs(3));
+    assert_eq!(set.get_durability(), Durability::Interval);
+    assert_eq!(set.get_flush_messages(), 100);
+}
+
+#[test]
+fn the_bounds_of_every_range_hold() {
+    const LONG: (&str, &str) = ("9223372036854775807", "9223372036854775808");
+    const INT: (&str, &str) = ("2147483647", "2147483648");
+    // (key, lowest and the one below, highest and the one above)
+    let bounds = [
+        ("segment.bytes", ("1048576", "1048575"), INT),
+        ("internal.segment.bytes", ("256", "255"), INT),
+        ("segment.ms", ("1", "0"), LONG),
+        ("index.interval.bytes", ("0", "-1"), INT),
+        ("max.message.bytes", ("0", "-1"), INT),
+        ("compression.lz4.level", ("1", "0"), ("17", "18")),
+        ("compression.zstd.level", ("-131072", "-131073"), ("22", "23")),
+        ("message.timestamp.before.max.ms", ("0", "-1"), LONG),
+        ("message.timestamp.after.max.ms", ("0", "-1"), LONG),
+        ("delete.retention.ms", ("0", "-1"), LONG),
+        ("min.cleanable.dirty.ratio", ("0", "-0.1"), ("1", "1.1")),
+        ("max.compaction.lag.ms", ("1", "0"), LONG),
+        ("flush.ms", ("0", "-1"), LONG),
+        ("flush.messages", ("1", "0"), LONG),
+    ];
+    for (key, (lowest, below), (highest, above)) in bounds {
+        for accepted in [lowest, highest] {
+            let config = TopicConfig::from_properties([(key, accepted)]).unwrap();
+            assert!(config.to_properties().contains(&(key, accepted.to_owned())), "{key}={accepted}");
+        }
+        for refused in [below, above] {
+            let range = TOPIC_KEYS.iter().find(|row| row.name == key).unwrap().range;
+            assert_eq!(refusal(key, refused), format!("{key} cannot be {refused}: expected {range}"));
+            assert!(range.contains(highest), "{key}: {range}");
+            assert!(range.starts_with(lowest), "{key}: {range}");
+        }
+    }
+}
+
+#[test]
+fn typed_values_out_of_range_fail_in_check() {
+    let config = TopicConfig::new().segment_bytes(1).max_message_bytes(usize::MAX);
+    let error = config.check().unwrap_err();
+    assert_eq!(error.to_string(), "segment.bytes cannot be 1: expected 1048576 to 2147483647 bytes");
+    assert!(matches!(error.kind(), ErrorKind::InvalidConfig { key, .. } if key == "segment.bytes"));
+    assert!(TopicConfig::new().segment_age(Duration::ZERO).check().is_err());
+    assert!(TopicConfig::new().max_message_bytes(usize::MAX).check().is_err());
+    assert!(TopicConfig::new().index_interval_bytes(1 << 31).check().is_err());
+    assert!(TopicConfig::new().flush_messages(0).check().is_err());
+    assert!(TopicConfig::new().internal_segment_bytes(255).check().is_err());
+    assert!(TopicConfig::new().max_compaction_lag(Duration::ZERO).check().is_err());
+    for ratio in [-0.1, 1.1, f64::INFINITY, f64::NAN] {
+        let config = TopicConfig::new().min_cleanable_dirty_ratio(ratio);
+        assert!(config.check().is_err(), "{ratio}");
+        assert_eq!(config, config.clone());
+    }
+}
+
+#[test]
+fn words_are_spelled_as_kafka_spells_them() {
+    for (key, wrong) in [
+        ("message.timestamp.type", "createtime"),
+        ("message.timestamp.type", ""),
+        ("compression.type", "none"),
+        ("compression.gzip.level", "0"),
+        ("compression.gzip.level", "-2"),
+        ("compression.gzip.level", "10"),
+        ("cleanup.policy", "remove"),
+        ("durability", "Fsync"),
+        ("segment.bytes", "1e9"),
+        ("segment.bytes", ""),
+        ("segment.ms", "7d"),
+        ("min.cleanable.dirty.ratio", "50%"),
+        ("min.cleanable.dirty.ratio", "NaN"),
+        ("internal.segment.bytes", ""),
+    ] {
+        assert!(refusal(key, wrong).starts_with(&format!("{key} cannot be {wrong}: expected ")), "{key}={wrong}");
+    }
+    let config = TopicConfig::from_properties([("segment.bytes", " 1048576 "), ("cleanup.policy", "delete, compact")]);
+    assert_eq!(
+        config.unwrap(),
+        TopicConfig::new().segment_bytes(1 << 20).cleanup_policy(CleanupPolicy::CompactAndDelete)
+    );
+}
+
+/// What is left of a line when an application splits it at the `=`.
+#[test]
+fn files_are_read_as_people_save_them() {
+    let typed = [
+        ("\u{feff}preallocate", "TRUE"),
+        (" segment.roll.timer\t", " True \r"),
+        ("# segment.bytes", "1"),
+        ("!flush.ms ", "x"),
+        ("retention.ms ", " -1 "),
+    ];
+    let expected = TopicConfig::new().preallocate(true).segment_roll_timer(true).retention(None);
+    assert_eq!(TopicConfig::from_properties(typed).unwrap(), expected);
+    let producer = crate::config::ProducerConfig::from_properties([
+        ("enable.idempotence ", "FALSE"),
+        ("metadata.cluster.check.enable", "True"),
+        ("# acks", "0"),
+    ]);
+    let properties = producer.unwrap().to_properties();
+    assert!(properties.contains(&("enable.idempotence", "false".to_owned())));
+    assert!(properties.contains(&("acks", "all".to_owned())));
+}
+
+#[test]
+fn the_last_of_two_values_counts() {
+    let config = TopicConfig::from_properties([("flush.ms", "1"), ("flush.ms", "2")]).unwrap();
+    assert_eq!(config.get_flush_interval(), Duration::from_millis(2));
+}
+
+#[test]
+fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
+    for (unknown, near) in [
+        ("segment.byte", "segment.bytes"),
+        ("segment_ms", "segment.ms"),
+        ("max.mesage.bytes", "max.message.bytes"),
+        ("log.cleanup.policy", "cleanup.policy"),
+        ("Durability", "durability"),
+        ("message.timestamp.before.max", "message.timestamp.before.max.ms"),
+    ] {
+        assert_eq!(refusal(unknown, "1"), format!("unknown setting {unknown}: the nearest is {near}"));
+    }
+    for unlike in ["", "node.id", "log.flush.interval.ms", "schema.registry.url"] {
+        let error = refusal(unlike, "1");
+        let expected = "TopicConfig::to_properties lists those of topics";
+        assert!(error.starts_with(&format!("unknown setting {unlike}: {expected}")), "{error}");
+    }
+    let error = refusal("store.max.bytes", "1");
+    assert_eq!(error, "unknown setting store.max.bytes: it is one of brokers, for BrokerConfig");
+}

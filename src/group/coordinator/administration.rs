@@ -1,0 +1,198 @@
+//! Looking at groups from outside, and what may be done to them there.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeSet, HashMap};
+
+use uuid::Uuid;
+
+use super::Coordinator;
+use crate::client::OffsetAndMetadata;
+use crate::error::{Error, ErrorKind, Result};
+use crate::group::classic::ClassicGroup;
+use crate::group::description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
+use crate::group::event::{LeavingMember, Refusal};
+use crate::group::group::{Group, Kind, offset_record};
+use crate::group::member::PROTOCOL_TYPE;
+use crate::group::modern::{ConsumerMemberDescription, ModernGroup};
+use crate::group::protocol::Assignment;
+use crate::group::record::TopicIdPartition;
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::TopicPartition;
+
+impl Coordinator {
+    /// All groups, by name.
+    pub(crate) fn list(&self) -> Vec<GroupListing> {
+        let state = self.state();
+        let names = state.machine.names();
+        names.iter().filter_map(|name| Some(listing(name, state.machine.group(name)?))).collect()
+    }
+
+    /// One group, with its members, and how far it has come.
+    pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
+        self.log.existing_partition(name)?;
+        self.note_deletions();
+        let names = LazyCell::new(|| self.topic_names());
+        let mut description = describe(name, self.state().machine.group(name).ok_or_else(|| unknown(name))?, &names);
+        description.offsets.iter_mut().for_each(|offset| compare(offset, self.topics.partition(&offset.partition)));
+        Ok(description)
+    }
+
+    /// The same of all groups but share groups, with one lock for each: thousands of groups do not keep members waiting.
+    pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
+        self.note_deletions();
+        let names = LazyCell::new(|| self.topic_names());
+        let mut groups = self.list();
+        groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
+        let described = groups.into_iter().filter_map(|GroupListing { group: name, .. }| {
+            let mut group = describe(&name, self.state().machine.group(&name)?, &names);
+            group.offsets.iter_mut().for_each(|offset| compare(offset, self.topics.partition(&offset.partition)));
+            Some(group)
+        });
+        described.collect()
+    }
+
+    fn topic_names(&self) -> TopicNames {
+        self.topics.all().iter().map(|topic| (topic.id(), Arc::clone(topic.name()))).collect()
+    }
+
+    /// Commits offsets in the name of a group without members. Durable when it returns.
+    pub(crate) fn alter_offsets(&self, name: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
+        let offsets: Vec<_> = offsets.iter().map(|(name, at)| (name.clone(), at.clone().found_anywhere())).collect();
+        match self.commit(name, None, &offsets, &[], true, false) {
+            Ok(recorded) => recorded.wait(),
+            Err(Refusal::Unwritten(error)) => Err(error),
+            Err(_) => Err(Error::new(ErrorKind::NonEmptyGroup { group: name.to_owned() })),
+        }
+    }
+
+    /// Forgets what a group has committed for these partitions. Durable when it returns.
+    pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
+        self.log.existing_partition(name)?.ok_or_else(|| unknown(name))?; // none is made for it
+        let recorded = self.write(name, true, |machine, _| {
+            let group = machine.group(name).ok_or_else(|| unknown(name))?;
+            let in_use = group.topics_in_use();
+            let is_used = |topic: &str| in_use.as_ref().is_none_or(|topics| topics.contains(topic));
+            if let Some(partition) = partitions.iter().find(|partition| is_used(partition.topic())) {
+                let (group, topic) = (name.to_owned(), partition.topic().to_owned());
+                return Err(Error::new(ErrorKind::GroupSubscribedToTopic { group, topic }));
+            }
+            let partitions: BTreeSet<_> = partitions.iter().collect();
+            Ok(partitions.into_iter().map(|partition| offset_record(name, partition, None)).collect())
+        })?;
+        recorded.wait()
+    }
+
+    /// Has members leave: those with these instance ids, or all.
+    pub(crate) fn remove_members(&self, name: &str, instance_ids: Option<&[&str]>) -> Result<()> {
+        let group = self.describe(name)?;
+        let leaving: Vec<_> = match instance_ids {
+            Some(ids) => {
+                ids.iter().map(|id| LeavingMember { member_id: None, instance_id: Some((*id).to_owned()) }).collect()
+            }
+            None => {
+                let leaving = |member: MemberDescription| LeavingMember {
+                    member_id: Some(member.member_id),
+                    instance_id: member.instance_id,
+                };
+                group.members.into_iter().map(leaving).collect()
+            }
+        };
+        for refusal in self.remove(name, &leaving).into_iter().filter_map(|outcome| outcome.err()) {
+            match refusal {
+                Refusal::Unwritten(error) => return Err(error),
+                _ if instance_ids.is_none() => {} // who has left meanwhile is gone, too
+                _ => return Err(Error::new(ErrorKind::UnknownMemberId { group: name.to_owned() })),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What the members of a share group are.
+pub(crate) const SHARE_PROTOCOL_TYPE: &str = "share";
+
+pub(in crate::group) fn unknown(group: &str) -> Error {
+    Error::new(ErrorKind::GroupIdNotFound { group: group.to_owned() })
+}
+
+pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
+    let (protocol_type, state) = match &group.kind {
+        Kind::Simple => ("", GroupState::Empty),
+        Kind::Classic(group) => (group.protocol_type(), group.state().into()),
+        Kind::Modern(group) => (PROTOCOL_TYPE, group.state().into()),
+        Kind::Share(_) => (SHARE_PROTOCOL_TYPE, GroupState::Empty), // who has members knows better
+    };
+    GroupListing { group: name.to_owned(), protocol_type: protocol_type.to_owned(), state }
+}
+
+/// Names of topics by their ids.
+pub(in crate::group) type TopicNames = HashMap<Uuid, Arc<str>>;
+
+/// Describes a group but for the ends of its partitions. Most need no `names`.
+pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
+    name: &str,
+    group: &Group,
+    names: &LazyCell<TopicNames, F>,
+) -> GroupDescription {
+    let (generation, assignor, mut members) = match &group.kind {
+        Kind::Simple | Kind::Share(_) => (0, None, Vec::new()),
+        Kind::Classic(group) => describe_classic(group),
+        Kind::Modern(group) => describe_modern(group, names),
+    };
+    members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
+    members.iter_mut().for_each(|member| member.assignment.sort());
+    let assigned = members.iter().flat_map(|member| &member.assignment);
+    let partitions: BTreeSet<_> = group.offsets.keys().chain(assigned).cloned().collect();
+    let offset = |partition: TopicPartition| GroupOffset {
+        committed: group.committed(&partition),
+        deleted_unread: group.deleted_unread.get(&partition).copied().unwrap_or(0),
+        partition,
+        start: None,
+        end: None,
+    };
+    let offsets = partitions.into_iter().map(offset).collect();
+    GroupDescription { listing: listing(name, group), generation, assignor, offsets, members }
+}
+
+/// Adds where the partition begins and ends, if it is there. What was committed for an earlier topic of the name does not count.
+pub(in crate::group) fn compare(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
+    let Ok(partition) = partition else { return };
+    offset.committed.take_if(|committed| committed.check_topic(&offset.partition, partition.topic_id()).is_err());
+    // Where corrupt data hides the end, no end is better than one that is too small.
+    let end = partition.check_end().and_then(|()| partition.high_watermark());
+    (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
+}
+
+/// Generation, assignor and members of a group.
+type Membership = (i32, Option<String>, Vec<MemberDescription>);
+
+fn describe_classic(group: &ClassicGroup) -> Membership {
+    let metadata = group.metadata();
+    let members = metadata.members.into_iter().map(|member| MemberDescription {
+        // Members of other kinds than consumers have something else there.
+        assignment: Assignment::decode(&member.assignment).map_or_else(|_| Vec::new(), |found| found.partitions),
+        member_id: member.member_id,
+        instance_id: member.instance_id,
+        client_id: member.client_id,
+        client_host: member.client_host,
+    });
+    (group.generation(), metadata.protocol, members.collect())
+}
+
+fn describe_modern<F: FnOnce() -> TopicNames>(group: &ModernGroup, names: &LazyCell<TopicNames, F>) -> Membership {
+    let group = group.describe();
+    let describe = |member: ConsumerMemberDescription| {
+        let name = |partition: &TopicIdPartition| {
+            Some(TopicPartition::new(Arc::clone(names.get(&partition.topic_id)?), partition.partition))
+        };
+        MemberDescription {
+            assignment: member.assigned.iter().filter_map(name).collect(),
+            member_id: member.member_id,
+            instance_id: member.description.instance_id.clone(),
+            client_id: member.description.client_id.clone(),
+            client_host: member.description.client_host.clone(),
+        }
+    };
+    (group.epoch, Some(group.assignor), group.members.into_iter().map(describe).collect())
+}

@@ -1,0 +1,78 @@
+//! Making the partition that records a group on the thread of the timer, for a task that must not wait for the disk.
+
+use super::Coordinator;
+use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::wait::Waiter;
+
+/// A partition that somebody waits for. Dropping it says that the wait is over, however it ended.
+#[derive(Debug)]
+pub(in crate::group) struct Preparation {
+    group: String,
+    waiter: Arc<Waiter>,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Drop for Preparation {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Release);
+        self.waiter.wake_among_others();
+    }
+}
+
+impl Coordinator {
+    /// Has the partition that records `group` made, and `waiter` woken when what is returned has become true. Then whoever joins
+    /// the group finds the partition, or learns why it could not be made. `None` if there is nothing to wait for.
+    pub(crate) fn prepare(&self, group: &str, waiter: &Arc<Waiter>) -> Option<Arc<AtomicBool>> {
+        let is_missing = matches!(self.log.existing_partition(group), Ok(None));
+        if !is_missing || !self.timer.has_thread() {
+            return None;
+        }
+        let is_over = Arc::<AtomicBool>::default();
+        let (waiter, told) = (Arc::clone(waiter), Arc::clone(&is_over));
+        self.preparations.lock().push(Preparation { group: group.to_owned(), waiter, is_over: told });
+        self.look_again_at(self.clock.instant());
+        Some(is_over)
+    }
+
+    pub(super) fn make_what_is_awaited(&self) {
+        let awaited = std::mem::take(&mut *self.preparations.lock());
+        for preparation in awaited {
+            let _ = self.log.partition(&preparation.group); // who joins tries again, and is told
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::Future;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+    use std::time::Duration;
+
+    use crate::broker::Broker;
+    use crate::clock::SystemClock;
+    use crate::config::{ConsumerConfig, GroupProtocol, TopicConfig};
+    use crate::sync::Arc;
+    use crate::sys::FaultyDisk;
+
+    #[test]
+    fn a_task_goes_on_while_the_disk_makes_what_the_first_group_needs() {
+        for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
+            let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+            let faults = disk.faults();
+            let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+            broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g").group_protocol(protocol)).unwrap();
+            consumer.subscribe(&["t"]).unwrap();
+            faults.hold_syncs();
+            for _ in 0..2 {
+                let mut poll = pin!(consumer.poll_async(Duration::ZERO));
+                assert!(poll.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            }
+            faults.release();
+            while consumer.assignment().is_empty() {
+                consumer.poll(Duration::from_millis(1)).unwrap();
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Committing offsets in a transaction.
+
+use std::collections::HashSet;
+
+use super::{Coordinator, in_their_topics};
+use crate::client::OffsetAndMetadata;
+use crate::error::Result;
+use crate::group::event::{MemberIdentity, Refusal};
+use crate::group::modern::BrokerTopics;
+use crate::group::record::CoordinatorRecord;
+use crate::record::ProducerEpoch;
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::{Offset, TopicPartition};
+
+/// Offsets that count if a transaction is committed.
+#[derive(Debug)]
+pub(crate) struct TransactionalCommit<'a> {
+    pub(crate) group: &'a str,
+    /// `None` for a consumer with assigned partitions.
+    pub(crate) member: Option<MemberIdentity>,
+    /// Whether it may be a member without saying which, as Kafka's clients before KIP-447.
+    pub(crate) may_be_nameless: bool,
+    pub(crate) offsets: &'a [(TopicPartition, OffsetAndMetadata)],
+}
+
+impl Coordinator {
+    /// The partition that has the offsets of `group`, made if there is none. The caller holds no lock.
+    pub(crate) fn offsets_partition(&self, group: &str) -> Result<Arc<Partition>> {
+        self.log.partition(group)
+    }
+
+    /// Appends offsets to the group's `partition`, which is in the producer's transaction. Returns the offset after them, or `None`
+    /// if there was nothing to append. They are not synced.
+    pub(crate) fn commit_in_transaction(
+        &self,
+        producer: ProducerEpoch,
+        partition: &Arc<Partition>,
+        commit: &TransactionalCommit<'_>,
+    ) -> std::result::Result<Option<Offset>, Refusal> {
+        let TransactionalCommit { group, ref member, may_be_nameless, offsets } = *commit;
+        let (mut state, now) = (self.state(), self.now());
+        let topic_ids = self.find_topics(offsets).map_err(Refusal::Unwritten)?;
+        let machine = &mut state.machine;
+        let records = match machine.commit(group, member.as_ref(), offsets, &BrokerTopics::new(&self.topics), now) {
+            // Whoever gets the partitions waits for the end of the transaction.
+            Err(Refusal::RebalanceInProgress) => machine.commit_records(group, offsets, now),
+            Err(Refusal::UnknownMemberId) if member.is_none() && may_be_nameless => {
+                machine.commit_records(group, offsets, now)
+            }
+            checked => checked,
+        };
+        let records = in_their_topics(records?, topic_ids);
+        let (appended, outcome) = self.log.append_for(Some(producer), partition, &records, false);
+        records.into_iter().take(appended.len()).for_each(|record| state.unsettled.pending.add(producer, record));
+        outcome.map(|()| appended.last().map(|last| last + 1)).map_err(Refusal::Unwritten)
+    }
+
+    /// Lowers offsets in resumed transactions that point past `log_end`, like committed offsets. Otherwise the group would skip the
+    /// records that replace the lost ones. Durable when it returns. Returns the number of offsets that were lowered.
+    pub(in crate::group) fn clamp_pending(&self, log_end: impl Fn(&TopicPartition) -> Option<Offset>) -> Result<usize> {
+        let pending: Vec<_> = self.state().unsettled.pending.records().cloned().collect();
+        let mut count = 0;
+        for (producer, mut record) in pending {
+            let Some((group, name)) = record.committed_partition() else { continue };
+            let group = group.to_owned();
+            let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = &mut record else { continue };
+            let Some(end) = log_end(&name).filter(|end| *end < committed.offset) else { continue };
+            committed.offset = end;
+            let Ok(partition) = self.log.partition(&group) else { continue }; // corrupt: the group cannot be used
+            self.log.append_for(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
+            partition.sync_to(partition.log_end()?)?;
+            self.state().unsettled.pending.add(producer, record);
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// The markers behind a producer's offsets are durable.
+    pub(crate) fn end_transaction(&self, producer_id: i64, commits: bool) {
+        let (mut state, now) = (self.state(), self.now());
+        for record in state.unsettled.pending.end(producer_id, commits) {
+            state.machine.apply(record, now);
+        }
+    }
+
+    /// The partitions for which `group` has an offset in an open transaction. To be asked before the committed offsets are: the
+    /// transaction may end in between.
+    pub(crate) fn unstable(&self, group: &str) -> HashSet<TopicPartition> {
+        let state = self.state();
+        let of_group = state.unsettled.pending.keys().filter(|(name, _)| *name == group);
+        of_group.map(|(_, partition)| partition.clone()).collect()
+    }
+}

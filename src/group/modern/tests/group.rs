@@ -1,0 +1,340 @@
+use super::test_assignor::Modulo;
+use super::test_group::{REBALANCE, SECOND, TestGroup, beating, joining, joining_as, owning};
+use super::test_topics::TestTopics;
+use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::group::event::{ConsumerHeartbeat, MemberIdentity, Now, Refusal};
+use crate::group::modern::config::ModernConfig;
+use crate::group::modern::group::RETRY_INTERVAL;
+use crate::group::modern::group_records::ConsumerGroupState;
+use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
+use crate::group::record::{GroupEpoch, TopicIdPartition};
+use crate::sync::Arc;
+use crate::types::TopicPartition;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Two members that share `t` with 4 partitions, each with what it has.
+fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
+    group.beat(&joining("b", &["t"])).unwrap();
+    group.pass(SECOND);
+    let of_a = group.beat(&owning("a", group.epoch("a"), &all)).unwrap().assignment.unwrap();
+    group.beat(&owning("a", group.epoch("a"), &of_a)).unwrap();
+    let of_b = group.beat(&beating("b", group.epoch("b"))).unwrap().assignment.unwrap();
+    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    (group, of_a, of_b)
+}
+
+#[test]
+fn a_partition_is_given_up_before_somebody_else_gets_it() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+    let first = group.beat(&joining("a", &["t"])).unwrap();
+    let all = first.assignment.unwrap();
+    assert_eq!(group.names(&all), ["t-0", "t-1", "t-2", "t-3"]);
+    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    let second = group.beat(&joining("b", &["t"])).unwrap();
+    assert_eq!(second.assignment, Some(BTreeSet::new()));
+    assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "targets were computed a moment ago");
+    group.pass(SECOND);
+    assert_eq!(group.group.state(), ConsumerGroupState::Reconciling);
+    assert_eq!(group.group.members_with_news(&group.topics), ["a", "b"]);
+    let told = group.beat(&beating("a", first.member_epoch)).unwrap();
+    let half = told.assignment.unwrap();
+    assert_eq!((told.member_epoch, group.names(&half)), (first.member_epoch, vec!["t-0".to_owned(), "t-2".to_owned()]));
+    let waiting = group.beat(&beating("b", second.member_epoch)).unwrap();
+    assert_eq!(waiting.assignment, None);
+    assert!(group.group.members_with_news(&group.topics).is_empty(), "the first has to act by itself");
+    let done = group.beat(&owning("a", first.member_epoch, &half)).unwrap();
+    assert_eq!(done.member_epoch, waiting.member_epoch);
+    assert_eq!(group.group.members_with_news(&group.topics), ["b"]);
+    let rest = group.beat(&beating("b", waiting.member_epoch)).unwrap().assignment.unwrap();
+    assert_eq!(group.names(&rest), ["t-1", "t-3"]);
+    assert_eq!(group.group.state(), ConsumerGroupState::Stable);
+    assert!(group.group.members_with_news(&group.topics).is_empty());
+}
+
+#[test]
+fn a_member_that_leaves_makes_room_at_once() {
+    let (mut group, _, of_b) = pair();
+    group.pass(SECOND);
+    group.leave("a", None, false).unwrap();
+    assert_eq!(group.group.next_deadline(), Some(group.now.instant));
+    group.catch_up();
+    assert_eq!(group.group.members_with_news(&group.topics), ["b"]);
+    let all = group.beat(&owning("b", group.epoch("b"), &of_b)).unwrap().assignment.unwrap();
+    assert_eq!(all.len(), 4);
+}
+
+#[test]
+fn a_silent_member_is_removed_when_its_session_ends_and_not_before() {
+    let (mut group, ..) = pair();
+    group.pass(10 * SECOND);
+    group.beat(&beating("b", group.epoch("b"))).unwrap();
+    let session_end = group.now.instant + 35 * SECOND;
+    assert_eq!(group.group.next_deadline(), Some(session_end));
+    group.pass(35 * SECOND - Duration::from_millis(1));
+    assert_eq!(group.group.describe().members.len(), 2);
+    group.pass(Duration::from_millis(1));
+    assert_eq!(group.group.describe().members.len(), 1);
+    assert!(matches!(group.beat(&beating("a", 1)), Err(Refusal::UnknownMemberId)));
+}
+
+#[test]
+fn a_member_that_does_not_give_up_partitions_is_removed() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    let all = group.beat(&joining("a", &["t"])).unwrap().assignment.unwrap();
+    group.beat(&joining("b", &["t"])).unwrap();
+    group.pass(SECOND);
+    for _ in 0..4 {
+        group.beat(&owning("a", group.epoch("a"), &all)).unwrap();
+        group.beat(&beating("b", group.epoch("b"))).unwrap();
+        group.pass(REBALANCE / 4 - Duration::from_millis(1));
+    }
+    assert_eq!(group.group.describe().members.len(), 2);
+    group.pass(Duration::from_millis(4));
+    assert_eq!(group.group.describe().members.len(), 1);
+    assert_eq!(group.beat(&beating("b", group.epoch("b"))).unwrap().assignment.unwrap().len(), 4);
+}
+
+#[test]
+fn what_could_not_be_written_is_due_again_a_moment_later() {
+    let (mut group, ..) = pair();
+    group.now.instant += 45 * SECOND;
+    let records = group.group.due(&group.topics, group.now);
+    assert!(!records.is_empty());
+    assert!(group.group.due(&group.topics, group.now).is_empty());
+    let again = group.group.next_deadline().unwrap();
+    assert_eq!(again, group.now.instant + RETRY_INTERVAL);
+    assert_eq!(group.group.due(&group.topics, Now { instant: again, ..group.now }).len(), records.len());
+}
+
+#[test]
+fn a_change_of_topics_is_not_missed_if_its_records_could_not_be_written() {
+    let (mut group, ..) = pair();
+    group.topics.set("t", 6);
+    group.now.instant += 45 * SECOND;
+    assert!(!group.group.due(&group.topics, group.now).is_empty());
+    for member_id in ["a", "b"] {
+        group.beat(&beating(member_id, group.epoch(member_id))).unwrap();
+    }
+    group.pass(SECOND);
+    let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
+    assert_eq!(all, 6);
+}
+
+#[test]
+fn an_answer_that_was_not_written_has_changed_nothing() {
+    let (mut group, ..) = pair();
+    let before = group.group.describe();
+    group.group.heartbeat(&joining("c", &["t"]), &group.topics, group.now).unwrap();
+    assert_eq!(group.group.describe(), before);
+    assert!(matches!(group.beat(&beating("c", before.epoch)), Err(Refusal::UnknownMemberId)));
+}
+
+#[test]
+fn targets_are_computed_once_in_an_interval() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    group.beat(&joining("a", &["t"])).unwrap();
+    let targets = |group: &TestGroup| group.group.describe().target_epoch;
+    let first = targets(&group);
+    for member_id in ["b", "c", "d"] {
+        group.beat(&joining(member_id, &["t"])).unwrap();
+        group.pass(SECOND / 4);
+    }
+    assert_eq!((targets(&group), group.group.describe().epoch), (first, first + 3));
+    assert_eq!(group.group.next_deadline(), Some(group.now.instant + SECOND / 4));
+    group.pass(SECOND / 4);
+    assert_eq!(targets(&group), first + 3);
+    // A clock that was set back does not make anybody wait for its old time.
+    group.now.timestamp -= 1_000_000;
+    group.beat(&joining("e", &["t"])).unwrap();
+    assert_eq!(targets(&group), first + 4);
+}
+
+#[test]
+fn new_partitions_and_new_topics_are_shared_out() {
+    let (mut group, ..) = pair();
+    let epoch = group.group.describe().epoch;
+    group.topics.set("other", 1);
+    group.pass(SECOND);
+    assert_eq!(group.group.describe().epoch, epoch, "nobody subscribes to it");
+    group.topics.set("t", 6);
+    group.pass(SECOND);
+    assert_eq!(group.group.describe().epoch, epoch + 1);
+    let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
+    assert_eq!(all, 6);
+    group.topics.delete("t");
+    group.topics.set("t", 2);
+    group.pass(SECOND);
+    let description = group.group.describe();
+    let target: Vec<_> = description.members.iter().flat_map(|member| &member.target).collect();
+    assert_eq!(target.len(), 2);
+    let told = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment;
+    assert_eq!(told, Some(BTreeSet::new()), "the old topic is gone, and has to be given up first");
+}
+
+/// Gives everything to the member that comes first in the alphabet, or last.
+#[derive(Debug)]
+struct ToOne {
+    name: &'static str,
+    to_last: bool,
+}
+
+impl PartitionAssignor for ToOne {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn assign(&self, counts: &BTreeMap<Arc<str>, i32>, members: &[MemberSubscription]) -> Vec<Vec<TopicPartition>> {
+        let topics =
+            counts.iter().flat_map(|(topic, count)| (0..*count).map(|p| TopicPartition::new(Arc::clone(topic), p)));
+        let mut assigned = vec![Vec::new(); members.len()];
+        let at = if self.to_last { members.len() - 1 } else { 0 };
+        assigned[at] = topics.collect();
+        assigned
+    }
+}
+
+#[test]
+fn the_assignor_that_most_members_ask_for_is_used() {
+    let assignors: [Arc<dyn PartitionAssignor>; 3] = [
+        Arc::new(Modulo),
+        Arc::new(ToOne { name: "first", to_last: false }),
+        Arc::new(ToOne { name: "last", to_last: true }),
+    ];
+    let config = ModernConfig { assignment_interval: Duration::ZERO, ..ModernConfig::new(assignors.to_vec()) };
+    let mut group = TestGroup::with_config(&[("t", 4)], config);
+    let asking = |member_id, assignor: &str| ConsumerHeartbeat {
+        assignor: Some(assignor.to_owned()),
+        ..joining(member_id, &["t"])
+    };
+    let target_sizes = |group: &TestGroup| -> Vec<usize> {
+        group.group.describe().members.iter().map(|member| member.target.len()).collect()
+    };
+    group.beat(&joining("a", &["t"])).unwrap();
+    group.beat(&joining("b", &["t"])).unwrap();
+    assert_eq!(target_sizes(&group), [2, 2]);
+    group.beat(&asking("c", "last")).unwrap();
+    assert_eq!((target_sizes(&group), group.group.describe().assignor), (vec![0, 0, 4], "last".to_owned()));
+    group.beat(&ConsumerHeartbeat { assignor: Some("first".to_owned()), ..beating("a", group.epoch("a")) }).unwrap();
+    assert_eq!(group.group.describe().assignor, "first", "as many for each");
+    group.beat(&asking("d", "last")).unwrap();
+    assert_eq!(target_sizes(&group), [0, 0, 0, 4]);
+}
+
+#[test]
+fn a_pattern_stands_for_the_topics_that_there_are() {
+    let mut group = TestGroup::new(&[("orders-eu", 1), ("orders-us", 1), ("other", 1)]);
+    let by_pattern = |member_id, pattern: &str| ConsumerHeartbeat {
+        topics: None,
+        pattern: Some(pattern.to_owned()),
+        ..joining(member_id, &[])
+    };
+    let invalid = group.beat(&by_pattern("a", "orders-(")).unwrap_err();
+    assert!(matches!(invalid, Refusal::InvalidRegularExpression { reason } if reason == "unclosed group"));
+    let assigned = group.beat(&by_pattern("a", "orders-.*")).unwrap().assignment.unwrap();
+    assert_eq!(group.names(&assigned), ["orders-eu-0", "orders-us-0"]);
+    assert!(group.group.topics().contains("orders-eu") && !group.group.topics().contains("other"));
+    group.topics.set("orders-asia", 1);
+    group.pass(SECOND);
+    assert_eq!(group.group.members_with_news(&group.topics), ["a"]);
+    let assigned = group.beat(&beating("a", group.epoch("a"))).unwrap().assignment.unwrap();
+    assert_eq!(assigned.len(), 3);
+    // Names and pattern together; an empty pattern is none.
+    let topics = Some(vec!["other".to_owned()]);
+    group.beat(&ConsumerHeartbeat { topics: topics.clone(), ..beating("a", group.epoch("a")) }).unwrap();
+    group.pass(SECOND);
+    assert_eq!(group.group.describe().members[0].target.len(), 4);
+    group.beat(&ConsumerHeartbeat { pattern: Some(String::new()), ..beating("a", group.epoch("a")) }).unwrap();
+    group.pass(SECOND);
+    assert_eq!(group.group.describe().members[0].target.len(), 1);
+    assert!(matches!(
+        group.log.iter().rfind(|record| matches!(record, ConsumerGroupRecord::Pattern { .. })),
+        Some(ConsumerGroupRecord::Pattern { topics: None, .. })
+    ));
+}
+
+#[test]
+fn a_pattern_that_came_with_the_log_is_looked_at_again() {
+    let mut group = TestGroup::new(&[("t1", 1)]);
+    let request = ConsumerHeartbeat { topics: None, pattern: Some("t.".to_owned()), ..joining("a", &[]) };
+    group.beat(&request).unwrap();
+    group.topics = TestTopics::new(&[("t1", 1), ("t2", 1)]); // counts its versions anew
+    group.restart();
+    group.pass(SECOND);
+    assert_eq!(group.group.describe().members[0].target.len(), 2);
+}
+
+#[test]
+fn offsets_of_partitions_that_a_member_still_has_can_be_committed_late() {
+    let (mut group, of_a, of_b) = pair();
+    let identity = |group: &TestGroup, member_id: &str, behind| MemberIdentity {
+        member_id: member_id.to_owned(),
+        instance_id: None,
+        generation: group.epoch(member_id) - behind,
+    };
+    let check = |group: &TestGroup, member: &MemberIdentity, partition| {
+        group.group.check_commit(Some(member), false).and_then(|grant| grant.check(partition))
+    };
+    let (own, other) = (of_a.first().copied(), of_b.first().copied());
+    let current = identity(&group, "a", 0);
+    assert!(check(&group, &current, own).is_ok() && check(&group, &current, other).is_ok());
+    assert!(group.group.check_fetch(Some(&current)).is_ok());
+    let late = identity(&group, "a", 1);
+    assert!(check(&group, &late, own).is_ok());
+    assert!(matches!(check(&group, &late, other), Err(Refusal::StaleMemberEpoch)));
+    assert!(matches!(check(&group, &late, None), Err(Refusal::StaleMemberEpoch)));
+    assert!(matches!(group.group.check_fetch(Some(&late)), Err(Refusal::StaleMemberEpoch)));
+    // The other got its partitions in its last epoch.
+    assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(Refusal::StaleMemberEpoch)));
+    let early = identity(&group, "a", -1);
+    assert!(matches!(check(&group, &early, own), Err(Refusal::StaleMemberEpoch)));
+    let unknown = MemberIdentity { member_id: "c".to_owned(), ..current };
+    assert!(matches!(check(&group, &unknown, own), Err(Refusal::UnknownMemberId)));
+    assert!(matches!(group.group.check_commit(None, false), Err(Refusal::UnknownMemberId)));
+    assert!(group.group.check_commit(None, true).is_ok() && group.group.check_fetch(None).is_ok());
+    group.leave("a", None, false).unwrap();
+    group.leave("b", None, false).unwrap();
+    assert!(group.group.check_commit(None, false).is_ok());
+}
+
+#[test]
+fn tombstones_leave_nothing() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    group.write(vec![CoordinatorRecord::ConsumerGroup {
+        group: "g".to_owned(),
+        record: ConsumerGroupRecord::PartitionMetadata { is_there: true },
+    }]);
+    assert!(!group.group.is_unknown());
+    group.beat(&joining_as("i", "a", &["t"])).unwrap();
+    group.beat(&ConsumerHeartbeat { pattern: Some("t".to_owned()), ..joining("b", &["t"]) }).unwrap();
+    let records = group.group.tombstones();
+    group.write(records);
+    assert!(group.group.is_unknown());
+    assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+}
+
+#[test]
+fn the_record_of_an_old_version_is_forgotten_with_the_next_epoch() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    for record in [
+        ConsumerGroupRecord::PartitionMetadata { is_there: true },
+        ConsumerGroupRecord::Epoch(Some(GroupEpoch { epoch: 7, metadata_hash: 0 })),
+    ] {
+        group.write(vec![CoordinatorRecord::ConsumerGroup { group: "g".to_owned(), record }]);
+    }
+    assert_eq!(group.beat(&joining("a", &["t"])).unwrap().member_epoch, 8);
+    assert!(group.log.contains(&ConsumerGroupRecord::PartitionMetadata { is_there: false }));
+}
+
+#[test]
+fn the_next_first_member_need_not_wait() {
+    let mut group = TestGroup::new(&[("t", 4)]);
+    for member_id in ["a", "b"] {
+        assert_eq!(group.beat(&joining(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);
+        group.leave(member_id, None, false).unwrap();
+        assert_eq!(group.group.state(), ConsumerGroupState::Empty);
+    }
+}

@@ -1,0 +1,209 @@
+//! Random stories that Kafka's own coordinator lived through: ours has to give the same answers and write the same records.
+//!
+//! `tests/kafka/ConsumerGroupStories.java` tells them. A line is an event (`topic`, `delete`, `now`, `beat`, `fence`), the
+//! answer to a heartbeat (`answer`, `refused`), or a record that follows from the event.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use uuid::Uuid;
+
+use super::test_assignor::Modulo;
+use super::test_topics::TestTopics;
+use crate::clock::{Clock, SystemClock};
+use crate::group::event::ConsumerHeartbeat;
+use crate::group::event::{LeavingMember, MemberIdentity, Now, Refusal};
+use crate::group::modern::config::ModernConfig;
+use crate::group::modern::group::ModernGroup;
+use crate::group::record::CoordinatorRecord;
+use crate::group::record::TopicIdPartition;
+use crate::sync::Arc;
+use std::time::{Duration, Instant};
+
+#[test]
+fn stories_end_as_with_kafka() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.4.0-consumer-groups/stories.txt");
+    let text = fs::read_to_string(path).unwrap();
+    let mut lines: Vec<&str> = text.lines().collect();
+    lines.reverse();
+    while let Some(title) = lines.pop() {
+        assert!(title.starts_with("story"), "{title}");
+        Story::new(title).live(&mut lines);
+    }
+}
+
+struct Story {
+    title: String,
+    group: ModernGroup,
+    topics: TestTopics,
+    start: Instant,
+    now: Now,
+}
+
+impl Story {
+    fn new(title: &str) -> Self {
+        let config = ModernConfig { size_max: 5, ..ModernConfig::new(vec![Arc::new(Modulo)]) };
+        let start = SystemClock.instant();
+        let now = Now { instant: start, timestamp: START };
+        let group = ModernGroup::new("g", Arc::new(config));
+        Story { title: title.to_owned(), group, topics: TestTopics::default(), start, now }
+    }
+
+    /// Goes through the events up to the next story. `lines` are in reverse.
+    fn live(&mut self, lines: &mut Vec<&str>) {
+        while let Some(line) = lines.pop_if(|line| !line.starts_with("story")) {
+            let place = format!("{}, {line}, line {} from the end", self.title, lines.len());
+            let words: Vec<_> = line.split(' ').collect();
+            match words[..] {
+                ["topic", name, id, partitions] => {
+                    self.topics.set_with_id(name, Uuid::parse_str(id).unwrap(), partitions.parse().unwrap());
+                }
+                ["delete", name] => self.topics.delete(name),
+                ["now", timestamp] => {
+                    let timestamp: i64 = timestamp.parse().unwrap();
+                    let passed = Duration::from_millis((timestamp - START).unsigned_abs());
+                    self.now = Now { instant: self.start + passed, timestamp };
+                    let deadlines = self.group.deadlines(self.now);
+                    let over = deadlines.filter(|(_, deadline)| *deadline <= self.now.instant);
+                    let over: BTreeSet<_> = over.filter_map(|(member_id, _)| member_id).collect();
+                    let follows = |line: &&&str| ["fence", "record", "state"].iter().any(|word| line.starts_with(word));
+                    let events = lines.iter().rev().take_while(follows);
+                    let fenced: BTreeSet<_> = events.filter_map(|line| line.strip_prefix("fence ")).collect();
+                    assert_eq!(over, fenced, "{place}");
+                }
+                ["fence", member_id] => {
+                    let records = self.group.remove(&[member_id.to_owned()], &self.topics, self.now);
+                    self.check_records(records, lines, &place);
+                }
+                ["beat", ..] => {
+                    let expected = lines.pop().unwrap();
+                    if expected == "refused GROUP_ID_NOT_FOUND" {
+                        assert!(self.group.records.is_unknown(), "{place}");
+                        continue;
+                    }
+                    let (answer, records) = self.beat(&words[1..]);
+                    assert_eq!(answer, expected, "{place}");
+                    if answer.starts_with("answer") {
+                        self.check_records(records, lines, &place);
+                    }
+                }
+                ["commit", member_id, epoch, partition, verdict] => {
+                    let committed = self.commit(some(member_id), epoch.parse().unwrap(), partition);
+                    assert_eq!(committed.as_ref().map_or_else(kafka_name, |()| "ok"), verdict, "{place}");
+                }
+                _ => panic!("{place}"),
+            }
+        }
+    }
+
+    /// The answer in the words of the story, and the records.
+    fn beat(&mut self, words: &[&str]) -> (String, Vec<CoordinatorRecord>) {
+        let [member_id, epoch, instance_id, timeout, topics, owned] = words[..] else { panic!("{words:?}") };
+        let instance_id = some(instance_id);
+        let epoch = epoch.parse().unwrap();
+        let outcome = if epoch < 0 {
+            let (member_id, instance_id) = (Some(member_id.to_owned()), instance_id.map(str::to_owned));
+            let leaving = LeavingMember { member_id, instance_id };
+            let left = self.group.leave(&leaving, epoch == -2, &self.topics, self.now);
+            left.map(|records| (records, format!("answer {epoch} -")))
+        } else {
+            let request = ConsumerHeartbeat {
+                member_id: member_id.to_owned(),
+                member_epoch: epoch,
+                instance_id: instance_id.map(str::to_owned),
+                rebalance_timeout: some(timeout).map(|ms| Duration::from_millis(ms.parse().unwrap())),
+                topics: some(topics).map(|topics| list(topics).map(str::to_owned).collect()),
+                owned: some(owned).map(|owned| list(owned).map(partition).collect()),
+                client_id: format!("c-{member_id}"),
+                client_host: "localhost/127.0.0.1".to_owned(),
+                ..ConsumerHeartbeat::default()
+            };
+            let beaten = self.group.heartbeat(&request, &self.topics, self.now);
+            beaten.map(|(records, answer)| {
+                let assignment = answer.assignment.map_or("-".to_owned(), |partitions| text(&partitions));
+                (records, format!("answer {} {assignment}", answer.member_epoch))
+            })
+        };
+        match outcome {
+            Ok((records, answer)) => (answer, records),
+            Err(refusal) => (format!("refused {}", kafka_name(&refusal)), Vec::new()),
+        }
+    }
+
+    fn commit(&self, member_id: Option<&str>, generation: i32, partition: &str) -> Result<(), Refusal> {
+        let member = member_id.map(|id| MemberIdentity { member_id: id.to_owned(), instance_id: None, generation });
+        self.group.check_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
+    }
+
+    /// Compares the records and applies them. Kafka leaves the order of members and partitions to hash maps.
+    fn check_records(&mut self, records: Vec<CoordinatorRecord>, lines: &mut Vec<&str>, place: &str) {
+        let mut expected = Vec::new();
+        while let Some(line) = lines.pop_if(|line| line.starts_with("record")) {
+            let words: Vec<_> = line.split(' ').collect();
+            let value = some(words[2]).map(hex);
+            expected.push(CoordinatorRecord::decode(&hex(words[1]), value.as_deref()).unwrap());
+        }
+        let mut sorted = records.clone();
+        for records in [&mut expected, &mut sorted] {
+            records.sort_by_key(|record| {
+                let mut key = Vec::new();
+                record.encode(&mut key, &mut Vec::new()).unwrap();
+                key
+            });
+        }
+        assert_eq!(sorted, expected, "{place}");
+        for record in records {
+            let CoordinatorRecord::ConsumerGroup { record, .. } = record else { panic!("{record:?}") };
+            self.group.apply(record, self.now);
+        }
+        let group = &self.group.records;
+        let state = format!("state {:?} {} {}", group.state(), group.epoch(), group.target_epoch().epoch);
+        assert_eq!(lines.pop(), Some(&*state), "{place}");
+    }
+}
+
+/// `-` is nothing, `=` an empty list.
+fn some(word: &str) -> Option<&str> {
+    Some(word).filter(|word| *word != "-")
+}
+
+fn list(word: &str) -> impl Iterator<Item = &str> {
+    word.split(',').filter(|item| *item != "=")
+}
+
+/// Last part of the topic's id, and number.
+fn partition(word: &str) -> TopicIdPartition {
+    let (topic, partition) = word.split_once(':').unwrap();
+    TopicIdPartition {
+        topic_id: Uuid::from_u64_pair(0x1122, topic.parse().unwrap()),
+        partition: partition.parse().unwrap(),
+    }
+}
+
+fn text(partitions: &BTreeSet<TopicIdPartition>) -> String {
+    let items =
+        partitions.iter().map(|partition| format!("{}:{:02}", partition.topic_id.as_u64_pair().1, partition.partition));
+    let items: Vec<_> = items.collect();
+    if items.is_empty() { "=".to_owned() } else { items.join(",") }
+}
+
+fn kafka_name(refusal: &Refusal) -> &'static str {
+    match refusal {
+        Refusal::UnknownMemberId => "UNKNOWN_MEMBER_ID",
+        Refusal::FencedMemberEpoch => "FENCED_MEMBER_EPOCH",
+        Refusal::StaleMemberEpoch => "STALE_MEMBER_EPOCH",
+        Refusal::FencedInstanceId => "FENCED_INSTANCE_ID",
+        Refusal::UnreleasedInstanceId => "UNRELEASED_INSTANCE_ID",
+        Refusal::GroupMaxSizeReached { .. } => "GROUP_MAX_SIZE_REACHED",
+        other => panic!("{other:?}"),
+    }
+}
+
+fn hex(digits: &str) -> Vec<u8> {
+    let pairs = digits.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
+    pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
+}
+
+/// When the stories begin, in milliseconds.
+const START: i64 = 1_700_000_000_000;

@@ -1,0 +1,141 @@
+//! A `consumer` group with a log, topics and a clock, for tests.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::test_assignor::Modulo;
+use super::test_topics::TestTopics;
+use crate::clock::{Clock, SystemClock};
+use crate::group::event::{ConsumerHeartbeat, HeartbeatAnswer, LeavingMember, Now, Refusal};
+use crate::group::modern::config::ModernConfig;
+use crate::group::modern::group::ModernGroup;
+use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
+use crate::sync::{Arc, OnceLock};
+
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+
+/// The time that members take at most to give up partitions.
+pub(super) const REBALANCE: Duration = Duration::from_secs(20);
+
+/// A group whose records are written as they come.
+#[derive(Debug)]
+pub(super) struct TestGroup {
+    pub(super) config: Arc<ModernConfig>,
+    pub(super) group: ModernGroup,
+    pub(super) topics: TestTopics,
+    pub(super) now: Now,
+    /// What is in the log.
+    pub(super) log: Vec<ConsumerGroupRecord>,
+}
+
+impl TestGroup {
+    /// An empty group, and topics with their numbers of partitions.
+    pub(super) fn new(topics: &[(&str, i32)]) -> Self {
+        TestGroup::with_config(topics, ModernConfig::new(vec![Arc::new(Modulo)]))
+    }
+
+    pub(super) fn with_config(topics: &[(&str, i32)], config: ModernConfig) -> Self {
+        static START: OnceLock<Instant> = OnceLock::new();
+        let config = Arc::new(config);
+        TestGroup {
+            group: ModernGroup::new("g", Arc::clone(&config)),
+            config,
+            topics: TestTopics::new(topics),
+            now: Now { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
+            log: Vec::new(),
+        }
+    }
+
+    /// Lets time pass, and does what is due then.
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.now.instant += time;
+        self.now.timestamp += i64::try_from(time.as_millis()).unwrap();
+        self.catch_up();
+    }
+
+    /// Does what is due now.
+    pub(super) fn catch_up(&mut self) {
+        while self.group.next_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
+            let records = self.group.due(&self.topics, self.now);
+            self.write(records);
+        }
+        let records = self.group.due(&self.topics, self.now);
+        self.write(records);
+    }
+
+    pub(super) fn beat(&mut self, request: &ConsumerHeartbeat) -> Result<HeartbeatAnswer, Refusal> {
+        let (records, answer) = self.group.heartbeat(request, &self.topics, self.now)?;
+        self.write(records);
+        Ok(answer)
+    }
+
+    pub(super) fn leave(
+        &mut self,
+        member_id: &str,
+        instance_id: Option<&str>,
+        will_return: bool,
+    ) -> Result<(), Refusal> {
+        let leaving =
+            LeavingMember { member_id: Some(member_id.to_owned()), instance_id: instance_id.map(str::to_owned) };
+        let records = self.group.leave(&leaving, will_return, &self.topics, self.now)?;
+        self.write(records);
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, records: Vec<CoordinatorRecord>) {
+        for record in records {
+            let CoordinatorRecord::ConsumerGroup { group, record } = record else { panic!("{record:?}") };
+            assert_eq!(group, "g");
+            self.log.push(record.clone());
+            self.group.apply(record, self.now);
+        }
+    }
+
+    /// Forgets everything but the log, and reads that.
+    pub(super) fn restart(&mut self) {
+        self.group = ModernGroup::new("g", Arc::clone(&self.config));
+        self.log.iter().for_each(|record| self.group.apply(record.clone(), self.now));
+    }
+
+    /// The epoch that the member has reached.
+    pub(super) fn epoch(&self, member_id: &str) -> i32 {
+        let members = self.group.describe().members;
+        members.into_iter().find(|member| member.member_id == member_id).unwrap().epoch.unwrap()
+    }
+
+    /// `t-0` for each partition.
+    pub(super) fn names(&self, partitions: &BTreeSet<TopicIdPartition>) -> Vec<String> {
+        partitions.iter().map(|partition| self.topics.name_of(partition).unwrap_or("gone".to_owned())).collect()
+    }
+}
+
+/// A new member that subscribes to these topics.
+pub(super) fn joining(member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
+    ConsumerHeartbeat {
+        rebalance_timeout: Some(REBALANCE),
+        topics: Some(topics.iter().map(|topic| (*topic).to_owned()).collect()),
+        owned: Some(BTreeSet::new()),
+        ..beating(member_id, 0)
+    }
+}
+
+/// A new static member.
+pub(super) fn joining_as(instance_id: &str, member_id: &str, topics: &[&str]) -> ConsumerHeartbeat {
+    ConsumerHeartbeat { instance_id: Some(instance_id.to_owned()), ..joining(member_id, topics) }
+}
+
+/// A member that is there and says nothing else.
+pub(super) fn beating(member_id: &str, member_epoch: i32) -> ConsumerHeartbeat {
+    ConsumerHeartbeat {
+        member_id: member_id.to_owned(),
+        member_epoch,
+        client_id: "c".to_owned(),
+        client_host: "/127.0.0.1".to_owned(),
+        ..ConsumerHeartbeat::default()
+    }
+}
+
+/// A member that says which partitions it has.
+pub(super) fn owning(member_id: &str, member_epoch: i32, owned: &BTreeSet<TopicIdPartition>) -> ConsumerHeartbeat {
+    ConsumerHeartbeat { owned: Some(owned.clone()), ..beating(member_id, member_epoch) }
+}

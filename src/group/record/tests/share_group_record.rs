@@ -1,0 +1,93 @@
+//! Records that Kafka has written, and what its own formatter says of them: `tests/kafka/ShareRecords.java` made the list.
+
+use super::samples::bytes;
+use crate::group::record::CoordinatorRecord;
+use crate::group::record::consumer_group_record::GroupEpoch;
+use crate::group::record::error::Unwritable;
+use crate::group::record::share_group_record::{EPOCH, ShareGroupRecord, SharedTopic, SharedTopics, TOPICS};
+use crate::topic::id_text;
+
+const RECORDS: &str = include_str!("../../../../tests/fixtures/kafka-4.2.1-share-records.tsv");
+
+/// As Kafka's `ShareGroupMessageFormatter` prints it.
+fn text(group: &str, record: &ShareGroupRecord) -> String {
+    let (record_type, data) = match record {
+        ShareGroupRecord::Epoch(epoch) => {
+            let text =
+                |epoch: &GroupEpoch| format!(r#""epoch":{},"metadataHash":{}"#, epoch.epoch, epoch.metadata_hash);
+            (EPOCH, epoch.as_ref().map(text))
+        }
+        ShareGroupRecord::Topics(topics) => (TOPICS, topics.as_ref().map(topics_text)),
+        ShareGroupRecord::Members { .. } => panic!("{record:?}"),
+    };
+    let value = data.map_or("null".to_owned(), |data| format!(r#"{{"version":0,"data":{{{data}}}}}"#));
+    format!(r#"{{"key":{{"type":{record_type},"data":{{"groupId":"{group}"}}}},"value":{value}}}"#)
+}
+
+fn topics_text(topics: &SharedTopics) -> String {
+    let name = |id, name: &str| format!(r#""topicId":"{}","topicName":"{name}""#, id_text(id));
+    let shared = |topics: &[SharedTopic]| {
+        let text = |topic: &SharedTopic| {
+            let partitions = topic.partitions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+            format!(r#"{{{},"partitions":[{partitions}]}}"#, name(topic.topic_id, &topic.name))
+        };
+        topics.iter().map(text).collect::<Vec<_>>().join(",")
+    };
+    let deleting: Vec<_> = topics.deleting.iter().map(|(id, topic)| format!("{{{}}}", name(*id, topic))).collect();
+    format!(
+        r#""initializingTopics":[{}],"initializedTopics":[{}],"deletingTopics":[{}]"#,
+        shared(&topics.initializing),
+        shared(&topics.initialized),
+        deleting.join(",")
+    )
+}
+
+#[test]
+fn what_kafka_writes_is_read_and_written_field_by_field() {
+    let mut counts = [0, 0];
+    for line in RECORDS.lines().skip(1) {
+        let [version, key, value, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let (key, value) = (hex(key), (value != "-").then(|| hex(value)));
+        if i16::from_be_bytes([key[0], key[1]]) < EPOCH {
+            continue; // one of `__share_group_state`
+        }
+        let read = CoordinatorRecord::decode(&key, value.as_deref()).unwrap();
+        let CoordinatorRecord::ShareGroup { group, record } = &read else { panic!("{read:?}") };
+        assert_eq!(text(group, record), expected);
+        let is_of_now = version == "now"; // later versions may have more fields
+        if is_of_now {
+            let (mut written_key, mut written) = (Vec::new(), Vec::new());
+            let has_value = read.encode(&mut written_key, &mut written).unwrap();
+            assert_eq!((written_key, has_value.then_some(written)), (key, value), "{expected}");
+        }
+        counts[usize::from(is_of_now)] += 1;
+    }
+    assert_eq!(counts, [10, 30]);
+}
+
+fn hex(digits: &str) -> Vec<u8> {
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+}
+
+/// What Kafka knows of members goes with the group, in its order: it could not load the partition otherwise.
+#[test]
+fn records_of_members_are_forgotten_and_never_written() {
+    let member_id = Some("m".to_owned());
+    for (record_type, member_id, key) in [
+        (10, member_id.clone(), "00 0a 00 01 67 00 01 6d"),
+        (12, None, "00 0c 00 01 67"),
+        (13, member_id.clone(), "00 0d 00 01 67 00 01 6d"),
+        (14, member_id, "00 0e 00 01 67 00 01 6d"),
+    ] {
+        let of = |is_there| {
+            let record = ShareGroupRecord::Members { record_type, member_id: member_id.clone(), is_there };
+            CoordinatorRecord::ShareGroup { group: "g".to_owned(), record }
+        };
+        assert_eq!(CoordinatorRecord::decode(&bytes(key), Some(&[0xff; 5])), Ok(of(true)));
+        assert_eq!(CoordinatorRecord::decode(&bytes(key), None), Ok(of(false)));
+        let (mut written_key, mut written) = (Vec::new(), Vec::new());
+        assert_eq!(of(true).encode(&mut written_key, &mut written), Err(Unwritable::Skipped { record_type }));
+        assert_eq!(of(false).encode(&mut written_key, &mut written), Ok(false));
+        assert_eq!((written_key, written), (bytes(key), Vec::new()));
+    }
+}
