@@ -1,23 +1,23 @@
-//! Who had which partition.
+//! The previous owner of each partition.
 
 use super::Pool;
 use crate::types::TopicPartition;
 
-/// Who had which partition, by what the members say.
+/// The previous owner of each partition, as claimed by the members in their subscriptions.
 ///
-/// They may contradict each other, as one that missed a rebalance still names what has passed to another. The claim of the
-/// highest generation counts, and if there are two of them, none does. Rule: Kafka's
-/// AbstractStickyAssignor.allSubscriptionsEqual.
+/// Claims can conflict, because a member that missed a rebalance still lists partitions that have been reassigned. The
+/// claim with the highest generation wins. If two members claim a partition in that generation, neither does. Follows
+/// Kafka's `AbstractStickyAssignor.allSubscriptionsEqual`.
 #[derive(Debug)]
 pub(super) struct Claims {
-    /// For each partition that somebody claims.
+    /// The claim with the highest generation, by partition index. `None` if no member claims the partition.
     latest: Vec<Option<Claim>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     generation: Option<i32>,
-    /// `None` if several members claim it in this generation.
+    /// The claiming member. `None` if several members claim the partition in this generation.
     member: Option<usize>,
 }
 
@@ -26,7 +26,7 @@ impl Claims {
         Claims { latest: vec![None; pool.partition_count()] }
     }
 
-    /// Notes what `member` had in `generation`. Partitions that are not in the pool are passed over.
+    /// Records that `member` owned `partitions` in `generation`. Partitions that are not in the pool are skipped.
     pub(super) fn add(
         &mut self,
         pool: &Pool<'_>,
@@ -46,17 +46,17 @@ impl Claims {
         }
     }
 
-    /// The member that had the partition last, if there is no doubt.
+    /// Returns the previous owner of the partition, or `None` if it is unclaimed or the claims conflict.
     pub(super) fn owner(&self, partition: usize) -> Option<usize> {
         self.latest[partition]?.member
     }
 
-    /// Whether `member` has to wait until somebody else gives the partition up.
+    /// Returns whether another member must revoke the partition before `member` can own it.
     pub(super) fn is_in_transfer(&self, partition: usize, member: usize) -> bool {
         self.latest[partition].is_some_and(|claim| claim.member != Some(member))
     }
 
-    /// The partitions of each member, ascending.
+    /// Returns the previously owned partitions of each member, in ascending order.
     pub(super) fn by_member(&self, pool: &Pool<'_>) -> Vec<Vec<usize>> {
         let mut owned = vec![Vec::new(); pool.members().len()];
         for partition in 0..pool.partition_count() {

@@ -1,4 +1,4 @@
-//! As many partitions for each, and only those that move are given up.
+//! The `cooperative-sticky` assignor: a balanced assignment in which only the partitions that move are revoked.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use crate::primitive::Reader;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Kafka's `cooperative-sticky`: shares out as [`StickyAssignor`](crate::StickyAssignor) does, and members go on reading the
-/// partitions that stay theirs.
+/// Kafka's `cooperative-sticky` assignor. It assigns like [`StickyAssignor`](crate::StickyAssignor), but members keep
+/// consuming the partitions that they retain during a rebalance.
 ///
-/// What passes from one member to another takes two rounds: in the first it is assigned to nobody, so that the one that has it
-/// gives it up and joins again; in the second the other gets it.
+/// Moving a partition takes two rebalances. The first leaves the partition unassigned, so that its owner revokes it and
+/// rejoins. The second assigns it to the new owner.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use crate::types::TopicPartition;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CooperativeStickyAssignor;
 
-/// Rule: Kafka's CooperativeStickyAssignor.
+/// Follows Kafka's `CooperativeStickyAssignor`.
 impl PartitionAssignor for CooperativeStickyAssignor {
     fn name(&self) -> &str {
         "cooperative-sticky"
@@ -40,7 +40,7 @@ impl PartitionAssignor for CooperativeStickyAssignor {
         &[RebalanceProtocol::Cooperative, RebalanceProtocol::Eager]
     }
 
-    /// The generation as i32, for leaders that do not find it in the subscription.
+    /// Encodes the generation as an i32, for leaders that cannot read it from the subscription.
     fn user_data(&self, _: &[TopicPartition], generation: Option<i32>) -> Option<Vec<u8>> {
         Some(generation.unwrap_or(-1).to_be_bytes().to_vec())
     }
@@ -63,7 +63,7 @@ impl PartitionAssignor for CooperativeStickyAssignor {
     }
 }
 
-/// From the subscription, or from the user data of members that are too old to have it there.
+/// Returns the member's generation. Older clients send it in the user data instead of the subscription.
 fn generation(subscription: &MemberSubscription) -> Option<i32> {
     let from_user_data = || Reader::new(subscription.user_data.as_deref()?).i32().ok();
     subscription.generation.or_else(from_user_data).filter(|generation| 0 <= *generation)
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_members_have_their_generation_in_the_user_data() {
+    fn generation_of_older_clients_is_read_from_user_data() {
         let owned = |partitions: [i32; 2]| partitions.map(|partition| TopicPartition::new("t", partition)).to_vec();
         let mut members = ["a", "b"].map(|id| MemberSubscription::new(id, ["t"]));
         members[0].owned_partitions = owned([0, 1]);

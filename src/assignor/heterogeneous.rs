@@ -1,4 +1,4 @@
-//! Sharing out partitions among members that subscribe to different topics.
+//! Sticky assignment for groups whose members subscribe to different topics.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -6,33 +6,34 @@ use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use super::pool::Topic;
 use super::{Claims, Pool};
 
-/// An owner for each partition, so that no member could give one of its partitions to another and still have as many as that
-/// one, and few partitions move. Free partitions are given out topic by topic, in the order of `key` and then of the names.
+/// Returns an owner for each partition, such that few partitions move and no single move to another subscriber could
+/// improve the balance. Unowned partitions are assigned topic by topic, ordered by `key` and then by topic name.
 ///
-/// All but the last step is about how many partitions of a topic a member gets, not about which: so none ever passes from one
-/// member to another while a second of the same topic passes back. Rule: Kafka's
-/// AbstractStickyAssignor.GeneralAssignmentBuilder and UniformHeterogeneousAssignmentBuilder.
+/// Only the last step picks specific partitions. The earlier steps decide how many partitions of each topic a member
+/// gets, so two members never swap partitions of the same topic. Follows Kafka's
+/// `AbstractStickyAssignor.GeneralAssignmentBuilder` and `UniformHeterogeneousAssignmentBuilder`.
 pub(super) fn share_out<K: Ord>(pool: &Pool<'_>, claims: &Claims, key: fn(&Topic<'_>) -> K) -> Vec<Option<usize>> {
     let mut loads = vec![0; pool.members().len()];
     let mut shares: Vec<_> = pool.topics().iter().map(|topic| Shares::new(topic, claims, &mut loads)).collect();
     shares.sort_by_key(|shares| key(shares.topic));
     shares.iter_mut().for_each(|shares| shares.give_out_free(&mut loads));
-    // It ends, as each move makes the members more alike.
+    // This terminates, because each move makes the members' loads more even.
     while shares.iter_mut().fold(false, |has_moved, shares| shares.level(&mut loads) | has_moved) {}
     let mut owners = vec![None; pool.partition_count()];
     shares.into_iter().for_each(|shares| shares.choose(claims, &mut owners));
     owners
 }
 
-/// How many partitions of a topic each of its subscribers has.
+/// The number of partitions of one topic that each of its subscribers gets.
 struct Shares<'p> {
     topic: &'p Topic<'p>,
-    /// In the order of the subscribers.
+    /// The partition counts, in the order of `topic.subscribers`.
     counts: Vec<usize>,
 }
 
 impl<'p> Shares<'p> {
-    /// Those that the subscribers had before. `loads` has the partitions of each member in all topics.
+    /// Starts from the subscribers' previous partitions, and adds them to `loads`, the partition count of each member
+    /// over all topics.
     fn new(topic: &'p Topic<'p>, claims: &Claims, loads: &mut [usize]) -> Self {
         let mut counts = vec![0; topic.subscribers.len()];
         for partition in topic.partitions() {
@@ -44,7 +45,7 @@ impl<'p> Shares<'p> {
         Shares { topic, counts }
     }
 
-    /// Each partition that nobody has goes to the subscriber that has least.
+    /// Assigns each unowned partition to the least loaded subscriber.
     fn give_out_free(&mut self, loads: &mut [usize]) {
         let subscribers = self.topic.subscribers.iter().enumerate();
         let mut by_load: BinaryHeap<_> = subscribers.map(|(place, member)| Reverse((loads[*member], place))).collect();
@@ -58,8 +59,8 @@ impl<'p> Shares<'p> {
         }
     }
 
-    /// Moves partitions from those that have most to those that have least, as long as that makes them more alike. Whether
-    /// any moved.
+    /// Moves partitions from the most loaded to the least loaded subscribers while that improves the balance. Returns
+    /// whether any partition moved.
     fn level(&mut self, loads: &mut [usize]) -> bool {
         let mut takers: BTreeSet<_> =
             self.topic.subscribers.iter().enumerate().map(|(place, member)| (loads[*member], place)).collect();
@@ -84,8 +85,8 @@ impl<'p> Shares<'p> {
         has_moved
     }
 
-    /// Which partitions the counts stand for: a member keeps what it had, the lowest numbers first, and the others go round
-    /// those that have too few.
+    /// Turns the counts into specific partitions. A member keeps its previous partitions, lowest numbers first. The
+    /// rest are assigned round-robin to the members that are still below their count.
     fn choose(mut self, claims: &Claims, owners: &mut [Option<usize>]) {
         let owners = &mut owners[self.topic.partitions()];
         for (partition, owner) in self.topic.partitions().zip(owners.iter_mut()) {
@@ -98,7 +99,7 @@ impl<'p> Shares<'p> {
         let subscribers = self.topic.subscribers.iter().copied();
         let mut takers: VecDeque<_> = subscribers.zip(self.counts).filter(|(_, count)| 0 < *count).collect();
         for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
-            // The counts add up to the number of partitions.
+            // The counts add up to the partition count, so a member is always available.
             let Some((member, count)) = takers.pop_front() else { break };
             *owner = Some(member);
             if 1 < count {
@@ -108,7 +109,7 @@ impl<'p> Shares<'p> {
     }
 }
 
-/// The place among the subscribers of the one that had the partition.
+/// Returns the index in `topic.subscribers` of the partition's previous owner.
 fn place_of_owner(topic: &Topic<'_>, claims: &Claims, partition: usize) -> Option<usize> {
     topic.subscribers.binary_search(&claims.owner(partition)?).ok()
 }

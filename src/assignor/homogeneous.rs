@@ -1,18 +1,20 @@
-//! Sharing out partitions among members that subscribe to the same topics.
+//! Sticky assignment for groups whose members all subscribe to the same topics.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use super::{Claims, Pool};
 
-/// An owner for each partition, so that all members have as many, give or take one, and few partitions move.
+/// Returns an owner for each partition, such that the members' partition counts differ by at most one and few
+/// partitions move.
 ///
-/// A member keeps what it had up to its quota, the lowest numbers first. What is left goes round the members that are below
-/// theirs, and then to those that may have one more. Rule: Kafka's AbstractStickyAssignor.ConstrainedAssignmentBuilder.
+/// A member keeps its previous partitions up to its quota, lowest partition numbers first. The remaining partitions are
+/// assigned round-robin, first to members below their quota and then to members that may have one extra. Follows
+/// Kafka's `AbstractStickyAssignor.ConstrainedAssignmentBuilder`.
 pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(pool.members().len()) else { return owners };
-    // How many members may have one more than the quota.
+    // The number of members that may get one partition more than the quota.
     let mut larger_shares = owners.len() % pool.members().len();
     let mut takers = Takers { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
     for (member, mut owned) in claims.by_member(pool).into_iter().enumerate() {
@@ -23,7 +25,7 @@ pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> 
         takers.push(member, owned.len());
     }
     for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
-        // The quotas and the larger shares add up to the number of partitions, so that there is somebody for each.
+        // The quotas and the extra partitions add up to the partition count, so a member is always available.
         let Some((member, count)) = takers.pop() else { break };
         *owner = Some(member);
         takers.push(member, count + 1);
@@ -31,7 +33,7 @@ pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> 
     owners
 }
 
-/// The members that may get more, with what they have.
+/// The members that can take more partitions, as pairs of member index and current partition count.
 struct Takers {
     quota: usize,
     below_quota: VecDeque<(usize, usize)>,
@@ -52,7 +54,7 @@ impl Takers {
     }
 }
 
-/// Cuts `owned` down to the `count` partitions with the lowest numbers within their topics, in any order.
+/// Truncates `owned` to the `count` partitions with the lowest partition numbers. The result is unordered.
 fn keep_lowest(pool: &Pool<'_>, owned: &mut Vec<usize>, count: usize) {
     if count < owned.len() {
         owned.select_nth_unstable_by_key(count, |partition| (pool.number_in_topic(*partition), *partition));

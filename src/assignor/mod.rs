@@ -1,18 +1,18 @@
-//! Kafka's assignors: how the partitions of the topics that a group subscribes to are shared out among its members.
+//! Kafka's partition assignors, which distribute the partitions of a group's subscribed topics among its members.
 //!
-//! | name | by | |
+//! | name | type | assignment |
 //! |---|---|---|
-//! | `range` | [`RangeAssignor`] | neighbouring partitions of each topic |
-//! | `roundrobin` | [`RoundRobinAssignor`] | one partition each in turn |
-//! | `sticky` | [`StickyAssignor`] | as many for each, and most stay where they are |
-//! | `cooperative-sticky` | [`CooperativeStickyAssignor`] | the same, in two rounds |
-//! | `uniform` | [`UniformAssignor`] | the same, by the coordinator |
+//! | `range` | [`RangeAssignor`] | a contiguous range of each topic's partitions for each member |
+//! | `roundrobin` | [`RoundRobinAssignor`] | one partition to each member in turn |
+//! | `sticky` | [`StickyAssignor`] | balanced, and most partitions keep their owner |
+//! | `cooperative-sticky` | [`CooperativeStickyAssignor`] | as `sticky`, but a partition moves in two rebalances |
+//! | `uniform` | [`UniformAssignor`] | balanced and sticky, computed by the coordinator |
 //!
-//! All are functions of what members say: no clock, no chance, and the order in which members are listed means nothing.
-//! [`Pool`] turns topics and members into numbers, [`Claims`] says who had what, and the last three share how they deal with
-//! members that subscribe to different topics ([`heterogeneous`]).
+//! Each assignor is a pure function of the subscriptions: it uses no clock and no randomness, and the order of the
+//! members does not matter. [`Pool`] maps partitions and members to indexes, and [`Claims`] holds the previous owners.
+//! The last three assignors share the algorithm for members with different subscriptions ([`heterogeneous`]).
 //!
-//! None of them looks at racks, as an embedded log has no replicas in any.
+//! No assignor is rack-aware, because an embedded log has no replicas.
 
 mod claims;
 mod cooperative_sticky;

@@ -1,10 +1,11 @@
-//! Assignors by name.
+//! Lookup of the built-in assignors by name.
 
 use super::{CooperativeStickyAssignor, RangeAssignor, RoundRobinAssignor, StickyAssignor, UniformAssignor};
 use crate::client::PartitionAssignor;
 use crate::sync::Arc;
 
-/// The assignor for a value of `partition.assignment.strategy`: its name, or that of Kafka's class with or without the package.
+/// Returns the assignor for a value of `partition.assignment.strategy`. Accepts the assignor's name, or Kafka's class
+/// name with or without the package.
 pub(crate) fn client_assignor(name: &str) -> Option<Arc<dyn PartitionAssignor>> {
     match name.strip_prefix("org.apache.kafka.clients.consumer.").unwrap_or(name) {
         "range" | "RangeAssignor" => Some(Arc::new(RangeAssignor)),
@@ -15,10 +16,10 @@ pub(crate) fn client_assignor(name: &str) -> Option<Arc<dyn PartitionAssignor>> 
     }
 }
 
-/// The assignor for a value of `group.consumer.assignors` or `group.remote.assignor`. It takes the member's present target
-/// assignment for what it owns.
+/// Returns the server-side assignor for a value of `group.consumer.assignors` or `group.remote.assignor`. Such an
+/// assignor treats a member's current target assignment as its owned partitions.
 ///
-/// Kafka has a second class for `range`; without racks both share out alike.
+/// Kafka has a separate server-side class for `range`. Without racks, both classes compute the same assignment.
 pub(crate) fn server_assignor(name: &str) -> Option<Arc<dyn PartitionAssignor>> {
     match name.strip_prefix("org.apache.kafka.coordinator.group.assignor.").unwrap_or(name) {
         "uniform" | "UniformAssignor" => Some(Arc::new(UniformAssignor)),
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn assignors_are_found_by_name_and_by_kafkas_class() {
+    fn client_assignors_are_found_by_name_and_by_kafka_class_name() {
         let found = |name: &str| client_assignor(name).map(|assignor| assignor.name().to_owned());
         for (name, class) in [
             ("range", "RangeAssignor"),
@@ -49,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn the_coordinator_has_assignors_of_its_own() {
+    fn server_assignors_are_uniform_and_range() {
         let found = |name: &str| server_assignor(name).map(|assignor| assignor.name().to_owned());
         assert_eq!(found("uniform").as_deref(), Some("uniform"));
         assert_eq!(found("range").as_deref(), Some("range"));

@@ -1,10 +1,10 @@
-//! Lists of partitions as members send them: an array of topic string and array of i32.
+//! The wire format of partition lists in subscriptions and assignments: an array of (topic string, array of i32).
 
 use crate::primitive::{Malformed, Reader, TooLong, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Reads the partitions in the order in which they are there, whether they exist or not.
+/// Reads a partition list in its encoded order. Does not check that the partitions exist.
 pub(crate) fn read_partitions(reader: &mut Reader<'_>) -> Result<Vec<TopicPartition>, Malformed> {
     let mut partitions = Vec::new();
     for _ in 0..reader.array_count()? {
@@ -16,7 +16,7 @@ pub(crate) fn read_partitions(reader: &mut Reader<'_>) -> Result<Vec<TopicPartit
     Ok(partitions)
 }
 
-/// Writes the partitions in the order of topic and number.
+/// Writes a partition list, sorted by topic and partition number.
 pub(crate) fn write_partitions(writer: &mut Writer<'_>, partitions: &[TopicPartition]) -> Result<(), TooLong> {
     let mut sorted: Vec<_> = partitions.iter().collect();
     sorted.sort_unstable();

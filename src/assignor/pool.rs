@@ -1,4 +1,4 @@
-//! What there is to share out, in numbers.
+//! The input of an assignor, with partitions and members mapped to dense indexes.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -10,13 +10,13 @@ use crate::client::MemberSubscription;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// The partitions that somebody subscribes to, and the members of the group.
+/// The subscribed partitions and the members of a group, both identified by index.
 ///
-/// Both are numbers: that of a partition is its place in the order of topic and number, that of a member its place in the
-/// order that the assignor asks for. So an assignment is a list with an owner for each partition.
+/// Partitions are indexed in order of topic name and partition number. Members are indexed in the order that the
+/// assignor requests. An assignment is therefore a list with one owner for each partition index.
 #[derive(Debug)]
 pub(super) struct Pool<'p> {
-    /// With the place that each has in the caller's list.
+    /// Each member with its position in the caller's list.
     members: Vec<(usize, &'p MemberSubscription)>,
     topics: Vec<Topic<'p>>,
     topics_by_name: HashMap<&'p str, usize, RandomState>,
@@ -26,16 +26,16 @@ pub(super) struct Pool<'p> {
 #[derive(Debug)]
 pub(super) struct Topic<'p> {
     name: &'p Arc<str>,
-    /// The number of its partition 0; the others follow.
+    /// The pool index of the topic's partition 0. Its other partitions have the following indexes.
     first: usize,
-    /// How many partitions it has, at least 1.
+    /// The number of partitions, at least 1.
     pub(super) count: usize,
-    /// The members that subscribe to it, ascending, at least 1.
+    /// The indexes of the subscribed members, in ascending order. Never empty.
     pub(super) subscribers: Vec<usize>,
 }
 
 impl Topic<'_> {
-    /// Their numbers in the pool.
+    /// Returns the pool indexes of the topic's partitions.
     pub(super) fn partitions(&self) -> Range<usize> {
         self.first..self.first + self.count
     }
@@ -71,12 +71,12 @@ impl<'p> Pool<'p> {
         Pool { members, topics, topics_by_name }
     }
 
-    /// By member number.
+    /// Returns the subscriptions in order of member index.
     pub(super) fn members(&self) -> impl ExactSizeIterator<Item = &'p MemberSubscription> {
         self.members.iter().map(|(_, member)| *member)
     }
 
-    /// In the order of their names.
+    /// Returns the topics, sorted by name.
     pub(super) fn topics(&self) -> &[Topic<'p>] {
         &self.topics
     }
@@ -85,25 +85,25 @@ impl<'p> Pool<'p> {
         self.topics.last().map_or(0, |topic| topic.partitions().end)
     }
 
-    /// Whether everybody subscribes to the same topics, as far as these exist.
+    /// Returns whether all members subscribe to the same topics, ignoring topics that do not exist.
     pub(super) fn has_equal_subscriptions(&self) -> bool {
         self.topics.iter().all(|topic| topic.subscribers.len() == self.members.len())
     }
 
-    /// The partition's number; `None` if it does not exist or nobody subscribes to its topic.
+    /// Returns the pool index of a partition, or `None` if it does not exist or no member subscribes to its topic.
     pub(super) fn partition(&self, partition: &TopicPartition) -> Option<usize> {
         let topic = &self.topics[*self.topics_by_name.get(partition.topic())?];
         let number = usize::try_from(partition.partition()).ok()?;
         (number < topic.count).then_some(topic.first + number)
     }
 
-    /// What the partition is called within its topic.
+    /// Converts a pool index to the partition number within its topic.
     pub(super) fn number_in_topic(&self, partition: usize) -> usize {
         let behind = self.topics.partition_point(|topic| topic.first <= partition);
         partition - self.topics[behind - 1].first
     }
 
-    /// The partitions of each member in the caller's order, from the owner of each partition.
+    /// Converts the owner of each partition into a partition list for each member, in the caller's order of members.
     pub(super) fn assignment(&self, owners: &[Option<usize>]) -> Vec<Vec<TopicPartition>> {
         let mut assignment = vec![Vec::new(); self.members.len()];
         for topic in &self.topics {
@@ -118,7 +118,8 @@ impl<'p> Pool<'p> {
     }
 }
 
-/// Static members by instance id, then the others by member id. Rule: Kafka's AbstractPartitionAssignor.MemberInfo.
+/// Orders static members first, by instance id, and then the other members by member id. Follows Kafka's
+/// `AbstractPartitionAssignor.MemberInfo`.
 pub(super) fn static_members_first(one: &MemberSubscription, other: &MemberSubscription) -> Ordering {
     fn key(member: &MemberSubscription) -> (bool, &str) {
         (member.instance_id.is_none(), member.instance_id.as_ref().unwrap_or(&member.member_id))
@@ -126,7 +127,7 @@ pub(super) fn static_members_first(one: &MemberSubscription, other: &MemberSubsc
     key(one).cmp(&key(other))
 }
 
-/// Rule: AbstractStickyAssignor, which knows no instance ids.
+/// Orders members by member id, like Kafka's `AbstractStickyAssignor`, which ignores instance ids.
 pub(super) fn by_member_id(one: &MemberSubscription, other: &MemberSubscription) -> Ordering {
     one.member_id.cmp(&other.member_id)
 }

@@ -1,4 +1,4 @@
-//! Neighbouring partitions of each topic.
+//! The `range` assignor: a contiguous range of each topic's partitions for each member.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Kafka's `range`: cuts each topic into one run of partitions for each of its subscribers.
+/// Kafka's `range` assignor. It splits each topic into one contiguous range of partitions for each subscriber.
 ///
-/// Topics with as many partitions and the same subscribers are cut alike, so that records with the same key are read by the
-/// same member, whichever of the topics they are in. Runs differ by one partition at most, but it is always the same
-/// members that get the longer ones: with many small topics they have much more to do.
+/// Topics with the same partition count and the same subscribers are split identically, so one member reads all records
+/// with a given key, in whichever of these topics they are. Ranges differ by at most one partition, but the same
+/// members always get the longer ones. With many small topics, those members get much more load.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::types::TopicPartition;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RangeAssignor;
 
-/// Rule: Kafka's RangeAssignor without racks.
+/// Follows Kafka's `RangeAssignor`, without rack awareness.
 impl PartitionAssignor for RangeAssignor {
     fn name(&self) -> &str {
         "range"

@@ -1,4 +1,4 @@
-//! One partition each in turn.
+//! The `roundrobin` assignor: one partition to each member in turn.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Kafka's `roundrobin`: deals out the partitions of all topics one by one, like cards.
+/// Kafka's `roundrobin` assignor. It assigns the partitions of all topics one at a time, to each member in turn.
 ///
-/// Members that subscribe to the same topics get as many partitions each, give or take one. When one joins or leaves, most
-/// partitions change hands; [`StickyAssignor`](crate::StickyAssignor) avoids that.
+/// If members subscribe to the same topics, their partition counts differ by at most one. When a member joins or
+/// leaves, most partitions change owner; [`StickyAssignor`](crate::StickyAssignor) avoids that.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::types::TopicPartition;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoundRobinAssignor;
 
-/// Rule: Kafka's RoundRobinAssignor.
+/// Follows Kafka's `RoundRobinAssignor`.
 impl PartitionAssignor for RoundRobinAssignor {
     fn name(&self) -> &str {
         "roundrobin"
@@ -40,7 +40,7 @@ impl PartitionAssignor for RoundRobinAssignor {
         let mut owners = Vec::with_capacity(pool.partition_count());
         let mut next_member = 0;
         for topic in pool.topics() {
-            // Members that do not subscribe to the topic are passed over.
+            // Members that do not subscribe to the topic are skipped.
             let next = topic.subscribers.partition_point(|member| *member < next_member);
             let turns = topic.subscribers.iter().cycle().skip(next).take(topic.count);
             owners.extend(turns.copied().map(Some));

@@ -1,4 +1,4 @@
-//! As many partitions for each, and most stay where they are.
+//! The `sticky` assignor: a balanced assignment in which most partitions keep their owner.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,12 @@ use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Kafka's `sticky`: shares out as evenly as [`RoundRobinAssignor`](crate::RoundRobinAssignor), but leaves partitions with
-/// the members that had them, as far as that is possible.
+/// Kafka's `sticky` assignor. It balances as evenly as [`RoundRobinAssignor`](crate::RoundRobinAssignor), but keeps
+/// partitions with their previous owners where possible.
 ///
-/// Members still give up everything before a rebalance and take it again afterwards. With
-/// [`CooperativeStickyAssignor`](crate::CooperativeStickyAssignor) they go on reading what stays theirs.
+/// It uses the eager protocol, so members still revoke all their partitions before each rebalance. With
+/// [`CooperativeStickyAssignor`](crate::CooperativeStickyAssignor), they keep consuming the partitions that they
+/// retain.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -32,18 +33,18 @@ use crate::types::TopicPartition;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StickyAssignor;
 
-/// Rule: Kafka's StickyAssignor.
+/// Follows Kafka's `StickyAssignor`.
 impl PartitionAssignor for StickyAssignor {
     fn name(&self) -> &str {
         "sticky"
     }
 
-    /// The partitions, then the generation as i32.
+    /// Encodes the member's last assignment, followed by the generation as an i32.
     fn user_data(&self, last_assignment: &[TopicPartition], generation: Option<i32>) -> Option<Vec<u8>> {
         let generation = generation?;
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, Encoding::Classic);
-        // No topic that was assigned has a name that is too long.
+        // This cannot fail, because the name of an assigned topic is never too long to encode.
         write_partitions(&mut writer, last_assignment).ok()?;
         writer.i32(generation);
         Some(bytes)
@@ -58,7 +59,7 @@ impl PartitionAssignor for StickyAssignor {
         let mut claims = Claims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             let user_data = subscription.user_data.as_deref().unwrap_or_default();
-            // Who sends something else had nothing that is known.
+            // A member whose user data cannot be decoded is treated as having owned no partitions.
             let (partitions, generation) = read_user_data(user_data).unwrap_or_default();
             claims.add(&pool, member, &partitions, generation);
         }
@@ -66,7 +67,7 @@ impl PartitionAssignor for StickyAssignor {
     }
 }
 
-/// An owner for each partition. Rule: Kafka's AbstractStickyAssignor.
+/// Returns a balanced and sticky choice of owner for each partition. Follows Kafka's `AbstractStickyAssignor`.
 pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
     if pool.has_equal_subscriptions() {
         homogeneous::share_out(pool, claims)
@@ -75,7 +76,7 @@ pub(super) fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> 
     }
 }
 
-/// The oldest members send no generation.
+/// Decodes a member's previous partitions and generation. The oldest clients send no generation.
 fn read_user_data(bytes: &[u8]) -> Result<(Vec<TopicPartition>, Option<i32>), Malformed> {
     let mut reader = Reader::new(bytes);
     let partitions = read_partitions(&mut reader)?;
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_data_is_kafkas() {
+    fn user_data_has_kafka_encoding() {
         let owned = [TopicPartition::new("t", 1), TopicPartition::new("t", 0)];
         let bytes = [0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 7];
         assert_eq!(StickyAssignor.user_data(&owned, Some(7)).as_deref(), Some(&bytes[..]));
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn other_user_data_is_as_good_as_none() {
+    fn malformed_user_data_is_ignored() {
         let counts = BTreeMap::from([("t".into(), 4)]);
         let mut members = ["a", "b"].map(|id| MemberSubscription::new(id, ["t"]));
         let fresh = StickyAssignor.assign(&counts, &members);

@@ -1,4 +1,4 @@
-//! Assignments that Kafka's assignors make, and what holds for any group.
+//! Tests of the assignors: assignments that must match Kafka's, and properties that hold for any group.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,18 @@ use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Members that rebalance as a group does.
+/// A simulated group that runs an assignor through successive rebalances.
 #[derive(Clone, Debug)]
 struct Group {
     assignor: Arc<dyn PartitionAssignor>,
     partition_counts: BTreeMap<Arc<str>, i32>,
-    /// With the partitions that they have.
+    /// The members, with the partitions that they currently own.
     members: Vec<MemberSubscription>,
     generation: i32,
 }
 
 impl Group {
-    /// `t0:3 t1:2` are topics with their partition counts.
+    /// Creates an empty group. `topics` lists names and partition counts, as in `t0:3 t1:2`.
     fn new(assignor: &str, topics: &str) -> Self {
         let topics = topics.split(' ').map(|topic| topic.split_once(':').unwrap());
         Group {
@@ -32,7 +32,7 @@ impl Group {
         }
     }
 
-    /// Those who are in the group from now on: `a` subscribes to all topics, `b:t0,t1` to two, and `c@i` has an instance id.
+    /// Replaces the member list. `a` subscribes to all topics, `b:t0,t1` to two, and `c@i` has the instance id `i`.
     fn set_members(&mut self, members: &str) {
         let before = std::mem::take(&mut self.members);
         for member in members.split(' ') {
@@ -55,7 +55,7 @@ impl Group {
         self.assignor.protocols().contains(&RebalanceProtocol::Cooperative)
     }
 
-    /// What the assignor says when members tell it what they do in a real group.
+    /// Runs the assignor on the subscriptions that the members would send in a real group.
     fn assign(&self) -> Vec<Vec<TopicPartition>> {
         let keeps_partitions = self.is_cooperative() || self.assignor.name() == "uniform";
         let mut members = self.members.clone();
@@ -68,7 +68,7 @@ impl Group {
         self.assignor.assign(&self.partition_counts, &members)
     }
 
-    /// One round.
+    /// Runs one rebalance and gives each member its new assignment.
     fn rebalance(&mut self) {
         self.generation += 1;
         for (partitions, member) in self.assign().into_iter().zip(&mut self.members) {
@@ -78,7 +78,7 @@ impl Group {
     }
 }
 
-/// `a t-0 t-1, b t-2`
+/// Formats the assignment as `a t-0 t-1, b t-2`.
 impl std::fmt::Display for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (place, member) in self.members.iter().enumerate() {
@@ -90,7 +90,7 @@ impl std::fmt::Display for Group {
     }
 }
 
-/// An example: its name, the assignor, the topics, and for each round the members and what they have after it.
+/// A test case: its name, the assignor, the topics, and the members and expected assignment of each rebalance.
 type Example = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 const EXAMPLES: &[Example] = &[
@@ -160,7 +160,7 @@ const EXAMPLES: &[Example] = &[
 ];
 
 #[test]
-fn worked_examples() {
+fn assignments_match_worked_examples() {
     for (name, assignor, topics, rounds) in EXAMPLES {
         let mut group = Group::new(assignor, topics);
         for (members, expected) in *rounds {
@@ -172,7 +172,7 @@ fn worked_examples() {
 }
 
 #[test]
-fn of_contradicting_claims_the_latest_counts() {
+fn highest_generation_wins_conflicting_claims() {
     type Claim = (std::ops::Range<i32>, i32);
     let after = |assignor, a: Claim, b: Claim| {
         let mut group = Group::new(assignor, "t:6");
@@ -192,7 +192,7 @@ fn of_contradicting_claims_the_latest_counts() {
     }
 }
 
-/// What happens to a group. Topics are bits, and places are taken modulo what there is.
+/// A random change to a group. `topics` is a bit set, and indexes are taken modulo the number of members or topics.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Join { id: u8, topics: u8 },
@@ -221,7 +221,7 @@ impl Group {
         Group::new(assignor, &topics.join(" "))
     }
 
-    /// Some of them do not exist.
+    /// Returns the topic names for a bit set. Some of these topics may not exist.
     fn topics(bits: u8) -> impl Iterator<Item = String> {
         (0..8).filter(move |bit| bits & (1 << bit) != 0).map(|bit| format!("t{bit}"))
     }
@@ -247,7 +247,7 @@ impl Group {
         }
     }
 
-    /// The id of the member that has each partition.
+    /// Returns the member id of each partition's owner.
     fn owners(&self) -> BTreeMap<TopicPartition, String> {
         let mut owners = BTreeMap::new();
         for member in &self.members {
@@ -259,8 +259,8 @@ impl Group {
         owners
     }
 
-    /// Rounds until nothing moves, each of which is checked. After an eager one nothing may move; two cooperative ones are
-    /// not always enough for members that subscribe to different topics.
+    /// Rebalances until the assignment is stable, and checks each round. An eager assignor must be stable after one
+    /// round. A cooperative one can need more than two if subscriptions differ.
     fn settle(&mut self) {
         let rounds_max = if self.is_cooperative() { 6 } else { 2 };
         for _ in 0..rounds_max {
@@ -271,10 +271,10 @@ impl Group {
                 return;
             }
         }
-        panic!("partitions go on moving: {self}");
+        panic!("the assignment does not stabilize: {self}");
     }
 
-    /// What is promised for each round.
+    /// Checks the invariants of one rebalance, given the owners `before` it.
     fn check(&self, before: &BTreeMap<TopicPartition, String>) {
         let mut owners = self.owners();
         for (topic, count) in &self.partition_counts {
@@ -288,15 +288,15 @@ impl Group {
                     }
                     None => {
                         let waits = self.is_cooperative() && is_in_transfer(None);
-                        assert!(waits || subscribers.is_empty(), "nobody has {partition}: {self}");
+                        assert!(waits || subscribers.is_empty(), "{partition} is unassigned: {self}");
                     }
                 }
             }
         }
-        assert_eq!(owners, BTreeMap::new(), "these do not exist");
+        assert_eq!(owners, BTreeMap::new(), "nonexistent partitions were assigned");
     }
 
-    /// Nobody could give a partition to another and still have as many.
+    /// Checks that moving a single partition to another subscriber could not improve the balance.
     fn check_balance(&self) {
         for giver in &self.members {
             for taker in &self.members {
@@ -310,7 +310,7 @@ impl Group {
 
 proptest! {
     #[test]
-    fn any_group_is_served(
+    fn random_groups_get_valid_assignments_regardless_of_member_order(
         assignor in select(&["range", "roundrobin", "sticky", "cooperative-sticky", "uniform"]),
         counts in partition_counts(),
         changes in changes(any::<u8>()),
@@ -330,7 +330,7 @@ proptest! {
     }
 
     #[test]
-    fn with_equal_subscriptions_only_what_has_to_move_does(
+    fn sticky_assignors_move_partitions_only_for_joins_and_leaves(
         assignor in select(&["sticky", "cooperative-sticky", "uniform"]),
         counts in partition_counts(),
         changes in changes(Just(u8::MAX)),
@@ -351,7 +351,7 @@ proptest! {
     }
 
     #[test]
-    fn with_equal_subscriptions_round_robin_is_even(counts in partition_counts(), member_count in 1..9_u8) {
+    fn round_robin_is_balanced_with_equal_subscriptions(counts in partition_counts(), member_count in 1..9_u8) {
         let mut group = Group::with_partition_counts("roundrobin", &counts);
         (0..member_count).for_each(|id| group.change(Change::Join { id, topics: u8::MAX }));
         group.settle();

@@ -1,4 +1,4 @@
-//! As many partitions for each, by the coordinator.
+//! The `uniform` assignor, which runs in the coordinator.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
-/// Kafka's `uniform`, with which the coordinator shares out partitions among members of the `consumer` protocol: evenly, and
-/// most stay where they are. What a member owns is its present target assignment.
+/// Kafka's `uniform` assignor, which the coordinator runs for groups with the `consumer` protocol. The assignment is
+/// balanced and sticky. A member's owned partitions are its current target assignment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UniformAssignor;
 
-/// Rule: Kafka's UniformAssignor.
+/// Follows Kafka's `UniformAssignor`.
 impl PartitionAssignor for UniformAssignor {
     fn name(&self) -> &str {
         "uniform"
@@ -33,7 +33,8 @@ impl PartitionAssignor for UniformAssignor {
         let owners = if pool.has_equal_subscriptions() {
             share_out(&pool, &claims)
         } else {
-            // Topics with most partitions for each subscriber first. The fraction has 32 binary places.
+            // Topics with the most partitions per subscriber come first. The ratio is fixed-point, with 32 fractional
+            // bits.
             heterogeneous::share_out(&pool, &claims, |topic| {
                 let per_subscriber = ((topic.count as u64) << 32) / topic.subscribers.len() as u64;
                 (Reverse(per_subscriber), topic.subscribers.len())
@@ -43,15 +44,15 @@ impl PartitionAssignor for UniformAssignor {
     }
 }
 
-/// An owner for each partition, for members that subscribe to the same topics.
+/// Returns an owner for each partition, for members that all subscribe to the same topics.
 ///
-/// A member keeps what it had up to its quota. What is left goes in one run to each member that has room, in their order.
-/// Rule: Kafka's UniformHomogeneousAssignmentBuilder.
+/// A member keeps its previous partitions up to its quota. The remaining partitions fill the members below their quota,
+/// one member after another. Follows Kafka's `UniformHomogeneousAssignmentBuilder`.
 fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
     let member_count = pool.members().len();
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(member_count) else { return owners };
-    // How many members may have one more than the quota.
+    // The number of members that may get one partition more than the quota.
     let mut larger_shares = owners.len() % member_count;
     let mut free: Vec<_> = (0..owners.len()).filter(|partition| claims.owner(*partition).is_none()).collect();
     let mut rooms = Vec::new();
@@ -59,7 +60,7 @@ fn share_out(pool: &Pool<'_>, claims: &Claims) -> Vec<Option<usize>> {
         let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < larger_shares)));
         kept.iter().for_each(|partition| owners[*partition] = Some(member));
         free.extend_from_slice(released);
-        // A larger share is for those who have one already, or for the last members if nobody has.
+        // An extra partition goes to a member that already has one, or else to the last members.
         let has_larger_share = 0 < larger_shares && (quota < kept.len() || member_count - member <= larger_shares);
         larger_shares -= usize::from(has_larger_share);
         rooms.push(quota + usize::from(has_larger_share) - kept.len());

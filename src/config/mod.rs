@@ -1,8 +1,8 @@
 //! The settings of brokers, topics, producers and consumers, and their values. The manual has a [table](crate::manual::settings)
 //! of all keys.
 
-// One struct for each thing that is configured, made from one entry for each of Kafka's keys (`keys`). Setters never fail: a
-// struct is checked once, where the engine takes it, or right away when it comes from properties.
+// Each configuration struct is generated from one entry per key (see `keys`). Setters never fail. A struct is validated
+// once: when the engine receives it, or immediately if it is parsed from properties.
 
 mod broker;
 mod consumer;
@@ -11,7 +11,11 @@ mod producer;
 #[cfg(any(feature = "server", test))]
 #[cfg_attr(
     not(feature = "server"),
-    expect(dead_code, unreachable_pub, reason = "the manual has its table in any case")
+    expect(
+        dead_code,
+        unreachable_pub,
+        reason = "without the feature, only the test that generates the settings page uses this module"
+    )
 )]
 mod server;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The settings of a server for Kafka's clients.
+//! The keys of `ServerConfig`, with their ranges, defaults and setters.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use super::topic::settings::TopicConfig;
 use crate::error::Result;
 
 settings! {
-    /// Where a [`Server`](crate::server::Server) listens, and what clients may use of the machine, with Kafka's names. Setters accept
-    /// everything; a value out of range is reported with [`InvalidConfig`](crate::ErrorKind::InvalidConfig) by
-    /// [`Server::bind`](crate::server::Server::bind).
+    /// The listeners, security settings and resource limits of a [`Server`](crate::server::Server), with Kafka's names.
+    /// Setters accept any value. [`Server::bind`](crate::server::Server::bind) reports a value out of range as
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
     ///
     /// ```
     /// use thalweg::server::ServerConfig;
@@ -23,26 +23,28 @@ settings! {
     /// ```
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct ServerConfig in SERVER_KEYS {
-        /// `listeners`: the addresses that clients connect to, with commas in between: `HOST:PORT`, or `NAME://HOST:PORT`, where the
-        /// name is `PLAINTEXT`, `SSL`, `SASL_PLAINTEXT`, `SASL_SSL` or one of `listener.security.protocol.map`. An address without a
-        /// name has TLS if there is a certificate, and SASL if there are credentials. Port 0 is any that is free.
-        /// Default `127.0.0.1:9092`: programs on the same machine.
-        "listeners" in "HOST:PORT or NAME://HOST:PORT, with commas in between" if |text: &String| !text.trim().is_empty();
+        /// `listeners`: a comma-separated list of addresses to listen on. Each is `HOST:PORT` or `NAME://HOST:PORT`,
+        /// where the name is `PLAINTEXT`, `SSL`, `SASL_PLAINTEXT`, `SASL_SSL` or a name from
+        /// `listener.security.protocol.map`. An address without a name uses TLS if a certificate is configured, and
+        /// SASL if credentials are. Port 0 picks a free port. The default, `127.0.0.1:9092`, is reachable only from the
+        /// same machine.
+        "listeners" in "a comma-separated list of HOST:PORT or NAME://HOST:PORT" if |text: &String| !text.trim().is_empty();
         listeners: String = "127.0.0.1:9092".to_owned();
         fn listeners(addresses: impl Into<String>) = addresses.into();
 
         /// `advertised.listeners`: the addresses at which clients reach the listeners, matched by name or by order. A client
         /// bootstraps from any address, and then uses the advertised one.
-        "advertised.listeners" in "as listeners";
+        "advertised.listeners" in "the same format as listeners";
         advertised_listeners: Option<String> = None;
         fn advertised_listeners(addresses: impl Into<String>) = Some(addresses.into());
 
         /// `listener.security.protocol.map`: the protocol of each listener name, such as `INSIDE:PLAINTEXT,OUTSIDE:SASL_SSL`.
-        "listener.security.protocol.map" in "NAME:PROTOCOL, with commas in between";
+        "listener.security.protocol.map" in "a comma-separated list of NAME:PROTOCOL";
         listener_security_protocol_map: String = String::new();
         fn listener_security_protocol_map(map: impl Into<String>) = map.into();
 
-        /// `num.network.threads`: threads that serve connections. Default: one for each processor, at most 8. Range 1 to 1024.
+        /// `num.network.threads`: the number of threads that serve connections. Default: one per core, at most 8. Range
+        /// 1 to 1024.
         "num.network.threads" in "1 to 1024" if |count: &Option<usize>| count.is_none_or(|count| (1..=1024).contains(&count));
         num_network_threads: Option<usize> = None;
         fn num_network_threads(count: usize) = Some(count), get_num_network_threads;
@@ -64,37 +66,40 @@ settings! {
         num_partitions: i32 = 1;
         fn num_partitions(count: i32) = count, get_num_partitions;
 
-        /// `group.share.max.size`: remote members of one share group. Default 200, range 1 to 1000.
+        /// `group.share.max.size`: the maximum number of remote members of a share group. Default 200, range 1 to 1000.
         "group.share.max.size" in "1 to 1000" if |count| (1..=1000).contains(count);
         group_share_max_size: usize = 200;
         fn group_share_max_size(count: usize) = count, get_group_share_max_size;
 
-        /// `group.share.session.timeout.ms`: how long a remote member of a share group may send no heartbeat before it is taken out and
-        /// its records are released. A group can have its own. Default 45000, range 1 to 2147483647.
+        /// `group.share.session.timeout.ms`: how long a remote member of a share group may send no heartbeat before it
+        /// is removed and its records are released. A group can override it. Default 45000, range 1 to 2147483647.
         "group.share.session.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         group_share_session_timeout: Duration = Duration::from_secs(45);
         fn group_share_session_timeout(time: Duration) = in_whole_millis(time), get_group_share_session_timeout;
 
-        /// `group.share.heartbeat.interval.ms`: how often such a member sends one, and so how soon it learns of new partitions and of a
-        /// restart. A group can have its own. Default 5000, at least 1 and less than the time-out.
+        /// `group.share.heartbeat.interval.ms`: the time between two heartbeats of a remote member of a share group. It
+        /// determines how soon the member learns of new partitions or a restart. A group can override it. Default 5000,
+        /// at least 1 and less than the session timeout.
         "group.share.heartbeat.interval.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         group_share_heartbeat_interval: Duration = Duration::from_secs(5);
         fn group_share_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_share_heartbeat_interval;
 
-        /// `socket.request.max.bytes`: the largest request. Default 17825792 (17 MiB: 16, and the largest batch that topics take by
-        /// default), range 1024 to 2147483647.
+        /// `socket.request.max.bytes`: the maximum size of a request. Default 17825792 (17 MiB, which is 16 MiB plus
+        /// the largest batch that topics accept by default), range 1024 to 2147483647.
         "socket.request.max.bytes" in "1024 to 2147483647 bytes" if |bytes| (1024..=I32_MAX as usize).contains(bytes);
         socket_request_max_bytes: usize = 17 << 20;
         fn socket_request_max_bytes(bytes: usize) = bytes, get_socket_request_max_bytes;
 
-        /// `queued.max.request.bytes`: what all requests may take of the memory, beyond 128 KiB for each connection. When it is used up,
-        /// one large request is read at a time. Answers that clients have yet to read have as much again, and so has a batch while it is
-        /// decompressed. Members of groups have half as much. Default 268435456 (256 MiB), range 1048576 to 2147483647.
+        /// `queued.max.request.bytes`: the memory budget of all requests, beyond 128 KiB for each connection. When it
+        /// is used up, the server reads one large request at a time. Responses that clients have not read yet have a
+        /// separate budget of the same size, and so does a batch that is being decompressed. Group members have a
+        /// budget of half this size. Default 268435456 (256 MiB), range 1048576 to 2147483647.
         "queued.max.request.bytes" in "1048576 to 2147483647 bytes" if |bytes| (1_048_576..=I32_MAX as usize).contains(bytes);
         queued_max_request_bytes: usize = 256 << 20;
         fn queued_max_request_bytes(bytes: usize) = bytes, get_queued_max_request_bytes;
 
-        /// `max.connections`: connections at the same time. What comes beyond is closed at once. Default 1024, range 1 to 2147483647.
+        /// `max.connections`: the maximum number of open connections. Further connections are closed immediately.
+        /// Default 1024, range 1 to 2147483647.
         "max.connections" in "1 to 2147483647" if is_count;
         max_connections: usize = 1024;
         fn max_connections(count: usize) = count, get_max_connections;
@@ -105,14 +110,14 @@ settings! {
         max_connections_per_ip: usize = 256;
         fn max_connections_per_ip(count: usize) = count, get_max_connections_per_ip;
 
-        /// `max.connection.creation.rate`: new connections a second from one address that is not this machine's own. What comes
-        /// beyond is closed at once. Default 100, range 1 to 2147483647.
+        /// `max.connection.creation.rate`: the maximum number of new connections per second from one address, not
+        /// counting this machine's own. Further connections are closed immediately. Default 100, range 1 to 2147483647.
         "max.connection.creation.rate" in "1 to 2147483647" if is_count;
         max_connection_creation_rate: usize = 100;
         fn max_connection_creation_rate(count: usize) = count, get_max_connection_creation_rate;
 
-        /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or to read an
-        /// answer. Then its connection is closed. Default 60000, range 1 to 2147483647.
+        /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or
+        /// to read a response, before its connection is closed. Default 60000, range 1 to 2147483647.
         "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_some_millis;
         socket_transfer_timeout: Duration = Duration::from_secs(60);
         fn socket_transfer_timeout(time: Duration) = in_whole_millis(time), get_socket_transfer_timeout;
@@ -123,8 +128,8 @@ settings! {
         connections_max_idle: Duration = Duration::from_secs(600);
         fn connections_max_idle(time: Duration) = in_whole_millis(time), get_connections_max_idle;
 
-        /// `connection.failed.authentication.delay.ms`: the delay before a failed authentication is answered. Default 100,
-        /// range 0 to 2147483647.
+        /// `connection.failed.authentication.delay.ms`: the delay before the server responds to a failed
+        /// authentication. Default 100, range 0 to 2147483647.
         "connection.failed.authentication.delay.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
         connection_failed_authentication_delay: Duration = Duration::from_millis(100);
         fn connection_failed_authentication_delay(time: Duration) = in_whole_millis(time), get_connection_failed_authentication_delay;
@@ -141,18 +146,20 @@ settings! {
         connections_max_reauth: Duration = Duration::ZERO;
         fn connections_max_reauth(time: Duration) = in_whole_millis(time), get_connections_max_reauth;
 
-        /// `ssl.certificate.location` (librdkafka's name): a PEM file with the server's certificate, followed by those that signed it.
+        /// `ssl.certificate.location` (librdkafka's name): a PEM file with the server's certificate, followed by its
+        /// certificate chain.
         "ssl.certificate.location" in "a PEM file";
         ssl_certificate_location: Option<PathBuf> = None;
         fn ssl_certificate_location(file: impl Into<PathBuf>) = Some(file.into());
 
-        /// `ssl.key.location` (librdkafka's name): a PEM file with its private key, without a password. Other users must not be able to
-        /// read it; its group may.
+        /// `ssl.key.location` (librdkafka's name): a PEM file with the server's unencrypted private key. The file may
+        /// be readable by its group, but not by other users.
         "ssl.key.location" in "a PEM file";
         ssl_key_location: Option<PathBuf> = None;
         fn ssl_key_location(file: impl Into<PathBuf>) = Some(file.into());
 
-        /// `ssl.ca.location` (librdkafka's name): a PEM file with the authorities whose client certificates count.
+        /// `ssl.ca.location` (librdkafka's name): a PEM file with the certificate authorities that are trusted to sign
+        /// client certificates.
         "ssl.ca.location" in "a PEM file";
         ssl_ca_location: Option<PathBuf> = None;
         fn ssl_ca_location(file: impl Into<PathBuf>) = Some(file.into());
@@ -162,8 +169,8 @@ settings! {
         ssl_client_auth: ClientAuth = ClientAuth::None;
         fn ssl_client_auth(auth: ClientAuth) = auth, get_ssl_client_auth;
 
-        /// `credentials.file` (not a Kafka key): the users for SASL, as [`set_password`](crate::server::set_password) writes them.
-        /// Nobody but its owner must be able to read it.
+        /// `credentials.file` (not a Kafka key): the file of SASL users, as written by
+        /// [`set_password`](crate::server::set_password). It must be readable only by its owner.
         "credentials.file" in "a file";
         credentials_file: Option<PathBuf> = None;
         fn credentials_file(file: impl Into<PathBuf>) = Some(file.into());
@@ -192,23 +199,23 @@ settings! {
 }
 
 impl ServerConfig {
-    /// The defaults.
+    /// Creates a configuration with the defaults.
     pub fn new() -> Self {
         ServerConfig::defaults()
     }
 
-    /// The settings of topics that clients create, as far as they name none. As text, each key of a topic behind `topic.`, such as
-    /// `topic.retention.ms`.
+    /// Sets the default settings of topics that clients create. In properties, prefix each topic key with `topic.`, as
+    /// in `topic.retention.ms`.
     pub fn topic_defaults(mut self, config: TopicConfig) -> Self {
         self.topic_defaults = config;
         self
     }
 
-    /// Reads keys and values, such as `("num.partitions", "4")`.
+    /// Parses keys and values, such as `("num.partitions", "4")`.
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), also for a key that a server does not have.
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an invalid value, conflicting values, or an unknown key.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let (mut config, mut of_topics) = (ServerConfig::new(), Vec::new());
         for (name, text) in keys::as_typed(properties) {
@@ -216,7 +223,11 @@ impl ServerConfig {
                 of_topics.push((name, text));
             } else if !keys::read_one(SERVER_KEYS, &mut config, name, text)? {
                 let near = keys::nearest(SERVER_KEYS.iter().map(|key| (key.name, key.instead)), name);
-                return Err(invalid(name, text, near.unwrap_or("another key: the manual lists those of a server")));
+                return Err(invalid(
+                    name,
+                    text,
+                    near.unwrap_or("another key: the manual's settings page lists the server settings"),
+                ));
             }
         }
         config.topic_defaults = TopicConfig::from_properties(of_topics)?;
@@ -224,8 +235,9 @@ impl ServerConfig {
         Ok(config)
     }
 
-    /// Whether a key is for [`from_properties`](Self::from_properties), in a file that has those of a
-    /// [`BrokerConfig`](crate::BrokerConfig), too. All keys about TLS, SASL, rights and connections are, so that none is without effect unnoticed.
+    /// Returns whether a key belongs to [`from_properties`](Self::from_properties), for splitting a file that also has
+    /// [`BrokerConfig`](crate::BrokerConfig) keys. All keys about TLS, SASL, ACLs and connections count as server keys,
+    /// so that an unsupported one is rejected instead of being ignored.
     pub fn is_key(name: &str) -> bool {
         [
             OF_TOPICS,
@@ -245,8 +257,8 @@ impl ServerConfig {
             || SERVER_KEYS.iter().any(|key| key.name == name)
     }
 
-    /// Every key that has a value, but for those of topics, in a fixed order and in the spelling that
-    /// [`from_properties`](Self::from_properties) reads.
+    /// Returns every key that has a value, except for the topic defaults, in a fixed order and in the format that
+    /// [`from_properties`](Self::from_properties) parses.
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
         keys::write(SERVER_KEYS, self)
     }
@@ -263,16 +275,22 @@ impl ServerConfig {
             ));
         }
         match (&self.ssl_certificate_location, &self.ssl_key_location, &self.ssl_ca_location, self.ssl_client_auth) {
-            (Some(_), None, ..) => Err(invalid("ssl.key.location", "unset", "the key of the certificate")),
+            (Some(_), None, ..) => Err(invalid(
+                "ssl.key.location",
+                "unset",
+                "the private key file, because ssl.certificate.location is set",
+            )),
             (None, Some(_), ..) | (None, _, Some(_), _) => {
                 Err(invalid("ssl.certificate.location", "unset", "the server's certificate, which TLS needs"))
             }
             (.., Some(_), ClientAuth::None) => {
                 Err(invalid("ssl.client.auth", "none", "required or requested, because ssl.ca.location is set"))
             }
-            (.., None, ClientAuth::Requested | ClientAuth::Required) => {
-                Err(invalid("ssl.ca.location", "unset", "the authorities that sign the certificates of clients"))
-            }
+            (.., None, ClientAuth::Requested | ClientAuth::Required) => Err(invalid(
+                "ssl.ca.location",
+                "unset",
+                "the certificate authorities that sign client certificates, because ssl.client.auth is set",
+            )),
             _ => Ok(()),
         }
     }
@@ -285,7 +303,7 @@ impl ServerConfig {
         &self.listener_security_protocol_map
     }
 
-    /// The files of the certificate and of its key.
+    /// Returns the paths of the server's certificate and private key.
     pub(crate) fn get_ssl_identity(&self) -> Option<(&Path, &Path)> {
         self.ssl_certificate_location.as_deref().zip(self.ssl_key_location.as_deref())
     }
@@ -317,18 +335,19 @@ impl Default for ServerConfig {
     }
 }
 
-/// What stands before the keys of topics.
+/// The prefix of topic defaults in server properties.
 const OF_TOPICS: &str = "topic.";
 
-/// Whether clients show a certificate: `ssl.client.auth`. The common name in it is the client's principal, unless SASL follows.
+/// Whether clients present a TLS certificate (`ssl.client.auth`). The certificate's common name is the client's
+/// principal, unless the client also authenticates with SASL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ClientAuth {
-    /// They are not asked.
+    /// The server does not request a client certificate.
     None,
-    /// They may. One that shows none is `ANONYMOUS`.
+    /// A client certificate is optional. A client without one is `ANONYMOUS`.
     Requested,
-    /// They have to.
+    /// A client certificate is required.
     Required,
 }
 

@@ -1,4 +1,4 @@
-//! The manual's page of settings is made of the tables of keys.
+//! The generator of the manual's settings page, and a test that the page matches the key tables.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -33,9 +33,9 @@ const FOOT: &str = "
 [`TopicConfig`]: ../config/topic/settings.rs
 ";
 
-/// What the page says of a key beyond its entry in the table of keys.
+/// Extra information that the page shows for a key, beyond its row in the key table.
 enum Note {
-    /// What applies while the key is not set.
+    /// The effective default of a key that is not set by default.
     Default(String),
     Remark(&'static str),
 }
@@ -73,7 +73,7 @@ fn page() -> String {
     let consumer = ConsumerConfig::new();
     let notes = [
         ("client.id", text("generated")),
-        ("group.remote.assignor", text("the broker's first")),
+        ("group.remote.assignor", text("the first of `group.consumer.assignors`")),
         ("partition.assignment.strategy", text("`range,cooperative-sticky`")),
         ("session.timeout.ms", millis(consumer.get_session_timeout())),
         ("heartbeat.interval.ms", millis(consumer.get_heartbeat_interval())),
@@ -95,7 +95,7 @@ fn page() -> String {
     add(&mut page, title, config, SHARE_CONSUMER_KEYS, &ShareConsumerConfig::new(), &notes);
 
     let notes = [("num.network.threads", text("one per core, at most 8"))];
-    // A link would lead nowhere without the feature.
+    // This is not a link, because the link would be broken without the feature.
     let config = "`server::ServerConfig`, with the feature `server`";
     add(&mut page, "Servers", config, SERVER_KEYS, &ServerConfig::new(), &notes);
     page + FOOT
@@ -120,11 +120,11 @@ fn add<C>(page: &mut String, title: &str, config: &str, keys: &[Key<C>], default
 }
 
 #[test]
-fn the_page_of_settings_has_what_the_tables_say() {
+fn settings_page_matches_key_tables() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/manual/settings.md");
     if std::env::var_os(RENEW).is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     let is_same = std::fs::read_to_string(&path).unwrap() == page();
-    assert!(is_same, "{} is not up to date: run this test with {RENEW}=1, which writes it", path.display());
+    assert!(is_same, "{} is out of date: run this test with {RENEW}=1 to regenerate it", path.display());
 }

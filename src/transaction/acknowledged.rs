@@ -20,10 +20,10 @@ use crate::primitive::{Encoding, Reader, Writer};
 use crate::topic::Topics;
 use crate::types::{Offset, TopicPartition};
 
-/// Name of the header.
+/// The name of the record header that holds the acknowledged ranges.
 pub(super) const ACKNOWLEDGED: &str = "thalweg.acknowledged";
 
-/// Bytes of one partition in the header.
+/// The encoded size of one partition's entry in the header, in bytes.
 const ENTRY_LEN: usize = 36;
 
 /// For each partition, its topic's id and the offsets from the transaction's first record to its last acknowledged one.

@@ -1,4 +1,4 @@
-//! How a transaction ends: by its producer, by the next one, or by the clock.
+//! Commit and abort of a transaction: requested by its producer, forced by a newer producer, or caused by the timeout.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,12 +13,13 @@ use crate::topic::{OFFSETS_TOPIC, Partition};
 use crate::types::{Durability, Offset, TopicPartition};
 use crate::wait::Task;
 
-/// Time after which the coordinator tries again to end a transaction.
+/// The delay before the coordinator retries ending a transaction.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl TransactionCoordinator {
-    /// Commits or aborts the producer's transaction. When it returns, that is durable and readers see it. After an error the same
-    /// call may follow; what was decided by then, the background finishes in any case.
+    /// Commits or aborts the producer's transaction. On success the outcome is durable and visible to readers. After an
+    /// error the call can be retried. If the decision was already recorded, the timer completes it even without a
+    /// retry.
     pub(crate) fn end(
         &self,
         id: &str,
@@ -30,7 +31,7 @@ impl TransactionCoordinator {
         let turn = entry.take_turn(deadline)?;
         let known = turn.lock();
         if !commits && known.metadata.former == Some(producer) {
-            return Ok(()); // the coordinator has done it
+            return Ok(()); // the coordinator has already aborted it
         }
         turn.check(&known, producer)?;
         let (state, partitions) = (known.metadata.state, known.metadata.partitions.clone());
@@ -48,8 +49,8 @@ impl TransactionCoordinator {
         self.complete(&turn).inspect_err(|_| self.try_later(&turn))
     }
 
-    /// Ends the transaction, if there is one, without its producer: as it was decided, else by an abort in a new epoch, which
-    /// `former` alone may go on from.
+    /// Ends the transaction, if any, without its producer. A prepared transaction is completed as decided. An ongoing
+    /// one is aborted with a bumped epoch, and `former` is then the only older epoch that may reinitialize.
     pub(super) fn take_away(
         &self,
         turn: &Turn<'_>,
@@ -69,7 +70,7 @@ impl TransactionCoordinator {
         self.complete(turn)
     }
 
-    /// Ends the transaction if its time has come.
+    /// Ends the transaction if its deadline has passed.
     pub(super) fn end_if_due(&self, entry: &Entry, now: Instant) -> Result<()> {
         let due = || {
             Some(entry.lock())
@@ -77,12 +78,15 @@ impl TransactionCoordinator {
                 .map(|known| known.metadata.producer)
         };
         let Some(turn) = due().and_then(|_| entry.take_turn(Some(now)).ok()) else { return Ok(()) };
-        let Some(producer) = due() else { return Ok(()) }; // its producer was faster
-        tracing::info!("the transaction of {} is ended without its producer", entry.id());
+        let Some(producer) = due() else { return Ok(()) }; // the producer ended it in the meantime
+        tracing::info!(
+            "the coordinator is ending the transaction of transactional.id {} without its producer",
+            entry.id()
+        );
         self.take_away(&turn, Some(producer), Some(now)).inspect_err(|_| self.try_later(&turn))
     }
 
-    /// Has the background end what could not be ended now.
+    /// Schedules a background retry for a transaction that could not be ended.
     pub(super) fn try_later(&self, turn: &Turn<'_>) {
         let due = self.clock.instant() + RETRY_AFTER;
         turn.lock().due = Some(due);
@@ -96,7 +100,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Carries out what is decided, if anything is. A partition that fails keeps no other from its marker.
+    /// Completes a prepared transaction: writes the markers and then the final state. Does nothing in other states. If
+    /// one partition fails, the others still get their markers.
     fn complete(&self, turn: &Turn<'_>) -> Result<()> {
         let metadata = turn.lock().metadata.clone();
         if !metadata.state.is_prepared() {
@@ -121,8 +126,8 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Syncs partitions together, each up to the offset that `prepare` returns. Returns those that failed, and the first error.
-    /// Those that were deleted need nothing.
+    /// Calls `prepare` on each partition, and syncs them together up to the offsets that it returns. Returns the
+    /// partitions that failed and the first error. Deleted partitions are ignored.
     fn sync_each(
         &self,
         turn: &Turn<'_>,
@@ -132,7 +137,7 @@ impl TransactionCoordinator {
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
         for name in names {
             let prepared = self.topics.partition(&name).and_then(|partition| {
-                self.topics.make(&partition)?; // a backup lacks one of offsets that was made while it was being copied
+                self.topics.make(&partition)?; // a backup lacks offsets partitions that were created during the copy
                 prepare(&partition).map(|end| (partition, end))
             });
             match prepared {
@@ -150,7 +155,8 @@ impl TransactionCoordinator {
         (failed.into_iter().map(|(name, _)| name).collect(), outcome)
     }
 
-    /// Forgets an id that has been idle for too long, not counting a recent jump of the wall clock.
+    /// Removes a transactional id that has been idle for longer than its expiration time, not counting a recent jump of
+    /// the wall clock.
     fn expire_if_idle(&self, entry: &Entry, now: Instant) -> Result<()> {
         let expiry_time = self.topics.expiry_time();
         let is_idle = |known: &Known| {
@@ -174,10 +180,13 @@ impl Task for TransactionCoordinator {
     fn run(&self, now: Instant) -> Option<Instant> {
         let look = |entry: &Arc<Entry>| {
             if let Err(error) = self.end_if_due(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
-                tracing::warn!("what is due for the transactional.id {} is tried again: {error}", entry.id());
+                tracing::warn!(
+                    "cannot end the transaction of transactional.id {} or expire the id, will retry: {error}",
+                    entry.id()
+                );
             }
             match entry.lock().due {
-                Some(due) if due <= now => now + RETRY_AFTER, // somebody else is at it
+                Some(due) if due <= now => now + RETRY_AFTER, // another thread is ending the transaction
                 due => due.unwrap_or(now + EXPIRY_INTERVAL),
             }
         };
@@ -185,16 +194,17 @@ impl Task for TransactionCoordinator {
     }
 }
 
-/// Appends the marker that ends the producer's transaction in a partition, and returns the offset behind it. The caller syncs.
+/// Appends the commit or abort marker of the producer's transaction to a partition, and returns the offset after it.
+/// The caller must sync.
 pub(super) fn mark(partition: &Arc<Partition>, producer: ProducerEpoch, commits: bool) -> Result<Offset> {
     let key = if commits { ControlType::Commit } else { ControlType::Abort }.to_key();
-    let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // there is never another coordinator
+    let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
     let mut batch = BatchBuilder::new();
     batch.set_producer(producer.id, producer.epoch, -1);
     batch.set_transactional(true);
     batch.set_control(true);
     batch.push(partition.clock().now(), Some(&key), Some(&value), std::iter::empty());
     let batch = batch.finish(Compression::None, None);
-    let batch = batch.map_err(|why| Error::illegal_state(format!("the marker cannot be written: {why}")))?;
+    let batch = batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))?;
     Ok(partition.append(batch, Durability::Fsync, true)?.end)
 }

@@ -1,4 +1,4 @@
-//! The coordinator: gives ids to producers, and lets them add to their transactions.
+//! The transaction coordinator: `InitProducerId`, `AddPartitionsToTxn`, and the check on transactional appends.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -17,31 +17,35 @@ use crate::topic::Topics;
 use crate::types::TopicPartition;
 use crate::wait::{Task, Timer};
 
-/// Time between two looks at idle ids, as in Kafka.
+/// The interval between checks for expired transactional ids, as in Kafka.
 pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Keeps the transactions of a data directory.
+/// The coordinator of all transactions in a data directory.
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     pub(super) topics: Arc<Topics>,
-    /// Once they are read, which is after the transactions of the last process have ended.
+    /// The group coordinator. It is set after the groups are loaded, which happens after transaction recovery.
     pub(super) groups: OnceLock<Arc<Coordinator>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timer: Arc<Timer>,
-    /// `transaction.max.timeout.ms`.
+    /// The value of `transaction.max.timeout.ms`.
     pub(super) timeout_max: Duration,
-    /// `transactional.id.expiration.ms`.
+    /// The value of `transactional.id.expiration.ms`.
     pub(super) idle_max: Duration,
     pub(super) entries: Mutex<HashMap<String, Arc<Entry>>>,
-    /// Partitions of the state that could not be replayed: their ids get the error.
+    /// The partitions of `__transaction_state` that could not be replayed. Their transactional ids fail with the stored
+    /// error.
     pub(super) failed: HashMap<i32, Error>,
-    /// Read by who commits, written by who makes a backup.
+    /// A commit holds this lock for reading and a backup holds it for writing, so the two never overlap.
     pub(super) committing: RwLock<()>,
 }
 
 impl TransactionCoordinator {
-    /// Gives `id` to a producer: the one that had it is fenced, and its transaction ended. `known_as` is what a producer was that
-    /// only wants a new epoch. Durable when it returns. Others who are at the id are waited for until `deadline`.
+    /// Initializes a producer for the transactional id `id`, like Kafka's `InitProducerId`. Fences the previous
+    /// producer and ends its transaction. The new epoch is durable on return.
+    ///
+    /// `known_as` is the current id and epoch of a producer that only wants to bump its epoch. Waits until `deadline`
+    /// for other operations on the same transactional id.
     pub(crate) fn init(
         &self,
         (id, timeout): (&str, Duration),
@@ -57,7 +61,7 @@ impl TransactionCoordinator {
             let known = turn.lock();
             let present = known.metadata.producer;
             if known.metadata.state == TransactionState::Dead {
-                return Err(turn.concurrent()); // it has just expired, and the next call makes it anew
+                return Err(turn.concurrent()); // the id has just expired; a retry recreates it
             }
             if 0 <= present.epoch && ![None, Some(present), known.metadata.former].contains(&known_as) {
                 return Err(Error::new(ErrorKind::ProducerFenced { transactional_id: id.to_owned() }));
@@ -66,22 +70,23 @@ impl TransactionCoordinator {
         self.take_away(&turn, known_as, deadline).inspect_err(|_| self.try_later(&turn))?;
         let present = turn.lock().metadata.producer;
         let producer = match present.epoch.saturating_add(1) {
-            i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is kept for fencing
+            i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is reserved for fencing
             epoch => ProducerEpoch { epoch, ..present },
         };
         let empty = TransactionMetadata::empty(producer, timeout_ms, self.clock.now());
-        // The answer may get lost, and then it asks again as what it was.
+        // Remember the old epoch: if the response is lost, the producer retries with it.
         turn.record(&mut turn.lock(), |metadata| *metadata = TransactionMetadata { former: known_as, ..empty })?;
         turn.sync().map(|()| producer)
     }
 
-    /// Adds partitions to the producer's transaction, which begins with the first. It waits for no sync: where a crash takes the
-    /// record, the next open finds the transaction in the partitions.
+    /// Adds partitions to the producer's transaction. The first partition starts the transaction. Does not wait for a
+    /// sync: if a crash loses the state record, recovery finds the transaction in the partitions' logs.
     pub(crate) fn add(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
         self.add_partitions(id, producer, partitions, false)
     }
 
-    /// As [`add`](Self::add). If this begins the transaction, `is_resumable` decides whether it continues after a restart.
+    /// Implements [`add`](Self::add). If this call starts the transaction, `is_resumable` decides whether the
+    /// transaction continues after a restart.
     pub(super) fn add_partitions(
         &self,
         id: &str,
@@ -94,7 +99,8 @@ impl TransactionCoordinator {
         if partitions.iter().all(|partition| known.metadata.partitions.contains(partition)) {
             return Ok(());
         }
-        // A partition that takes no marker would keep the transaction from ending, and the id from beginning another.
+        // A failed log cannot take a marker. The transaction could then never end, and the id could never start
+        // another.
         for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
             partition.log()?.check_failure()?;
         }
@@ -118,7 +124,8 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Calls `append` while the producer's transaction has `partition` and cannot end. It must neither sync nor wake anybody.
+    /// Checks that `partition` is in the producer's transaction, and calls `append` under the id's lock so that the
+    /// transaction cannot end meanwhile. `append` must not sync or wake waiters.
     pub(crate) fn within<T>(
         &self,
         id: &str,
@@ -134,7 +141,7 @@ impl TransactionCoordinator {
         append()
     }
 
-    /// Has the background abort the transaction of a producer that is gone, if it has one.
+    /// Schedules a background abort of the open transaction, if any, of a producer that was dropped or closed.
     pub(crate) fn abandon(&self, id: &str, producer: ProducerEpoch) {
         let Ok(entry) = self.entry(id) else { return };
         if let Ok(mut known) = entry.lock_for(producer)
@@ -145,7 +152,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Aborts abandoned transactions, and records all acknowledgements of those that stay open. Closing the topics syncs them.
+    /// Aborts abandoned transactions, and records all acknowledgements of those that stay open. Closing the topics
+    /// syncs these records.
     pub(crate) fn close(&self) {
         self.run(self.clock.instant());
         for entry in self.all() {
@@ -153,12 +161,13 @@ impl TransactionCoordinator {
             if let Ok(mut known) = entry.lock_for(producer)
                 && 0 < known.unrecorded_acks
             {
-                let _ = entry.record(&mut known, |_| {}); // the list may lag
+                let _ = entry.record(&mut known, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
     }
 
-    /// Lets no transaction be committed until the result is dropped: a backup would have it in some partitions only.
+    /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
+    /// partitions.
     pub(crate) fn hold_commits(&self) -> impl Sized + '_ {
         self.committing.write()
     }
@@ -174,7 +183,8 @@ impl TransactionCoordinator {
 
     fn make_entry(&self, id: &str, new_producer_id: impl Fn() -> Result<i64>) -> Result<Arc<Entry>> {
         if id.is_empty() || STRING_LEN_MAX < id.len() {
-            let reason = format!("a transactional.id has 1 to {STRING_LEN_MAX} bytes, not {}", id.len());
+            let reason =
+                format!("transactional.id must be 1 to {STRING_LEN_MAX} bytes long, but has {} bytes", id.len());
             return Err(Error::illegal_argument(reason));
         }
         let log = state_log::partition_of(&self.topics, id)?;
@@ -194,7 +204,7 @@ mod tests {
     use crate::broker::Broker;
 
     #[test]
-    fn the_largest_transaction_can_be_aborted_without_its_producer() {
+    fn transaction_at_partition_limit_can_be_aborted_by_coordinator() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;
@@ -207,7 +217,7 @@ mod tests {
             let more: Vec<_> = (next..next + count).map(|number| TopicPartition::new("t", number)).collect();
             next += if coordinator.add("id", producer, &more).is_ok() { count } else { 0 };
         }
-        assert!((1..4095).contains(&next), "the limit is reached, within one partition");
+        assert!((1..4095).contains(&next), "the transaction must be within one partition of the size limit");
         init(Some(producer)).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! One `transactional.id` in memory.
+//! The in-memory state of one `transactional.id`, and its locking.
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -11,33 +11,34 @@ use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crate::topic::Partition;
 use crate::types::Offset;
 
-/// A `transactional.id`.
+/// One `transactional.id`, with its state and its lock.
 #[derive(Debug)]
 pub(super) struct Entry {
     id: String,
-    /// Where its records go.
+    /// The partition of `__transaction_state` that stores the id's records.
     log: Arc<Partition>,
     known: Mutex<Known>,
     turn_ended: Condvar,
 }
 
-/// What is known of it.
+/// The mutable state of a `transactional.id`, protected by the id's lock.
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) metadata: TransactionMetadata,
-    /// When the coordinator ends the transaction by itself; `None` if there is none.
+    /// The deadline at which the coordinator ends the transaction itself. `None` if no transaction is open.
     pub(super) due: Option<Instant>,
-    /// Acknowledgements in `metadata` that its last record lacks.
+    /// The number of acknowledgements in `metadata` that are not yet in a state record.
     pub(super) unrecorded_acks: usize,
-    /// The offset behind its last record.
+    /// The offset after the id's latest state record.
     recorded: Offset,
     is_taken: bool,
 }
 
-/// The right to change an id over several syncs. Nothing is added to its transaction meanwhile.
+/// A guard for an exclusive operation on a transactional id that spans several syncs. It does not hold the id's lock.
+/// While it exists, nothing can be added to the transaction.
 pub(super) struct Turn<'a> {
     entry: &'a Entry,
-    /// The partitions that were synced in it.
+    /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.
     synced: RefCell<Vec<Arc<Partition>>>,
 }
 
@@ -56,14 +57,15 @@ impl Entry {
         self.known.lock()
     }
 
-    /// Locks it for a producer that wants to add something.
+    /// Locks the id so that `producer` can add to its transaction. Fails if the producer is fenced, or if an exclusive
+    /// operation or a prepared commit or abort is in progress.
     pub(super) fn lock_for(&self, producer: ProducerEpoch) -> Result<MutexGuard<'_, Known>> {
         let known = self.lock();
         self.check(&known, producer)?;
         if known.is_taken || known.metadata.state.is_prepared() { Err(self.concurrent()) } else { Ok(known) }
     }
 
-    /// Refuses all but the producer that has the id.
+    /// Fails unless `producer` is the current producer id and epoch of this transactional id.
     pub(super) fn check(&self, known: &Known, producer: ProducerEpoch) -> Result<()> {
         let present = known.metadata.producer;
         let kind = if known.metadata.former == Some(producer) {
@@ -80,7 +82,8 @@ impl Entry {
         Err(Error::new(kind))
     }
 
-    /// Waits for the turn until `deadline`, or for ever.
+    /// Starts an exclusive operation. Waits for the current one to finish until `deadline`, or without limit if that is
+    /// `None`.
     pub(super) fn take_turn(&self, deadline: Option<Instant>) -> Result<Turn<'_>> {
         let mut known = self.lock();
         while known.is_taken {
@@ -96,18 +99,19 @@ impl Entry {
         Ok(Turn { entry: self, synced: RefCell::default() })
     }
 
-    /// Refuses a transaction whose end could not be recorded.
+    /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
     pub(super) fn check_room(&self, metadata: &TransactionMetadata) -> Result<()> {
         state_log::check_room(&self.log, &self.id, metadata)
     }
 
-    /// Makes a change, first in the log and then in memory.
+    /// Applies `change` to the metadata: appends the state record first, and then updates memory.
     pub(super) fn record(&self, known: &mut Known, change: impl FnOnce(&mut TransactionMetadata)) -> Result<()> {
         known.metadata = self.append(known, change)?;
         Ok(())
     }
 
-    /// Makes a change in the log alone, and returns what it says then.
+    /// Appends a state record with `change` applied, and returns the changed metadata. Does not update `metadata` in
+    /// memory.
     pub(super) fn append(
         &self,
         known: &mut Known,
@@ -121,7 +125,7 @@ impl Entry {
         Ok(changed)
     }
 
-    /// Makes its records durable. The caller holds no lock.
+    /// Syncs the id's state records. The caller must not hold a lock.
     pub(super) fn sync(&self) -> Result<()> {
         let recorded = self.lock().recorded;
         self.log.sync_to_then(recorded, Partition::after_sync_under_lock)
@@ -133,7 +137,8 @@ impl Entry {
 }
 
 impl Turn<'_> {
-    /// Wakes those who wait at `partition` when the turn is over: their callbacks may make a backup, which waits for commits.
+    /// Defers waking the waiters of `partition` until the guard is dropped. Their callbacks may start a backup, which
+    /// waits for commits.
     pub(super) fn wake_afterwards(&self, partition: &Arc<Partition>) {
         self.synced.borrow_mut().push(Arc::clone(partition));
     }

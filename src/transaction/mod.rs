@@ -1,31 +1,35 @@
-//! The coordinator of transactions: which producer has each `transactional.id`, and how far its transaction has come.
+//! The transaction coordinator, which tracks the producer and the transaction state of each `transactional.id`.
 //!
-//! Its state is in `__transaction_state`, in [Kafka's records](record). The topic is made when the first id is used.
+//! The state is stored in `__transaction_state`, in [Kafka's record format](record). The topic is created when the
+//! first id is used.
 //!
 //! # A commit
 //!
-//! Each step is durable before the next begins, whatever the topics promise.
+//! Each step is durable before the next one starts, regardless of the topics' durability settings.
 //!
-//! | step | otherwise a power cut could |
+//! | step | without the sync, a power loss could |
 //! |---|---|
-//! | the records, in all partitions | commit a part of them |
-//! | `PrepareCommit`, the decision | leave markers in some partitions, and have the others aborted |
-//! | a marker in each partition | leave a partition without one, which nobody writes again |
-//! | `CompleteCommit` | have the markers written again, behind records of the producer's next transaction |
+//! | the records, in all partitions | commit only some of the records |
+//! | `PrepareCommit`, the decision | leave commit markers in some partitions while recovery aborts the others |
+//! | a marker in each partition | leave a partition without a marker, which would never be rewritten |
+//! | `CompleteCommit` | make recovery rewrite the markers, after records of the producer's next transaction |
 //!
 //! # Invariants
 //!
-//! - A batch is appended under the lock of its id, while its transaction is `Ongoing`: none comes behind its marker.
-//! - Nobody waits for a sync under that lock, since whoever syncs writes the batches of producers first. Who ends a transaction
-//!   has [its turn](entry::Turn) instead.
-//! - Locks are taken in this order: an id, then the list of ids or the groups, then a log.
-//! - No transaction is committed while a backup is made.
-//! - A remote producer gets a response only after its partitions, records or offsets are durable, whatever the topics promise.
+//! - A batch is appended under the lock of its transactional id, while the transaction is `Ongoing`. No batch can
+//!   follow its marker.
+//! - No thread waits for a sync under that lock, because the syncing thread first writes the producers' pending
+//!   batches. A thread that ends a transaction holds an [exclusive operation](entry::Turn) instead.
+//! - The lock order is: a transactional id, then the map of ids or the groups, then a log.
+//! - No transaction is committed during a backup.
+//! - A remote producer gets a response only after its partitions, records or offsets are durable, regardless of the
+//!   topics' durability settings.
 //!
 //! # After a crash
 //!
-//! The [next open](recovery) finishes what was decided, before groups are read. The open transaction of a remote producer continues
-//! if the logs have all [its acknowledged records](acknowledged). Other open transactions are aborted.
+//! [Recovery](recovery) completes prepared transactions before the groups are loaded. The open transaction of a remote
+//! producer continues if the logs have all [its acknowledged records](acknowledged). Other open transactions are
+//! aborted.
 
 mod acknowledged;
 mod completion;

@@ -3,10 +3,11 @@
 //! ```text
 //! key    i16 0  string transactional id
 //! value  i16 version  i64 producer id  i16 epoch  i32 timeout  i8 state  nullable [string topic, [i32 partition]]
-//!        i64 time of the update  i64 time of the beginning
+//!        i64 last update timestamp  i64 start timestamp
 //! ```
 //!
-//! Version 0 is written. Version 1 is flexible, with tags that only Kafka's second protocol of transactions needs.
+//! Only version 0 is written. Version 1 uses the flexible encoding, with tagged fields that only Kafka's transaction
+//! protocol 2 needs.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::record::ProducerEpoch;
 use crate::types::{Timestamp, TopicPartition};
 
-/// How far a transaction has come, with Kafka's names and numbers.
+/// The state of a transaction, with Kafka's names and numeric codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionState {
     Empty = 0,
@@ -39,32 +40,33 @@ impl TransactionState {
         Self::Dead,
     ];
 
-    /// Whether it is decided, and markers are still to be written.
+    /// Returns whether the outcome is decided but the markers may not all be written yet.
     pub(super) fn is_prepared(self) -> bool {
         matches!(self, Self::PrepareCommit | Self::PrepareAbort)
     }
 }
 
-/// What is recorded of a `transactional.id`.
+/// The persistent state of a `transactional.id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransactionMetadata {
     pub(crate) producer: ProducerEpoch,
-    /// A producer whose epoch is over though no other has come: it may ask for the next one. Kafka's value has no place for it, so
-    /// it is in a header of the record.
+    /// The previous id and epoch of a producer whose epoch was bumped without another producer taking over. That
+    /// producer may still reinitialize. Kafka's value has no field for this, so it is stored in a record header.
     pub(super) former: Option<ProducerEpoch>,
-    /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Also in a header.
+    /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Stored in a record
+    /// header.
     pub(super) acknowledged: Option<AcknowledgedRanges>,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
-    /// Those that need a marker.
+    /// The partitions that need a marker.
     pub(crate) partitions: BTreeSet<TopicPartition>,
     pub(crate) updated: Timestamp,
-    /// When the last transaction began; -1 before the first.
+    /// The start time of the latest transaction, or -1 before the first.
     pub(crate) began: Timestamp,
 }
 
 impl TransactionMetadata {
-    /// Of a producer that has had no transaction.
+    /// Creates the metadata of a producer that has not started a transaction.
     pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, updated: Timestamp) -> Self {
         let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
         TransactionMetadata {
@@ -79,7 +81,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// The numbers of its partitions, by topic.
+    /// Returns the transaction's partition numbers, grouped by topic.
     pub(crate) fn topics(&self) -> Vec<(&str, Vec<i32>)> {
         let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
         for name in &self.partitions {
@@ -113,7 +115,7 @@ impl TransactionMetadata {
         Ok(value)
     }
 
-    /// `None` for a version or a state that is not known.
+    /// Decodes a record value. Returns `None` for an unknown version or state.
     pub(super) fn decode(value: &[u8]) -> Result<Option<Self>, Malformed> {
         let mut reader = Reader::new(value);
         match reader.i16()? {
@@ -146,7 +148,8 @@ impl TransactionMetadata {
     }
 }
 
-/// The header with [`former`](TransactionMetadata::former): i64 producer id, i16 epoch. Kafka looks at no headers.
+/// The name of the header that holds [`former`](TransactionMetadata::former) as i64 producer id and i16 epoch. Kafka
+/// ignores headers in this topic.
 pub(super) const FORMER: &str = "thalweg.former";
 
 pub(super) fn encode_former(former: ProducerEpoch) -> Vec<u8> {
@@ -164,7 +167,7 @@ pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {
     Ok(key)
 }
 
-/// The id; `None` for another kind of record, which is passed over.
+/// Decodes the transactional id from a record key. Returns `None` for other record types, which replay skips.
 pub(super) fn decode_key(key: &[u8]) -> Result<Option<&str>, Malformed> {
     let mut reader = Reader::new(key);
     if reader.i16()? == 0 { reader.string().map(Some) } else { Ok(None) }
@@ -176,7 +179,7 @@ mod tests {
     use crate::record::{Batches, RecordIter};
 
     #[test]
-    fn what_kafka_wrote_is_read_and_makes_the_round_trip() {
+    fn records_written_by_kafka_decode_and_round_trip() {
         let segment = "/tests/fixtures/kafka-4.2.1/__transaction_state-0/00000000000000000000.log";
         let bytes = std::fs::read(format!("{}{segment}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         let mut states = BTreeSet::new();

@@ -2,13 +2,14 @@
 //!
 //! | state | action |
 //! |---|---|
-//! | decided | the markers are written |
+//! | prepared (commit or abort) | the markers are written |
 //! | open, of a remote producer | resumed until its timeout, as in Kafka |
 //! | the same, but acknowledged records are missing or corrupt | aborted |
 //! | the same, in a backup | aborted: the producer may have sent more records after the copy |
-//! | open, of a producer in the process | aborted: the producer is gone |
+//! | open, of an in-process producer | aborted: the producer no longer exists |
 //!
-//! The partitions are asked which transactions are open in them: the state may not have come to say so.
+//! Recovery also scans the producer state of each partition for open transactions, because a crash may have lost their
+//! state records.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -28,13 +29,15 @@ use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Topics};
 use crate::wait::Timer;
 
 impl TransactionCoordinator {
-    /// Replays `__transaction_state`, if it is there, and ends or resumes each transaction. `is_backup` prevents resuming. One that cannot be ended, or whose state is
-    /// damaged, holds back the readers of its partitions and harms nothing else. A partition whose producers cannot be read
-    /// takes no appends.
+    /// Replays `__transaction_state`, if it exists, and ends or resumes each transaction. With `is_backup`, none is
+    /// resumed.
+    ///
+    /// A transaction that cannot be ended, or whose state is corrupt, only blocks `read_committed` readers of its
+    /// partitions. A partition whose producer state cannot be read rejects appends.
     ///
     /// # Errors
     ///
-    /// Why something could not be read that the next open can read.
+    /// A transient read error, which the next open may not hit.
     pub(crate) fn open(
         topics: &Arc<Topics>,
         clock: &Arc<dyn Clock>,
@@ -64,7 +67,8 @@ impl TransactionCoordinator {
         Ok(Arc::new(coordinator))
     }
 
-    /// The groups are read: from now on they are told of ends, and the timer looks after transactions.
+    /// Finishes startup after the groups are loaded. From now on, `groups` is notified when transactions end, and the
+    /// timer enforces transaction timeouts.
     pub(crate) fn begin(self: &Arc<Self>, groups: &Arc<Coordinator>) {
         self.groups.get_or_init(|| Arc::clone(groups));
         let task: Weak<Self> = Arc::downgrade(self);
@@ -79,7 +83,7 @@ impl TransactionCoordinator {
         self.open_producers(true).collect()
     }
 
-    /// Whether a transaction has to be aborted, but that decision could not be recorded.
+    /// Returns whether a transaction must be aborted but that decision could not be recorded.
     pub(crate) fn has_unrecorded_abort(&self) -> bool {
         self.open_producers(false).next().is_some()
     }
@@ -109,7 +113,8 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// `knows_all` says that a transaction which no id has was not decided.
+    /// Ends or resumes every transaction. `is_state_complete` means that all of `__transaction_state` was replayed, so
+    /// an open transaction without a transactional id cannot have been prepared and is safe to abort.
     fn recover(&self, knows_all: bool, is_backup: bool) -> Result<()> {
         let (entries, now) = (self.all(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
@@ -121,7 +126,7 @@ impl TransactionCoordinator {
             if known.metadata.state == TransactionState::Ongoing {
                 let time_left = if is_backup { None } else { self.time_left(entry.id(), &known.metadata)? };
                 if time_left.is_none() {
-                    // Rejects its commit even if the abort cannot be recorded yet.
+                    // This makes the producer's commit fail even if the abort cannot be recorded yet.
                     known.metadata.former = Some(known.metadata.producer);
                 }
                 known.due = Some(now + time_left.unwrap_or_default());
@@ -139,7 +144,7 @@ impl TransactionCoordinator {
         let Some(acknowledged) = &open.acknowledged else { return Ok(None) };
         if let Some(partition) = acknowledged.find_loss(&self.topics, open.producer.id)? {
             tracing::error!(
-                "the open transaction of {id} is aborted: {partition} has lost records that were acknowledged"
+                "aborting the open transaction of transactional.id {id}: {partition} has lost acknowledged records"
             );
             return Ok(None);
         }
@@ -149,12 +154,13 @@ impl TransactionCoordinator {
     }
 }
 
-/// Gives each transaction that is open in a partition to its id, and aborts those that have none.
+/// Adds each open transaction of a partition to the state of its transactional id. Aborts open transactions that belong
+/// to no id, if the replayed state is complete.
 fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, knows_all: bool) -> Result<()> {
-    let Ok(log) = partition.log() else { return Ok(()) }; // nobody reads or writes it
+    let Ok(log) = partition.log() else { return Ok(()) }; // the partition is offline, so it has no readers or writers
     let producers = match log.producers(partition.clock().now()) {
         Err(error) if !error.is_retriable() => {
-            not_ended(&log.fail(error)); // a later commit would take along what was not found
+            not_ended(&log.fail(error)); // else a later commit marker would also commit the undetected records
             return Ok(());
         }
         producers => producers?,
@@ -190,5 +196,7 @@ fn find_open(partition: &Arc<Partition>, by_producer: &HashMap<i64, &Entry>, kno
 }
 
 fn not_ended(error: &Error) {
-    tracing::error!("transactions may stay open, and hold back readers of committed records: {error}");
+    tracing::error!(
+        "transaction recovery failed, so transactions may stay open and block read_committed consumers: {error}"
+    );
 }

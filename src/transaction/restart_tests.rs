@@ -92,14 +92,18 @@ fn transaction_survives_a_power_cut_at_every_operation_in_every_mode() {
                 assert_eq!((partition.last_stable_offset().unwrap(), committed_offset(&broker)), (0, None));
                 commit(&broker, producer).unwrap();
                 assert_eq!(partition.last_stable_offset().unwrap(), records + 1);
-                assert_eq!(committed_offset(&broker), Some(0), "lowered to the end of the input");
+                assert_eq!(
+                    committed_offset(&broker),
+                    Some(0),
+                    "the offset must be clamped to the log end of the input"
+                );
             }
         }
     }
 }
 
 #[test]
-fn timeout_runs_across_restarts() {
+fn transaction_timeout_keeps_running_across_restarts() {
     for downtime in [TIMEOUT / 2, TIMEOUT] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let broker = open(&disk, dir.path());

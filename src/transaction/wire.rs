@@ -1,4 +1,4 @@
-//! What producers and tools in other processes need beside the rest.
+//! The coordinator operations that the server needs for remote producers and admin clients.
 
 use super::coordinator::TransactionCoordinator;
 use super::entry::Entry;
@@ -13,14 +13,16 @@ use crate::types::{Offset, TopicPartition};
 const PARTITIONS_PER_ACK: usize = 32;
 
 impl TransactionCoordinator {
-    /// As [`add`](Self::add), durable when it returns. Such a producer outlives a power cut, and if that left no trace of its
-    /// transaction, its commit would pass for a repeat of the one before.
+    /// Like [`add`](Self::add), but durable on return. A remote producer outlives a power loss of the broker. If its
+    /// transaction left no trace, its commit would be mistaken for a retry of the previous one.
     pub(crate) fn add_durably(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
-        // Kafka's clients would ask again for ever after an error of the storage, and never come to abort.
+        // Kafka's clients retry a storage error forever and would never abort, so report an abortable error.
         self.add_partitions(id, producer, partitions, true).map_err(|error| {
             match error.is_storage() && !error.is_retriable() {
-                true => Error::new(ErrorKind::TransactionAbortable { reason: "a partition takes no records" })
-                    .caused_by(error),
+                true => Error::new(ErrorKind::TransactionAbortable {
+                    reason: "the log of one of its partitions has failed and rejects appends",
+                })
+                .caused_by(error),
                 false => error,
             }
         })?;
@@ -37,24 +39,24 @@ impl TransactionCoordinator {
         if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {
             known.unrecorded_acks += 1;
             if known.metadata.partitions.len() <= PARTITIONS_PER_ACK * known.unrecorded_acks {
-                let _ = entry.record(&mut known, |_| {}); // the records are durable without it, and the list may lag
+                let _ = entry.record(&mut known, |_| {}); // on failure the records are still durable, and the acknowledged ranges may lag
             }
         }
     }
 
-    /// What is known of an id.
+    /// Returns the metadata of a transactional id, or `None` if the id is unknown.
     pub(crate) fn describe(&self, id: &str) -> Option<TransactionMetadata> {
         described(&*self.entry(id).ok()?)
     }
 
-    /// What is known of each id.
+    /// Returns the metadata of all initialized transactional ids.
     #[cfg(feature = "server")]
     pub(crate) fn describe_all(&self) -> impl Iterator<Item = (String, TransactionMetadata)> {
         self.all().into_iter().filter_map(|entry| Some((entry.id().to_owned(), described(&entry)?)))
     }
 }
 
-/// `None` until it has been given to a producer.
+/// Returns a copy of the entry's metadata, or `None` if no producer has been initialized for it yet.
 fn described(entry: &Entry) -> Option<TransactionMetadata> {
     Some(entry.lock().metadata.clone()).filter(|metadata| 0 <= metadata.producer.epoch)
 }

@@ -1,4 +1,4 @@
-//! Settings of a broker.
+//! The handwritten methods of `BrokerConfig`, and `StoreFullPolicy`.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,19 +10,22 @@ use crate::config::topic::config::NO_LIMIT;
 use crate::error::Result;
 
 impl BrokerConfig {
-    /// The defaults: Kafka's where Kafka has the key.
+    /// Creates a configuration with the defaults. Keys that Kafka also has use Kafka's default, unless their setter
+    /// says otherwise.
     pub fn new() -> Self {
         BrokerConfig::defaults()
     }
 
-    /// Reads keys and values, such as `("store.max.bytes", "1073741824")`. Keys that are missing keep their default; of a
-    /// key that is there twice the last value counts.
+    /// Parses keys and values, such as `("store.max.bytes", "1073741824")`. Missing keys keep their default. If a key
+    /// is repeated, the last value wins.
     ///
-    /// The `server.properties` that comes with Kafka is read as it is. What only means something with more than one machine has
-    /// no effect, and the log says so; `log.dirs` is one of these keys, since the directory is an argument of
-    /// [`Broker::open_with`](crate::Broker::open_with). Each topic is given its own settings, so what is a default for all
-    /// topics there, such as `log.retention.hours`, is accepted if topics have it anyway. Otherwise it is refused, and the
-    /// error names the setter of [`TopicConfig`](crate::TopicConfig) that does it.
+    /// Kafka's stock `server.properties` is accepted unchanged. Keys that only matter in a cluster have no effect,
+    /// which is logged. `log.dirs` has no effect either, because the directory is an argument of
+    /// [`Broker::open_with`](crate::Broker::open_with).
+    ///
+    /// Each topic has its own settings. A broker-wide topic default, such as `log.retention.hours`, is therefore
+    /// accepted only if it agrees with the default of [`TopicConfig`](crate::TopicConfig). Otherwise the error names
+    /// the setter to use.
     ///
     /// ```
     /// use thalweg::BrokerConfig;
@@ -36,9 +39,8 @@ impl BrokerConfig {
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for a key that this version does not honour, for a value that is not
-    /// of the key's type or out of its range, for one that asks for what this engine does not do, and for values that contradict
-    /// each other.
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) for an unknown key, a value of the wrong type or out of
+    /// range, a value that requests an unsupported feature, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = BrokerConfig::new();
         keys::read((BROKER_KEYS, &OTHER_BROKER_KEYS), &mut config, properties)?;
@@ -46,8 +48,8 @@ impl BrokerConfig {
         Ok(config)
     }
 
-    /// Every key with its value, in a fixed order and in the spelling that
-    /// [`from_properties`](BrokerConfig::from_properties) reads.
+    /// Returns every key with its value, in a fixed order and in the format that
+    /// [`from_properties`](BrokerConfig::from_properties) parses.
     ///
     /// ```
     /// let properties = thalweg::BrokerConfig::new().to_properties();
@@ -57,46 +59,46 @@ impl BrokerConfig {
         keys::write(BROKER_KEYS, self)
     }
 
-    /// Refuses values out of range and values that contradict each other: `InvalidConfig`.
+    /// Fails with `InvalidConfig` if a value is out of range or values conflict.
     pub(crate) fn check(&self) -> Result<()> {
         keys::check(BROKER_KEYS, self)?;
         self.check_groups()
     }
 }
 
-/// What the engine reads in another form than it was set.
+/// Getters for settings that the engine reads in a different form than they are stored.
 impl BrokerConfig {
-    /// `max.open.files`; `None` for as many as suit the process.
+    /// Returns `max.open.files`, or `None` if it is derived from the process's file limit.
     pub(crate) fn get_max_open_files(&self) -> Option<usize> {
         self.max_open_files.0
     }
 
-    /// `group.consumer.assignors`: the first is the default.
+    /// Returns `group.consumer.assignors`. The first one is the default assignor.
     pub(crate) fn get_group_consumer_assignors(&self) -> &[String] {
         &self.group_consumer_assignors
     }
 
-    /// `store.max.bytes`; `None` for no limit.
+    /// Returns `store.max.bytes`, or `None` for no limit.
     pub(crate) fn get_store_max_bytes(&self) -> Option<u64> {
         self.store_max_bytes.0
     }
 
-    /// Whether that ever ends.
+    /// Returns whether background compaction is enabled, which is the case if `log.cleaner.backoff.ms` is finite.
     pub(crate) fn compacts_by_itself(&self) -> bool {
         self.log_cleaner_backoff < NO_LIMIT
     }
 
-    /// `log.cleaner.io.buffer.load.factor`, from 0.1 to 1.
+    /// Returns `log.cleaner.io.buffer.load.factor`, from 0.1 to 1.
     pub(crate) fn get_log_cleaner_io_buffer_load_factor(&self) -> f64 {
         self.log_cleaner_io_buffer_load_factor.0
     }
 
-    /// `log.cleaner.io.max.bytes.per.second`; `None` for no limit.
+    /// Returns `log.cleaner.io.max.bytes.per.second`, or `None` for no limit.
     pub(crate) fn get_log_cleaner_io_max_bytes_per_second(&self) -> Option<u64> {
         self.log_cleaner_io_max_bytes_per_second.0
     }
 
-    /// `offsets.retention.minutes`.
+    /// Returns `offsets.retention.minutes` as a duration.
     pub(crate) fn get_offsets_retention(&self) -> Duration {
         Duration::from_secs(self.offsets_retention_minutes * 60)
     }
@@ -108,26 +110,28 @@ impl Default for BrokerConfig {
     }
 }
 
-/// What becomes of a record for which the store has no room.
+/// What happens to a record that would make the data directory exceed `store.max.bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum StoreFullPolicy {
-    /// It is refused with [`StoreFull`](crate::ErrorKind::StoreFull).
+    /// The record is rejected with [`StoreFull`](crate::ErrorKind::StoreFull).
     #[default]
     Refuse,
-    /// `send` waits until records are deleted, the broker is closed, or the producer's `max.block.ms` is over; then the
-    /// record is refused all the same. A thread that sends and is also the one that would delete waits for itself.
+    /// `send` blocks until records are deleted. If the broker closes or the producer's `max.block.ms` expires first,
+    /// the record is rejected. If the sending thread is also the one that deletes records, nothing frees space while it
+    /// waits.
     Block,
-    /// The oldest segments of the store go until it fits, with a twentieth of the limit to spare: the one whose largest
-    /// timestamp is the smallest first, and active ones only where nothing else is left. Nothing goes that cannot be seen
-    /// yet, nor of topics whose `cleanup.policy` does not delete. If that is not enough, the record is refused.
+    /// The oldest segments are deleted until the record fits and 5% of the limit is free. Segments are deleted in order
+    /// of their largest timestamp, and active segments only if no others are left. Records that are not yet visible to
+    /// consumers are never deleted, nor are those of topics whose `cleanup.policy` lacks `delete`. If that does not
+    /// free enough space, the record is rejected.
     ///
-    /// The thread that sends does the work, its syncs included.
+    /// The sending thread performs the deletion, including its syncs.
     DropOldest,
 }
 
 impl StoreFullPolicy {
-    /// The value's name in properties: `refuse`, `block` or `drop-oldest`.
+    /// Returns the name used in properties: `refuse`, `block` or `drop-oldest`.
     pub fn name(self) -> &'static str {
         match self {
             StoreFullPolicy::Refuse => "refuse",
@@ -160,7 +164,7 @@ mod tests {
     use crate::config::keys::I32_MAX;
 
     #[test]
-    fn the_engine_reads_what_was_set() {
+    fn getters_return_configured_values() {
         let config = BrokerConfig::new()
             .log_cleaner_backoff(Duration::from_secs(4))
             .log_cleaner_dedupe_buffer_size(2 << 20)
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_are_kept_for_whole_minutes() {
+    fn offsets_retention_is_rounded_up_to_whole_minutes() {
         let kept = |time| BrokerConfig::new().offsets_retention(time).get_offsets_retention();
         assert_eq!(kept(Duration::from_secs(3 * 60)), Duration::from_secs(3 * 60));
         assert_eq!(kept(Duration::from_nanos(1)), Duration::from_secs(60));
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn kafkas_rates_are_read() {
+    fn cleaner_rate_accepts_kafka_floating_point_values() {
         for (text, rate) in [
             ("1.7976931348623157E308", None),
             ("9.3e18", None),

@@ -1,16 +1,16 @@
-//! What the settings of a broker for its groups have to be together.
+//! Validation of the broker's group settings against each other.
 
 use super::settings::BrokerConfig;
 use crate::config::keys::{Value, invalid, whole_millis};
 use crate::error::Result;
 
-/// Bytes of text that the record of an offset can hold.
+/// The maximum length, in bytes, of the metadata string in an offset commit record.
 const METADATA_LEN_MAX: usize = i16::MAX as usize;
 
-/// The assignors that a coordinator has.
+/// The names of the server-side assignors.
 pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
 
-/// The range of `group.consumer.assignors`.
+/// Returns whether `names` is a valid `group.consumer.assignors`: known assignors, at least one, without duplicates.
 pub(super) fn are_assignors(names: &[String]) -> bool {
     let is_new = |(at, name): (usize, &String)| !names.iter().take(at).any(|other| other == name);
     !names.is_empty()
@@ -19,13 +19,15 @@ pub(super) fn are_assignors(names: &[String]) -> bool {
 }
 
 impl BrokerConfig {
-    /// Refuses values that contradict each other: `InvalidConfig`.
+    /// Fails with `InvalidConfig` if group settings conflict.
     ///
-    /// Rule: GroupCoordinatorConfig's constructor, but for the bounds of the classic protocol, which Kafka does not compare.
+    /// Follows the constructor of Kafka's `GroupCoordinatorConfig`, except that Kafka does not compare the session
+    /// timeout bounds of the classic protocol.
     pub(super) fn check_groups(&self) -> Result<()> {
         if METADATA_LEN_MAX < self.offset_metadata_max_bytes {
             tracing::warn!(
-                "offset.metadata.max.bytes is {}, but the record of an offset holds {METADATA_LEN_MAX}: longer texts are refused",
+                "offset.metadata.max.bytes is {}, but an offset commit record holds at most {METADATA_LEN_MAX} \
+                 bytes of metadata; longer metadata will be rejected",
                 self.offset_metadata_max_bytes
             );
         }
@@ -50,7 +52,7 @@ impl BrokerConfig {
     }
 }
 
-/// A list of names.
+/// A comma-separated list of names.
 impl Value for Vec<String> {
     fn to_text(&self) -> Option<String> {
         Some(self.join(","))
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_and_intervals_lie_between_their_bounds() {
+    fn session_timeout_and_heartbeat_interval_must_be_within_bounds() {
         let (session, heartbeat) = ("group.consumer.session.timeout.ms", "group.consumer.heartbeat.interval.ms");
         let (session_min, session_max) =
             ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms");
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn assignors_are_known_and_there_once() {
+    fn assignors_must_be_known_and_unique() {
         let assignors =
             |text| read(&[("group.consumer.assignors", text)]).map(|config| config.group_consumer_assignors);
         assert_eq!(assignors("range, uniform").unwrap(), ["range", "uniform"]);
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_keep_their_protocol() {
+    fn migration_policy_accepts_only_disabled() {
         let policy = "group.consumer.migration.policy";
         assert_eq!(read(&[(policy, "DISABLED")]).unwrap(), BrokerConfig::new());
         for other in ["bidirectional", "upgrade", "downgrade", ""] {
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topic_of_offsets_has_no_more_partitions_than_others() {
+    fn offsets_topic_partition_count_is_limited_to_max_partitions() {
         BrokerConfig::new().offsets_topic_num_partitions(MAX_PARTITIONS).check().unwrap();
         BrokerConfig::new().offsets_topic_num_partitions(MAX_PARTITIONS + 1).check().unwrap_err();
     }

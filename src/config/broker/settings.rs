@@ -1,4 +1,4 @@
-//! The settings of a broker.
+//! The keys of `BrokerConfig`, with their ranges, defaults and setters.
 
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ settings! {
         /// let config = BrokerConfig::new().max_open_files(Some(64));
         /// # assert_ne!(config, BrokerConfig::new());
         /// ```
-        "max.open.files" in "1 to 2147483647, or -1 for a quarter of what the process may have"
+        "max.open.files" in "1 to 2147483647, or -1 for a quarter of the process's file limit"
             if |limit| limit.0.as_ref().is_none_or(is_count);
         max_open_files: Limit<usize> = Limit(None);
         fn max_open_files(count: Option<usize>) = Limit(count);

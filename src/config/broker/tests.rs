@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::{BrokerConfig, StoreFullPolicy};
 use crate::types::{Durability, ReadMode};
 
-/// For every key a value that is not the default.
+/// A non-default value for every key.
 const OTHER_VALUES: &[(&str, &str)] = &[
     ("fetch.max.bytes", "4096"),
     ("fetch.cross.segments", "false"),
@@ -54,16 +54,16 @@ const OTHER_VALUES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn the_table_holds_the_defaults() {
+fn empty_properties_give_valid_defaults() {
     assert_eq!(BrokerConfig::from_properties([]).unwrap(), BrokerConfig::new());
     BrokerConfig::default().check().unwrap();
 }
 
 #[test]
-fn every_key_makes_the_round_trip() {
+fn every_key_round_trips_through_properties() {
     let config = BrokerConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap();
     let mut written = config.to_properties();
-    written.retain(|(key, _)| *key != "group.consumer.migration.policy"); // which has one value
+    written.retain(|(key, _)| *key != "group.consumer.migration.policy"); // this key has only one valid value
     assert!(written.iter().map(|(key, value)| (*key, value.as_str())).eq(OTHER_VALUES.iter().copied()));
     for (key, value) in OTHER_VALUES {
         let config = BrokerConfig::from_properties([(*key, *value)]).unwrap();
@@ -74,7 +74,7 @@ fn every_key_makes_the_round_trip() {
 }
 
 #[test]
-fn properties_and_setters_mean_the_same_fields() {
+fn properties_and_setters_set_the_same_fields() {
     let set = BrokerConfig::new()
         .fetch_max_bytes(4096)
         .fetch_cross_segments(false)
@@ -131,8 +131,8 @@ fn properties_and_setters_mean_the_same_fields() {
 }
 
 #[test]
-fn the_bounds_of_every_range_hold() {
-    // (key, lowest and the one below, highest and the one above)
+fn range_bounds_are_enforced_for_every_key() {
+    // (key, (minimum, just below it), (maximum, just above it))
     let bounds = [
         ("fetch.max.bytes", ("1024", "1023"), ("2147483647", "2147483648")),
         ("max.mapped.segments", ("1", "0"), ("2147483647", "2147483648")),
@@ -180,7 +180,7 @@ fn the_bounds_of_every_range_hold() {
 }
 
 #[test]
-fn typed_values_out_of_range_fail_in_check() {
+fn check_rejects_out_of_range_setter_values() {
     for config in [
         BrokerConfig::new().max_mapped_segments(0),
         BrokerConfig::new().max_open_files(Some(0)),

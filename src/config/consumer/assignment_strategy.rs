@@ -1,10 +1,10 @@
-//! Ways to share out the partitions of a group's topics among its members.
+//! The values of `partition.assignment.strategy`.
 
 use crate::client::{PartitionAssignor, RebalanceProtocol};
 use crate::config::keys::Value;
 use crate::sync::Arc;
 
-/// A way to share out the partitions of a group's topics among its members: one that is built in, or the application's own.
+/// A strategy for assigning the partitions of a group's topics to its members: a built-in one, or a custom assignor.
 ///
 /// ```
 /// use thalweg::{AssignmentStrategy, ConsumerConfig};
@@ -17,31 +17,32 @@ use crate::sync::Arc;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum AssignmentStrategy {
-    /// `range`: each topic by itself, in runs of neighbouring partitions. Partitions of the same number in topics of the same
-    /// size go to the same member, so that their records can be joined; with fewer partitions than members the same members
-    /// go without in every topic.
+    /// `range`: splits each topic into contiguous ranges of partitions. In topics with the same partition count,
+    /// partitions with the same number go to the same member, so that their records can be joined. If there are fewer
+    /// partitions than members, the same members stay idle in every topic.
     Range,
-    /// `roundrobin`: the partitions of all topics in turn, as evenly as subscriptions allow. A change in the group moves most
-    /// of them.
+    /// `roundrobin`: assigns the partitions of all topics to the members in turn, as evenly as the subscriptions allow.
+    /// A membership change moves most partitions.
     RoundRobin,
-    /// `sticky`: as evenly as subscriptions allow, and a change in the group moves no more partitions than it has to.
-    /// Everybody stops reading meanwhile.
+    /// `sticky`: assigns as evenly as the subscriptions allow, and moves as few partitions as possible when the group
+    /// changes. All members stop consuming during a rebalance.
     Sticky,
-    /// `cooperative-sticky`: as [`Sticky`](AssignmentStrategy::Sticky), but members go on reading the partitions that they
-    /// keep, and what moves takes a second round. In a list with one of the three above everybody stops all the same.
+    /// `cooperative-sticky`: like [`Sticky`](AssignmentStrategy::Sticky), but members keep consuming the partitions
+    /// that they retain, and moving a partition takes a second rebalance. If it is listed together with one of the
+    /// three strategies above, rebalances are still eager and stop all members.
     CooperativeSticky,
-    /// The application's own.
+    /// An assignor implemented by the application.
     Custom(Arc<dyn PartitionAssignor>),
 }
 
 impl AssignmentStrategy {
-    /// The application's own way. All members of the group need it.
+    /// Wraps an assignor implemented by the application. All members of the group must be configured with it.
     pub fn custom(assignor: impl PartitionAssignor + 'static) -> Self {
         AssignmentStrategy::Custom(Arc::new(assignor))
     }
 
-    /// The name by which members agree on it: `range`, `roundrobin`, `sticky`, `cooperative-sticky` or what the application
-    /// calls its own.
+    /// Returns the name that members use to negotiate the strategy: `range`, `roundrobin`, `sticky`,
+    /// `cooperative-sticky`, or the name of the custom assignor.
     pub fn name(&self) -> &str {
         match self {
             AssignmentStrategy::Range => "range",
@@ -52,7 +53,7 @@ impl AssignmentStrategy {
         }
     }
 
-    /// The built-in one of this name, or of the name of Kafka's class, such as
+    /// Returns the built-in strategy with this name, or with this Kafka class name, such as
     /// `org.apache.kafka.clients.consumer.RangeAssignor`.
     ///
     /// ```
@@ -69,7 +70,7 @@ impl AssignmentStrategy {
         }
     }
 
-    /// The protocols that it works with.
+    /// Returns the rebalance protocols that the strategy supports.
     fn protocols(&self) -> &[RebalanceProtocol] {
         match self {
             AssignmentStrategy::Range | AssignmentStrategy::RoundRobin | AssignmentStrategy::Sticky => {
@@ -81,17 +82,17 @@ impl AssignmentStrategy {
     }
 }
 
-/// The best protocol that all of them work with.
+/// Returns a rebalance protocol that all `strategies` support, preferring the cooperative one.
 ///
-/// Rule: Kafka's ConsumerCoordinator's constructor.
+/// Follows the constructor of Kafka's `ConsumerCoordinator`.
 pub(super) fn common_protocol(strategies: &[AssignmentStrategy]) -> Option<RebalanceProtocol> {
     let (first, others) = strategies.split_first()?;
     let is_common = |protocol: &&_| others.iter().all(|strategy| strategy.protocols().contains(protocol));
     first.protocols().iter().filter(is_common).max().copied()
 }
 
-/// The names of built-in strategies. A list with one of the application's own has no text. As in Kafka, a name that is
-/// there twice counts once.
+/// A comma-separated list of built-in strategies. A list with a custom assignor has no text form. As in Kafka,
+/// duplicates are ignored.
 impl Value for Vec<AssignmentStrategy> {
     fn to_text(&self) -> Option<String> {
         let is_custom = |strategy| matches!(strategy, &AssignmentStrategy::Custom(_));
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_have_the_names_of_assignors_or_of_kafkas_classes() {
+    fn strategy_list_accepts_assignor_names_and_kafka_class_names() {
         let read = |text| Vec::<AssignmentStrategy>::from_text(text);
         let classes = ["RangeAssignor", "RoundRobinAssignor", "StickyAssignor", "CooperativeStickyAssignor"];
         let classes = classes.map(|class| format!("org.apache.kafka.clients.consumer.{class}")).join(", ");

@@ -1,33 +1,34 @@
-//! Where a consumer begins when nothing else says so.
+//! The values of `auto.offset.reset`, and Java's text format for durations.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::config::keys::Value;
 
-/// Where a consumer begins in a partition for which its group has no committed offset, or whose records at its position
-/// are gone.
+/// Where a consumer starts reading a partition if its group has no committed offset, or if the records at its position
+/// have been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AutoOffsetReset {
-    /// `earliest`: at the first record there is.
+    /// `earliest`: at the log start offset.
     Earliest,
-    /// `latest`: at the end: it gets what is sent from then on. A partition that has come since the group subscribed is read
-    /// from its beginning.
+    /// `latest`: at the end of the log, so the consumer gets only records that are sent later. A partition that was
+    /// created after the group subscribed is read from its start.
     #[default]
     Latest,
-    /// `none`: nowhere. `poll` returns [`NoOffsetForPartition`](crate::ErrorKind::NoOffsetForPartition) or
-    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange), and the application seeks.
+    /// `none`: the position is not reset. `poll` returns
+    /// [`NoOffsetForPartition`](crate::ErrorKind::NoOffsetForPartition) or
+    /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange), and the application must seek.
     None,
-    /// `by_duration:<duration>`: at the first record whose timestamp is not older than this, counted back from the moment
-    /// at which the partition needs a position; at the end if no record is that new.
+    /// `by_duration:<duration>`: at the first record whose timestamp is at most this old at the time of the reset, or
+    /// at the end of the log if no record is that recent.
     ByDuration(Duration),
 }
 
 impl AutoOffsetReset {
-    /// The policy of this name in properties: `earliest`, `latest`, `none`, or `by_duration:` and a duration in the form of
-    /// ISO 8601 that Java reads, such as `P2D`, `PT1H30M` or `PT0.5S`. `None` for another word, and for a duration that is
-    /// negative. Its inverse is [`Display`](fmt::Display).
+    /// Parses the value of the property: `earliest`, `latest`, `none`, or `by_duration:` followed by an ISO 8601
+    /// duration as Java accepts it, such as `P2D`, `PT1H30M` or `PT0.5S`. Returns `None` for any other text and for a
+    /// negative duration. The inverse is [`Display`](fmt::Display).
     ///
     /// ```
     /// use std::time::Duration;
@@ -68,7 +69,7 @@ impl Value for AutoOffsetReset {
     }
 }
 
-/// Hours, minutes and seconds, without those that are zero, as `java.time.Duration.toString` has them.
+/// Formats a duration like `java.time.Duration.toString`: hours, minutes and seconds, omitting parts that are zero.
 fn write_duration(time: Duration) -> String {
     let mut text = "PT".to_owned();
     for (count, unit) in [(time.as_secs() / 3600, 'H'), (time.as_secs() / 60 % 60, 'M')] {
@@ -84,8 +85,8 @@ fn write_duration(time: Duration) -> String {
     text
 }
 
-/// Reads what `java.time.Duration.parse` reads, unless it is negative: `PnDTnHnMn.nS`, of which parts can be left out. The
-/// whole and each number can have a sign.
+/// Parses a duration like `java.time.Duration.parse`, but rejects negative results. The format is `PnDTnHnMn.nS`. Parts
+/// can be omitted, and both the whole duration and each number can have a sign.
 fn read_duration(text: &str) -> Option<Duration> {
     let text = text.to_ascii_uppercase();
     let (sign, text) = match text.strip_prefix('-') {
@@ -103,18 +104,19 @@ fn read_duration(text: &str) -> Option<Duration> {
     }
     let minutes = (i128::from(days) * 24 + i128::from(hours)) * 60 + i128::from(minutes);
     let nanos = u128::try_from(sign * (minutes * 60 * NANOS + nanos)).ok()?;
-    let seconds = i64::try_from(nanos / NANOS.unsigned_abs()).ok()?; // what Java's durations hold
+    let seconds = i64::try_from(nanos / NANOS.unsigned_abs()).ok()?; // the range of Java's `Duration`
     Some(Duration::new(seconds.unsigned_abs(), (nanos % NANOS.unsigned_abs()) as u32))
 }
 
-/// Cuts off the number before `unit`, and the unit; 0 where the unit is not there.
+/// Removes a number and the `unit` after it from the front of `text`, and returns the number. Returns "0" if the unit
+/// is absent.
 fn take<'a>(text: &mut &'a str, unit: char) -> &'a str {
     let Some((number, rest)) = text.split_once(unit) else { return "0" };
     *text = rest;
     number
 }
 
-/// Seconds with up to nine digits behind the point, in nanoseconds.
+/// Parses seconds with up to nine decimal places, and returns nanoseconds.
 fn read_seconds(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
     if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -125,7 +127,7 @@ fn read_seconds(text: &str) -> Option<i128> {
     Some(i128::from(whole.parse::<i64>().ok()?) * NANOS + sign * fraction)
 }
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 const NANOS: i128 = 1_000_000_000;
 
 #[cfg(test)]
@@ -133,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_spelled_as_kafka_spells_them() {
+    fn policy_names_match_kafka() {
         let policies = [AutoOffsetReset::Earliest, AutoOffsetReset::Latest, AutoOffsetReset::None];
         for (name, policy) in ["earliest", "latest", "none"].into_iter().zip(policies) {
             assert_eq!(AutoOffsetReset::from_name(name), Some(policy));
@@ -145,7 +147,7 @@ mod tests {
         }
     }
 
-    /// What `Duration.parse` and `Duration.toString` of Java 17 answer.
+    /// The expected values are the results of `Duration.parse` and `Duration.toString` in Java 17.
     #[test]
     fn durations_are_read_and_written_as_in_java() {
         for (text, written, millis) in [
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_java_refuses_and_what_is_negative_is_no_duration() {
+    fn malformed_and_negative_durations_are_rejected() {
         for text in [
             "PT0.1234567891S",
             "PT.5S",

@@ -1,14 +1,14 @@
-//! How a consumer is closed.
+//! Options for closing a consumer.
 
 use std::time::Duration;
 
-/// How a consumer is closed: how long that may take, and what becomes of its membership.
+/// Options for closing a consumer: the timeout, and whether the consumer leaves its group.
 ///
 /// ```
 /// use std::time::Duration;
 /// use thalweg::{CloseOptions, GroupMembershipOperation};
 ///
-/// // Before a restart that takes a moment: the partitions wait for the member of the same `group.instance.id`.
+/// // Before a short restart: the partitions stay reserved for the member with the same `group.instance.id`.
 /// let options = CloseOptions::new()
 ///     .timeout(Duration::from_secs(5))
 ///     .membership(GroupMembershipOperation::RemainInGroup);
@@ -20,19 +20,22 @@ pub struct CloseOptions {
 }
 
 impl CloseOptions {
-    /// 30 seconds; static members remain in the group, others leave it.
+    /// Creates the default options: the timeout is 30 seconds, static members remain in the group, and other members
+    /// leave it.
     pub fn new() -> Self {
         CloseOptions { timeout: Duration::from_secs(30), membership: GroupMembershipOperation::Default }
     }
 
-    /// How long closing may take. Default 30 s. With zero the last commit is handed over and not waited for: a power cut right
-    /// after it can undo it. With any other time closing takes as long as the disk needs for it: a sync cannot be given up.
+    /// Sets how long closing may take. Default 30 s.
+    ///
+    /// With zero, the final commit is submitted but not awaited, so a power loss right afterwards can undo it. With any
+    /// other value, closing waits as long as the disk needs for the commit, because a sync cannot be cancelled.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.timeout = time;
         self
     }
 
-    /// Whether the consumer leaves its group. Default [`GroupMembershipOperation::Default`].
+    /// Sets whether the consumer leaves its group. Default [`GroupMembershipOperation::Default`].
     pub fn membership(mut self, operation: GroupMembershipOperation) -> Self {
         self.membership = operation;
         self
@@ -45,18 +48,18 @@ impl Default for CloseOptions {
     }
 }
 
-/// What becomes of the membership in a group when a consumer is closed.
+/// What happens to a consumer's group membership when it is closed.
 ///
-/// Once a member has left, the others get its partitions at once. One that remains keeps them until its session is over
-/// (`session.timeout.ms`), and nobody reads them meanwhile.
+/// If the member leaves, its partitions are reassigned immediately. If it remains, it keeps them until its session
+/// expires (`session.timeout.ms`), and they are not consumed in the meantime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum GroupMembershipOperation {
     /// A static member, which has a `group.instance.id`, remains; others leave.
     #[default]
     Default,
-    /// It leaves, also if it is static.
+    /// The member leaves the group, even if it is static.
     LeaveGroup,
-    /// It remains, also if it is not static.
+    /// The member remains in the group, even if it is not static.
     RemainInGroup,
 }

@@ -1,4 +1,4 @@
-//! Settings of a consumer.
+//! The handwritten methods of `ConsumerConfig`: parsing, validation and getters.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 
 impl ConsumerConfig {
-    /// Kafka's defaults.
+    /// Creates a configuration with Kafka's defaults.
     pub fn new() -> Self {
         ConsumerConfig::defaults()
     }
 
-    /// Reads keys and values in the spelling of Kafka's consumer, such as `("max.poll.records", "100")`. Keys that are
-    /// missing keep their default; of a key that is there twice the last value counts.
+    /// Parses the properties of a Kafka consumer, such as `("max.poll.records", "100")`. Missing keys keep their
+    /// default. If a key is repeated, the last value wins.
     ///
-    /// All keys of Kafka's consumer are taken. Those that only mean something between machines, such as
-    /// `bootstrap.servers`, `receive.buffer.bytes` and those of TLS and SASL, are kept and have no effect, and the log says
-    /// so. Those that name Java classes have none either, but for `partition.assignment.strategy`, whose classes are here.
-    /// Other keys are in [`unknown_keys`](Self::unknown_keys), and in the log as a warning.
+    /// All keys of Kafka's consumer are accepted. Network keys, such as `bootstrap.servers`, `receive.buffer.bytes` and
+    /// those for TLS and SASL, are stored but have no effect, which is logged. Keys that name Java classes have no
+    /// effect either, except for `partition.assignment.strategy`, which accepts Kafka's built-in assignors. Any other
+    /// key is logged as a warning and listed in [`unknown_keys`](Self::unknown_keys).
     ///
     /// ```
     /// use thalweg::ConsumerConfig;
@@ -37,11 +37,11 @@ impl ConsumerConfig {
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](ErrorKind::InvalidConfig) for a value that is not of the key's type or out of its range, for a key
-    /// that the `group.protocol` does not have, for automatic commits without a `group.id`, and for an assignor that is not
-    /// here. [`InvalidGroupId`](ErrorKind::InvalidGroupId) for a blank `group.id`.
-    /// [`IllegalArgument`](ErrorKind::IllegalArgument) for a `heartbeat.interval.ms` that is not below the
-    /// `session.timeout.ms`.
+    /// - [`InvalidConfig`](ErrorKind::InvalidConfig) for a value of the wrong type or out of range, a key that does not
+    ///   apply to the `group.protocol`, automatic commits without a `group.id`, or an unknown assignor.
+    /// - [`InvalidGroupId`](ErrorKind::InvalidGroupId) for a blank `group.id`.
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) if `heartbeat.interval.ms` is not less than
+    ///   `session.timeout.ms`.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ConsumerConfig::new();
         for (name, text) in keys::as_typed(properties) {
@@ -51,9 +51,9 @@ impl ConsumerConfig {
         Ok(config)
     }
 
-    /// Every key that has a value, in a fixed order and in the spelling that [`from_properties`](Self::from_properties)
-    /// reads; among them, in plain text, passwords that were read. A list with a strategy of the application's own has no
-    /// spelling and is left out.
+    /// Returns every key that has a value, in a fixed order and in the format that
+    /// [`from_properties`](Self::from_properties) parses. Passwords are included in plain text. A strategy list with a
+    /// custom assignor has no text form and is omitted.
     ///
     /// ```
     /// let properties = thalweg::ConsumerConfig::new().to_properties();
@@ -65,29 +65,29 @@ impl ConsumerConfig {
         properties
     }
 
-    /// The keys given to [`from_properties`](Self::from_properties) that no consumer has, with those that may have been
-    /// meant. They have no effect.
+    /// Returns the keys given to [`from_properties`](Self::from_properties) that are not consumer settings, each with
+    /// the most similar known key. They have no effect.
     pub fn unknown_keys(&self) -> &[UnknownKey] {
         &self.others.unknown
     }
 
-    /// As [`validate`](Self::validate), and warns of what would go wrong with a broker on another machine.
+    /// Calls [`validate`](Self::validate), and warns about settings that would cause problems with a remote broker.
     pub(crate) fn check(&self) -> Result<()> {
         self.validate()?;
         let idle = self.others.kept.get("connections.max.idle.ms").and_then(Duration::from_text);
         if self.group_protocol == GroupProtocol::Classic && idle.is_some_and(|idle| idle < self.max_poll_interval) {
             tracing::warn!(
-                "connections.max.idle.ms is less than max.poll.interval.ms: between machines, a member that waits for a \
-                 rebalance can lose its connection"
+                "connections.max.idle.ms is less than max.poll.interval.ms: with a remote broker, a member can \
+                 lose its connection while it waits for a rebalance"
             );
         }
         Ok(())
     }
 
-    /// Refuses values out of range and values that contradict each other.
+    /// Fails if a value is out of range or values conflict.
     ///
-    /// Rule: Kafka's ConsumerConfig.postProcessParsedConfig, then the constructors of the consumer and of its
-    /// coordinator, which is only there with a `group.id`.
+    /// Follows Kafka's `ConsumerConfig.postProcessParsedConfig`, and then the constructors of the consumer and of its
+    /// coordinator. Kafka creates the coordinator only if `group.id` is set.
     fn validate(&self) -> Result<()> {
         keys::check(CONSUMER_KEYS, self)?;
         self.check_protocol()?;
@@ -109,7 +109,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// Refuses what is set and belongs to another protocol, or to another kind of consumer.
+    /// Fails if a key is set that belongs to the other group protocol or to share consumers.
     fn check_protocol(&self) -> Result<()> {
         let (foreign, expected) = match self.group_protocol {
             GroupProtocol::Classic => (
@@ -144,7 +144,7 @@ impl ConsumerConfig {
         if session <= heartbeat {
             let (heartbeat, session) = (whole_millis(heartbeat), whole_millis(session));
             return Err(Error::illegal_argument(format!(
-                "heartbeat.interval.ms is {heartbeat} and has to be less than session.timeout.ms, which is {session}"
+                "heartbeat.interval.ms is {heartbeat} and must be less than session.timeout.ms, which is {session}"
             )));
         }
         let strategies = self.get_partition_assignment_strategy();
@@ -152,32 +152,33 @@ impl ConsumerConfig {
             strategies.iter().take(at).any(|other| other.name() == strategy.name())
         };
         if strategies.iter().enumerate().any(is_repeated) {
-            return Err(invalid("partition.assignment.strategy", &names(strategies), "each name once"));
+            return Err(invalid("partition.assignment.strategy", &names(strategies), "a list without duplicate names"));
         }
         if !strategies.is_empty() && self.get_rebalance_protocol().is_none() {
             let names = names(strategies);
             return Err(Error::illegal_argument(format!(
-                "the strategies of partition.assignment.strategy, {names}, have no rebalance protocol in common"
+                "the strategies in partition.assignment.strategy ({names}) have no rebalance protocol in common"
             )));
         }
         Ok(())
     }
 }
 
-/// Longest group id, in bytes: its length is 16 bits in the records of the group.
+/// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
 const GROUP_ID_LEN_MAX: usize = 32_767;
 
 impl ConsumerConfig {
-    /// `interceptor.classes`: adds an interceptor behind those that are there. Default none.
+    /// `interceptor.classes`: appends an interceptor to the chain. Default none.
     ///
-    /// Consumers that are made from clones of this configuration share the interceptors.
+    /// Consumers created from clones of this configuration share the interceptors.
     pub fn interceptor(mut self, interceptor: impl ConsumerInterceptor + 'static) -> Self {
         self.interceptors.push(Arc::new(interceptor));
         self
     }
 }
 
-/// What the engine reads. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
+/// `std::process::Command`.
 impl ConsumerConfig {
     pub(crate) fn get_interceptors(&self) -> &[Arc<dyn ConsumerInterceptor>] {
         &self.interceptors
@@ -187,18 +188,18 @@ impl ConsumerConfig {
         self.group_id.as_deref()
     }
 
-    /// Whether to commit automatically, and how often.
+    /// Returns the auto-commit interval, or `None` if automatic commits are disabled.
     pub(crate) fn get_auto_commit(&self) -> Option<Duration> {
         self.enable_auto_commit.unwrap_or(self.group_id.is_some()).then_some(self.auto_commit_interval)
     }
 
-    /// In order of preference. Where there is none, a consumer cannot subscribe.
+    /// Returns the assignment strategies in order of preference. If the list is empty, the consumer cannot subscribe.
     pub(crate) fn get_partition_assignment_strategy(&self) -> &[AssignmentStrategy] {
         const DEFAULT: &[AssignmentStrategy] = &[AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky];
         self.partition_assignment_strategy.as_deref().unwrap_or(DEFAULT)
     }
 
-    /// The protocol that all strategies work with, the cooperative one if there is a choice.
+    /// Returns a rebalance protocol that all strategies support, preferring the cooperative one.
     pub(crate) fn get_rebalance_protocol(&self) -> Option<RebalanceProtocol> {
         common_protocol(self.get_partition_assignment_strategy())
     }
@@ -217,10 +218,10 @@ impl ConsumerConfig {
         self.group_instance_id.as_deref()
     }
 
-    /// `client.id`, or `consumer-<group>-<instance id>`, with `number` for members that have no instance id. Of a group's id that
-    /// is as long as a client's may be, only the beginning is in it.
+    /// Returns `client.id`, or by default `consumer-<group>-<instance id>`. `number` replaces the instance id if there
+    /// is none. A long group id is truncated so that the result is a valid client id.
     ///
-    /// Rule: ConsumerConfig.maybeOverrideClientId.
+    /// Follows Kafka's `ConsumerConfig.maybeOverrideClientId`.
     pub(crate) fn get_client_id(&self, number: u64) -> String {
         if !self.client_id.is_empty() {
             return self.client_id.clone();
@@ -238,12 +239,12 @@ impl ConsumerConfig {
         Some(self.client_rack.as_str()).filter(|rack| !rack.is_empty())
     }
 
-    /// The coordinator's assignor that the member asks for.
+    /// Returns the server-side assignor that the member requests, if any.
     pub(crate) fn get_group_remote_assignor(&self) -> Option<&str> {
         self.group_remote_assignor.as_deref().filter(|name| !name.trim().is_empty())
     }
 
-    /// The first and the longest time between two attempts.
+    /// Returns the initial and the maximum retry backoff.
     pub(crate) fn get_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
     }

@@ -1,18 +1,20 @@
-//! How the members of a group come to their partitions.
+//! The values of `group.protocol`.
 
-/// How the members of a group come to their partitions. All members of a group use the same protocol.
+/// The protocol by which a group's partitions are assigned. All members of a group must use the same protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum GroupProtocol {
-    /// `classic`: one of the members shares the partitions out, by a strategy that all of them know, while the others wait.
+    /// `classic`: the group leader computes the assignment with a strategy that all members support, while the other
+    /// members wait.
     #[default]
     Classic,
-    /// `consumer`: the coordinator shares them out, and each member goes over to its new partitions by itself (KIP-848).
+    /// `consumer`: the coordinator computes the assignment, and each member moves to its new partitions independently
+    /// (KIP-848).
     Consumer,
 }
 
 impl GroupProtocol {
-    /// The value in properties: `classic` or `consumer`.
+    /// Returns the name used in properties: `classic` or `consumer`.
     pub fn name(self) -> &'static str {
         match self {
             GroupProtocol::Classic => "classic",
@@ -20,7 +22,7 @@ impl GroupProtocol {
         }
     }
 
-    /// The inverse of [`name`](GroupProtocol::name), in capital letters as well.
+    /// The inverse of [`name`](GroupProtocol::name). Case is ignored.
     ///
     /// ```
     /// assert_eq!(thalweg::GroupProtocol::from_name("CONSUMER"), Some(thalweg::GroupProtocol::Consumer));

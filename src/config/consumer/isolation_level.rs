@@ -1,23 +1,24 @@
-//! Which records of transactions a reader gets.
+//! The values of `isolation.level`.
 
-/// Which records of transactions a reader gets. Those that are in no transaction come at both levels.
+/// Which transactional records a reader gets. Non-transactional records are returned at both levels.
 ///
-/// The [manual](crate::manual::transactions) says how they are written.
+/// The [manual](crate::manual::transactions) explains how to write transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum IsolationLevel {
-    /// `read_uncommitted`: all, also those of transactions that are open or were aborted.
+    /// `read_uncommitted`: all records, including those of open and aborted transactions.
     #[default]
     ReadUncommitted,
-    /// `read_committed`: those of committed transactions, up to where the oldest open one begins. One that came with a log of
-    /// Kafka's and has no end is passed over like an aborted one: nobody can end it any more.
+    /// `read_committed`: only the records of committed transactions, up to the first offset of the oldest open
+    /// transaction. A transaction that was still open in a log imported from Kafka is skipped like an aborted one,
+    /// because no producer can end it any more.
     ///
-    /// The first reader that meets a transaction has the batch headers of the whole partition read, once.
+    /// The first time a reader encounters a transaction, the batch headers of the whole partition are scanned once.
     ReadCommitted,
 }
 
 impl IsolationLevel {
-    /// The value in properties: `read_uncommitted` or `read_committed`.
+    /// Returns the name used in properties: `read_uncommitted` or `read_committed`.
     pub fn name(self) -> &'static str {
         match self {
             IsolationLevel::ReadUncommitted => "read_uncommitted",

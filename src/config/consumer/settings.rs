@@ -1,4 +1,4 @@
-//! The settings of a consumer.
+//! The keys of `ConsumerConfig`, with their ranges, defaults and setters.
 
 use std::time::Duration;
 
@@ -76,8 +76,8 @@ settings! {
         ///
         /// The list may be empty if the consumer never subscribes. The strategies must have a
         /// [`RebalanceProtocol`](crate::consumer::RebalanceProtocol) in common.
-        "partition.assignment.strategy" in "names out of range, roundrobin, sticky and cooperative-sticky; others are given to \
-            ConsumerConfig::partition_assignment_strategy"
+        "partition.assignment.strategy" in "a list of range, roundrobin, sticky and cooperative-sticky; pass custom assignors to \
+         ConsumerConfig::partition_assignment_strategy"
            ;
         partition_assignment_strategy: Option<Vec<AssignmentStrategy>> = None;
         fn partition_assignment_strategy(list: impl IntoIterator<Item = AssignmentStrategy>) = Some(list.into_iter().collect());
@@ -134,8 +134,8 @@ settings! {
         auto_commit_interval: Duration = Duration::from_secs(5);
         fn auto_commit_interval(interval: Duration) = in_whole_millis(interval);
 
-        /// `auto.offset.reset`: where to begin without a committed offset. Default [`Latest`](AutoOffsetReset::Latest).
-        "auto.offset.reset" in "earliest, latest, none or by_duration:PnDTnHnMn.nS, which is not negative";
+        /// `auto.offset.reset`: where to start without a committed offset. Default [`Latest`](AutoOffsetReset::Latest).
+        "auto.offset.reset" in "earliest, latest, none or by_duration:PnDTnHnMn.nS with a non-negative duration";
         auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Latest;
         fn auto_offset_reset(policy: AutoOffsetReset) = policy, get_auto_offset_reset;
 
@@ -223,20 +223,21 @@ settings! {
         retry_backoff_max: Duration = Duration::from_secs(1);
         fn retry_backoff_max(time: Duration) = in_whole_millis(time);
 
-        /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: changes of topics are seen at once.
+        /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
+        /// immediately.
         "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
         metadata_max_age: Duration = Duration::from_secs(5 * 60);
         fn metadata_max_age(time: Duration) = in_whole_millis(time);
 
-        /// `share.acknowledgement.mode`: `implicit` or `explicit`. No default, and refused with
-        /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig): it is for share consumers, which have a
+        /// `share.acknowledgement.mode`: `implicit` or `explicit`. No default. Setting it fails with
+        /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig), because it applies only to share consumers, which use
         /// [`ShareConsumerConfig`](crate::queue::ShareConsumerConfig).
         "share.acknowledgement.mode" in "implicit or explicit"
             if |mode| matches!(mode.as_deref(), None | Some("implicit" | "explicit"));
         share_acknowledgement_mode: Option<String> = None;
         fn share_acknowledgement_mode(mode: impl Into<String>) = Some(mode.into());
 
-        /// `share.acquire.mode`: `batch_optimized` or `record_limit`. As
+        /// `share.acquire.mode`: `batch_optimized` or `record_limit`. Setting it fails, as with
         /// [`share_acknowledgement_mode`](Self::share_acknowledgement_mode).
         "share.acquire.mode" in "batch_optimized or record_limit"
             if |mode| matches!(mode.as_deref(), None | Some("batch_optimized" | "record_limit"));
@@ -248,7 +249,8 @@ settings! {
     }
 }
 
-/// Rule: JoinGroupRequest.validateGroupInstanceId, which takes what can be the name of a topic.
+/// Returns whether `id` is a valid `group.instance.id`. As in Kafka's `JoinGroupRequest.validateGroupInstanceId`, the
+/// rules are those of a topic name.
 fn is_instance_id(id: &str) -> bool {
     (1..=249).contains(&id.len())
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))

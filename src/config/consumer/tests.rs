@@ -13,7 +13,7 @@ use crate::types::TopicPartition;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// For every key with a field a value that is not the default, but for those that not every protocol has.
+/// A non-default value for every key that has a field, except for the keys in `PROTOCOL_SPECIFIC_KEYS`.
 const OTHER_VALUES: &[(&str, &str)] = &[
     ("group.id", "billing"),
     ("group.instance.id", "first"),
@@ -56,7 +56,7 @@ fn refusal(properties: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn the_table_holds_the_defaults() {
+fn empty_properties_give_valid_defaults() {
     let defaults = ConsumerConfig::new();
     defaults.check().unwrap();
     assert_eq!(read(&[]).unwrap().to_properties(), defaults.to_properties());
@@ -67,7 +67,7 @@ fn the_table_holds_the_defaults() {
 }
 
 #[test]
-fn every_key_makes_the_round_trip() {
+fn every_key_round_trips_through_properties() {
     let names = CONSUMER_KEYS.iter().map(|key| key.name).filter(|name| !OF_ONE_PROTOCOL.contains(name));
     assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(names));
     let mut written = read(OTHER_VALUES).unwrap().to_properties();
@@ -76,14 +76,17 @@ fn every_key_makes_the_round_trip() {
     for &(key, value) in OTHER_VALUES {
         let text = read(&[(key, value)]).unwrap().to_properties();
         assert!(text.contains(&(key, value.to_owned())), "{key}");
-        assert!(!ConsumerConfig::new().to_properties().contains(&(key, value.to_owned())), "{key} sets nothing");
+        assert!(
+            !ConsumerConfig::new().to_properties().contains(&(key, value.to_owned())),
+            "the test value of {key} equals its default"
+        );
         let again = ConsumerConfig::from_properties(text.iter().map(|(key, value)| (*key, value.as_str()))).unwrap();
         assert_eq!(again.to_properties(), text, "{key}");
     }
 }
 
 #[test]
-fn properties_and_setters_mean_the_same_fields() {
+fn properties_and_setters_set_the_same_fields() {
     let set = ConsumerConfig::new()
         .group_id("billing")
         .group_instance_id("first")
@@ -125,10 +128,10 @@ fn properties_and_setters_mean_the_same_fields() {
 }
 
 #[test]
-fn the_bounds_of_every_range_hold() {
+fn range_bounds_are_enforced_for_every_key() {
     const LONG: (&str, &str) = ("9223372036854775807", "9223372036854775808");
     const INT: (&str, &str) = ("2147483647", "2147483648");
-    // (key, lowest and the one below, highest and the one above)
+    // (key, (minimum, just below it), (maximum, just above it))
     let bounds = [
         ("session.timeout.ms", ("0", "-1"), INT),
         ("heartbeat.interval.ms", ("0", "-1"), INT),
@@ -162,7 +165,7 @@ fn the_bounds_of_every_range_hold() {
 }
 
 #[test]
-fn words_are_spelled_as_kafka_spells_them() {
+fn text_values_are_parsed_as_in_kafka() {
     for (key, wrong) in [
         ("group.instance.id", ""),
         ("group.instance.id", "a b"),
@@ -187,7 +190,7 @@ fn words_are_spelled_as_kafka_spells_them() {
 }
 
 #[test]
-fn typed_values_out_of_range_fail_in_check() {
+fn check_rejects_out_of_range_setter_values() {
     let bad = [
         (ConsumerConfig::new().max_poll_records(0), "max.poll.records cannot be 0: expected 1 to 2147483647"),
         (
@@ -206,7 +209,7 @@ fn typed_values_out_of_range_fail_in_check() {
 }
 
 #[test]
-fn auto_commit_follows_the_group_unless_it_is_set() {
+fn auto_commit_defaults_to_on_only_with_group_id() {
     assert_eq!(ConsumerConfig::new().get_auto_commit(), None);
     assert!(ConsumerConfig::new().group_id("g").get_auto_commit().is_some());
     assert_eq!(ConsumerConfig::new().group_id("g").enable_auto_commit(false).get_auto_commit(), None);
@@ -215,7 +218,7 @@ fn auto_commit_follows_the_group_unless_it_is_set() {
 }
 
 #[test]
-fn a_group_has_a_name() {
+fn blank_group_id_is_rejected() {
     for blank in ["", " "] {
         assert_eq!(ConsumerConfig::new().group_id(blank).check().unwrap_err().kind(), &ErrorKind::InvalidGroupId);
         assert_eq!(read(&[("group.id", blank)]).unwrap_err().kind(), &ErrorKind::InvalidGroupId);
@@ -223,18 +226,18 @@ fn a_group_has_a_name() {
 }
 
 #[test]
-fn heartbeats_come_within_a_session() {
+fn heartbeat_interval_must_be_less_than_session_timeout() {
     let config = |heartbeat| ConsumerConfig::new().session_timeout(6000 * MS).heartbeat_interval(heartbeat * MS);
     config(5999).group_id("g").check().unwrap();
     let error = config(6000).group_id("g").check().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-    assert!(error.to_string().contains("is 6000 and has to be less than session.timeout.ms, which is 6000"), "{error}");
-    config(6000).check().expect("no heartbeats without a group");
+    assert!(error.to_string().contains("is 6000 and must be less than session.timeout.ms, which is 6000"), "{error}");
+    config(6000).check().expect("the heartbeat interval is not checked without a group.id");
 }
 
-/// What `ConsumerConfig` of Kafka 4.2.1 refuses.
+/// The rejected combinations are those of `ConsumerConfig` in Kafka 4.2.1.
 #[test]
-fn protocols_have_keys_of_their_own() {
+fn keys_of_the_other_group_protocol_are_rejected() {
     let of_consumer = [("group.remote.assignor", "uniform")];
     let of_classic = [
         ("partition.assignment.strategy", "range"),
@@ -284,7 +287,7 @@ impl PartitionAssignor for Mine {
 }
 
 #[test]
-fn the_best_protocol_of_all_strategies_is_used() {
+fn rebalance_protocol_is_cooperative_only_if_all_strategies_support_it() {
     use AssignmentStrategy::{CooperativeSticky, Range, RoundRobin, Sticky};
     for (strategies, protocol) in [
         (vec![], None),
@@ -299,7 +302,7 @@ fn the_best_protocol_of_all_strategies_is_used() {
 }
 
 #[test]
-fn strategies_have_a_protocol_in_common() {
+fn strategies_must_share_a_rebalance_protocol() {
     let mine = || AssignmentStrategy::custom(Mine);
     let config =
         |list: Vec<AssignmentStrategy>| ConsumerConfig::new().group_id("g").partition_assignment_strategy(list);
@@ -309,13 +312,16 @@ fn strategies_have_a_protocol_in_common() {
     assert!(error.to_string().contains("range,mine"), "{error}");
     let error = config(vec![mine(), mine()]).check().unwrap_err();
     assert!(error.to_string().starts_with("partition.assignment.strategy cannot be mine,mine"), "{error}");
-    config(Vec::new()).check().expect("subscribing fails, assigning does not");
+    config(Vec::new()).check().expect("an empty strategy list is valid for a consumer that only uses assign");
     let written = config(vec![mine()]).to_properties();
-    assert!(written.iter().all(|(key, _)| *key != "partition.assignment.strategy"), "a type has no spelling");
+    assert!(
+        written.iter().all(|(key, _)| *key != "partition.assignment.strategy"),
+        "a custom assignor has no text form"
+    );
 }
 
 #[test]
-fn a_consumer_without_a_name_is_called_after_its_group() {
+fn default_client_id_is_derived_from_group_id() {
     let config = ConsumerConfig::new();
     assert_eq!(config.get_client_id(3), "consumer-null-3");
     assert_eq!(config.clone().group_id("g").get_client_id(3), "consumer-g-3");
@@ -329,7 +335,7 @@ fn a_consumer_without_a_name_is_called_after_its_group() {
 }
 
 #[test]
-fn names_that_no_record_can_hold_are_refused() {
+fn overlong_group_id_client_id_and_rack_are_rejected() {
     for (key, longest) in [("group.id", 32_767), ("client.id", 32_700), ("client.rack", 32_700)] {
         read(&[("group.id", "g"), (key, &"x".repeat(longest))]).unwrap();
         let refused = refusal(&[("group.id", "g"), (key, &"x".repeat(longest + 1))]);
@@ -343,7 +349,7 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
         ("auto.offset.rest", "auto.offset.reset"),
         ("max.pool.records", "max.poll.records"),
         ("max.pool.interval.ms", "max.poll.interval.ms"),
-        ("max.poll.timeout.ms", ""), // another word
+        ("max.poll.timeout.ms", ""), // too different to be a typo
         ("partition.assignment.strategies", "partition.assignment.strategy"),
         ("value.deserialiser", "value.deserializer"),
         ("bootstrap.server", "bootstrap.servers"),
@@ -356,14 +362,14 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
     assert_eq!(config.unknown_keys(), expected);
     assert!(config.unknown_keys()[0].to_string().contains("auto.offset.rest is not a key of consumers"));
     let unlike = config.unknown_keys().last().unwrap().to_string();
-    let expected =
-        "schema.registry.url is not a key of consumers and has no effect; ConsumerConfig::to_properties lists them";
+    let expected = "schema.registry.url is not a key of consumers and has no effect; ConsumerConfig::to_properties lists \
+         the valid keys";
     assert_eq!(unlike, expected);
     assert_eq!(config.to_properties(), ConsumerConfig::new().to_properties());
 }
 
 #[test]
-fn keys_between_machines_are_kept_and_change_nothing() {
+fn network_keys_are_stored_without_effect() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("receive.buffer.bytes", "65536"),
@@ -380,7 +386,7 @@ fn keys_between_machines_are_kept_and_change_nothing() {
 }
 
 #[test]
-fn the_log_says_what_has_no_effect() {
+fn keys_without_effect_are_logged() {
     assert_eq!(logged(|| read(OTHER_VALUES.get(..19).unwrap())?.check()), Vec::<String>::new());
     let lines = logged(|| {
         read(&[
@@ -408,7 +414,7 @@ fn the_log_says_what_has_no_effect() {
 }
 
 #[test]
-fn a_connection_that_idles_through_a_rebalance_is_warned_of() {
+fn idle_timeout_below_max_poll_interval_logs_a_warning() {
     let warnings = |idle, protocol| {
         let config = read(&[("connections.max.idle.ms", idle), ("group.protocol", protocol)]).unwrap();
         logged(|| config.check()).len()

@@ -1,8 +1,8 @@
-//! What the keys of producers and of consumers have in common.
+//! Property parsing that producers and consumers share.
 //!
-//! Applications bring the properties that they gave to Kafka's clients. So no key of Kafka's is refused: those that only mean
-//! something between machines are kept, those that name Java classes are ignored, and one that is unknown is reported with
-//! the known one that may have been meant.
+//! Applications reuse the properties that they gave to Kafka's clients, so no Kafka key is rejected. Network keys are
+//! stored without effect, keys that name Java classes are ignored, and an unknown key is reported together with the
+//! most similar known key.
 
 use std::fmt;
 
@@ -10,8 +10,8 @@ use super::other::{is_bool, is_in};
 use crate::config::keys::{self, I32_MAX, Key, invalid};
 use crate::error::Result;
 
-/// A key that Kafka's client does not have either, in the properties that a [`ProducerConfig`](crate::ProducerConfig) or a
-/// [`ConsumerConfig`](crate::ConsumerConfig) was read from.
+/// A key in the properties of a [`ProducerConfig`](crate::ProducerConfig) or a
+/// [`ConsumerConfig`](crate::ConsumerConfig) that neither this crate nor Kafka's client knows.
 ///
 /// ```
 /// use thalweg::ProducerConfig;
@@ -25,9 +25,9 @@ use crate::error::Result;
 pub struct UnknownKey {
     /// The key, which has no effect.
     pub key: String,
-    /// The key of such a client that was meant, if this is a mistake of typing; otherwise empty.
+    /// The most similar known key, if the unknown key looks like a typo of it. Otherwise empty.
     pub nearest: &'static str,
-    /// `producer` or `consumer`.
+    /// The kind of client, such as `producer` or `consumer`.
     pub(in crate::config) client: &'static str,
 }
 
@@ -35,21 +35,21 @@ impl fmt::Display for UnknownKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is not a key of {}s", self.key, self.client)?;
         match (self.nearest, self.client) {
-            ("", "producer") => f.write_str(" and has no effect; ProducerConfig::to_properties lists them"),
-            ("", _) => f.write_str(" and has no effect; ConsumerConfig::to_properties lists them"),
+            ("", "producer") => f.write_str(" and has no effect; ProducerConfig::to_properties lists the valid keys"),
+            ("", _) => f.write_str(" and has no effect; ConsumerConfig::to_properties lists the valid keys"),
             (nearest, _) => write!(f, "; the nearest is {nearest}"),
         }
     }
 }
 
-/// The properties of a client that have no field.
+/// The properties of a client that have no field in its configuration struct.
 #[derive(Clone, Debug, Default)]
 pub(in crate::config) struct OtherProperties {
     pub(in crate::config) kept: KeptProperties,
     pub(in crate::config) unknown: Vec<UnknownKey>,
 }
 
-/// Properties that only mean something between machines, passwords among them: their values are not shown.
+/// Network and security properties, stored as text. `Debug` omits the values, because they include passwords.
 #[derive(Clone, Default)]
 pub(in crate::config) struct KeptProperties(pub(in crate::config) Vec<(&'static str, String)>);
 
@@ -70,22 +70,22 @@ impl fmt::Debug for KeptProperties {
     }
 }
 
-/// The keys of the client that `C` configures.
+/// The keys of the client whose configuration struct is `C`.
 pub(in crate::config) struct ClientKeys<C: 'static> {
-    /// `producer` or `consumer`.
+    /// The kind of client, for messages, such as `producer` or `consumer`.
     pub(in crate::config) client: &'static str,
-    /// Those that have a field, in the order in which they are written.
+    /// The keys that have a field, in the order of `to_properties`.
     pub(in crate::config) fields: &'static [Key<C>],
-    /// Those of them that change nothing here.
+    /// The keys among `fields` that have no effect with a local broker.
     pub(in crate::config) no_effect: &'static [&'static str],
-    /// Those that name Java classes, and what stands here in their place.
+    /// The keys that name Java classes, each with a hint about what to use instead.
     pub(in crate::config) classes: &'static [(&'static str, &'static str)],
-    /// Where `C` has what has no field.
+    /// Returns the part of `C` that stores the properties without a field.
     pub(in crate::config) others: fn(&mut C) -> &mut OtherProperties,
 }
 
 impl<C> ClientKeys<C> {
-    /// Takes one property. Ranges of fields are left to [`keys::check`].
+    /// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
     pub(in crate::config) fn read_one(&self, config: &mut C, name: &str, text: &str) -> Result<()> {
         if keys::read_one(self.fields, config, name, text)? {
             if self.no_effect.contains(&name) {
@@ -117,7 +117,7 @@ impl<C> ClientKeys<C> {
         tracing::info!(key = name, "{name} has no effect on a {client} that is in the same process as its broker");
     }
 
-    /// The key that `name` can be, mistyped; empty if there is none.
+    /// Returns the known key of which `name` could be a typo, or an empty string if there is none.
     fn nearest(&self, name: &str) -> &'static str {
         let fields = self.fields.iter().map(|key| key.name);
         let kept = KEPT.iter().map(|key| key.name).chain(SECURITY.iter().copied());
@@ -126,20 +126,20 @@ impl<C> ClientKeys<C> {
     }
 }
 
-/// Whether the value of a key that names classes names none.
+/// Returns whether the value of a class-valued key is empty or `null`.
 pub(in crate::config) fn is_none(text: &str) -> bool {
     matches!(text.trim(), "" | "null")
 }
 
-/// Longest `client.id` and `client.rack`, in bytes. The length of a string is 16 bits in the records of a group, and
-/// the id of a member is its client's with 37 letters behind it.
+/// The maximum length of `client.id` and `client.rack`, in bytes. Group records store string lengths in 16 bits, and a
+/// member id is the client id plus 37 characters.
 pub(in crate::config) const NAME_LEN_MAX: usize = 32_700;
 
 pub(in crate::config) fn is_name(name: &str) -> bool {
     name.len() <= NAME_LEN_MAX
 }
 
-/// A key of Kafka's that only means something between machines. Its value is kept as it is, for whoever asks.
+/// A network key of Kafka's clients. Its value is validated and stored as text, and `to_properties` returns it.
 struct Kept {
     name: &'static str,
     range: &'static str,
@@ -150,7 +150,7 @@ const fn kept(name: &'static str, range: &'static str, accepts: fn(&str) -> bool
     Kept { name, range, accepts }
 }
 
-/// Kept and compared with Kafka's range (ProducerConfig.configDef, ConsumerConfig.configDef).
+/// The network keys, with the ranges from Kafka's `ProducerConfig.configDef` and `ConsumerConfig.configDef`.
 const KEPT: &[Kept] = &[
     kept("bootstrap.servers", "a list that is not empty", |text| {
         text.split(',').any(|server| !server.trim().is_empty())
@@ -183,11 +183,12 @@ const KEPT: &[Kept] = &[
         ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&text.to_ascii_uppercase().as_str())
     }),
     kept("security.providers", "any text", |_| true),
-    // Only consumers have it.
+    // Only consumers have this key.
     kept("internal.throw.on.fetch.stable.offset.unsupported", "true or false", is_bool),
 ];
 
-/// Kept as they are, whatever they say (ProducerConfig.configNames, ConsumerConfig.configNames).
+/// The TLS and SASL keys, from Kafka's `ProducerConfig.configNames` and `ConsumerConfig.configNames`. Their values are
+/// stored without validation.
 const SECURITY: &[&str] = &[
     "sasl.client.callback.handler.class",
     "sasl.jaas.config",

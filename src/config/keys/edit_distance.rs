@@ -1,16 +1,16 @@
-//! Which name somebody may have meant who typed another one.
+//! Typo detection, for suggesting a known name in place of an unknown one.
 
-/// Letters of a name that are compared. No key has as many, and a longer name is like none.
+/// The number of characters of a name that are compared. No key is this long, so a longer name matches none.
 const LETTERS_MAX: usize = 200;
 
-/// Letters of which one may be wrong.
+/// One edit is allowed for each this many characters of the longer name.
 const LETTERS_PER_MISTAKE: usize = 4;
 
-/// Most wrong letters. More are another word, not a mistake.
+/// The maximum number of edits that still counts as a typo.
 const MISTAKES_MAX: usize = 3;
 
-/// How many letters of `typed` are wrong, if it is near enough to `meant` to be that, mistyped. Only letters and digits count, in
-/// any case; the same ones in another order are none wrong: `groupId` and `id-group` are `group.id`.
+/// Returns the edit distance from `typed` to `meant`, or `None` if it is too large for a typo. Only letters and digits
+/// are compared, ignoring case. Anagrams have distance 0, so `groupId` and `id-group` both match `group.id`.
 pub(crate) fn mistakes(typed: &str, meant: &str) -> Option<usize> {
     let (typed, meant) = (letters(typed), letters(meant));
     if sorted(&typed) == sorted(&meant) {
@@ -30,9 +30,9 @@ fn sorted(letters: &[char]) -> Vec<char> {
     sorted
 }
 
-/// Number of letters to insert, remove or replace to get from one word to the other (Levenshtein).
+/// Returns the Levenshtein distance: the number of characters to insert, remove or replace to turn `from` into `to`.
 fn edits(from: &[char], to: &[char]) -> usize {
-    // `row[i]` is the distance between the first i letters of `from` and the part of `to` that was seen.
+    // `row[i]` is the distance between the first i characters of `from` and the prefix of `to` processed so far.
     let mut row: Vec<usize> = (0..=from.len()).collect();
     for (seen, letter) in to.iter().enumerate() {
         let mut left = seen + 1;
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edits_are_counted() {
+    fn edit_distance_matches_known_values() {
         for (from, to, count) in
             [("", "", 0), ("abc", "", 3), ("", "abc", 3), ("kitten", "sitting", 3), ("flaw", "lawn", 2), ("é", "e", 1)]
         {
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_be_a_mistake_of_typing_is_near() {
+    fn only_plausible_typos_match() {
         for same in ["group_id", "groupId", "group-id", "GROUP.ID", "id.group", "gruop.id"] {
             assert_eq!(mistakes(same, "group.id"), Some(0), "{same}");
         }

@@ -1,11 +1,12 @@
-//! Kafka's configuration keys: one table per configuration struct, and the walks over it.
+//! Kafka's configuration keys: one table for each configuration struct, and the functions that parse, format and check
+//! it.
 //!
-//! A row knows the key's spelling, its range and how its field is read and written as text; the walks are the same for
-//! every struct. Topics and brokers refuse a key that neither it nor `other_keys.rs` has: a misspelled one must not be
-//! without effect. What clients do is in `client_keys.rs`.
+//! A table row has the key's name, its range, and conversions between its field and text. Topics and brokers reject a
+//! key that is neither in their table nor in [`other`], so that a typo cannot go unnoticed. Producers and consumers are
+//! more lenient; see [`client`].
 //!
-//! Files are read as people and their editors save them: blanks around keys and values do not count, nor does a mark of
-//! the byte order, and a line that was a comment sets nothing.
+//! Parsing tolerates what text editors produce: whitespace around keys and values, a byte order mark, and comment
+//! lines.
 
 pub(super) mod client;
 pub(super) mod edit_distance;
@@ -28,21 +29,22 @@ use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampTyp
 
 /// One key of the configuration struct `C`.
 pub(super) struct Key<C: 'static> {
-    /// Kafka's spelling.
+    /// The key's name, as in Kafka.
     pub(super) name: &'static str,
     /// The accepted values, as an error shows them after "expected".
     pub(super) range: &'static str,
-    /// What an error expects instead of an unknown key that can be this one, mistyped.
+    /// The `expected` text of the error for an unknown key that looks like a typo of this one.
     pub(super) instead: &'static str,
-    /// The value as text; `None` for a key that is not set.
+    /// Formats the value as text. Returns `None` if the key is not set.
     pub(super) get: fn(&C) -> Option<String>,
-    /// Takes the value from text; false, without effect, if the text is not of the key's type.
+    /// Parses and stores the value. Returns false, and changes nothing, if the text is not of the key's type.
     pub(super) set: fn(&mut C, &str) -> bool,
-    /// Whether the value is in `range`.
+    /// Returns whether the value is in `range`.
     pub(super) accepts: fn(&C) -> bool,
 }
 
-/// Makes a configuration struct out of one entry for each key, in the order in which they are written:
+/// Defines a configuration struct, its setters, its getters and its key table. There is one entry for each key, in the
+/// order of `to_properties`:
 ///
 /// ```text
 /// /// What the setter does.
@@ -51,8 +53,8 @@ pub(super) struct Key<C: 'static> {
 /// fn setter(argument: Type) = what the field becomes, getter;
 /// ```
 ///
-/// The condition is left out where every value of the type is in range, and the getter where the engine does not read the field as
-/// it is.
+/// Omit the condition if every value of the type is valid. Omit the getter if the engine does not read the field
+/// unchanged.
 macro_rules! settings {
     (
         $(#[$about:meta])*
@@ -73,7 +75,7 @@ macro_rules! settings {
             $($($(#[$other_doc])* pub(super) $other: $other_type,)*)?
         }
 
-        /// The keys, in the order in which they are written.
+        /// The keys, in the order of `to_properties`.
         pub(in crate::config) const $table: &[Key<$config>] = &[
             $(Key {
                 name: $key,
@@ -115,7 +117,7 @@ macro_rules! settings {
 }
 pub(super) use settings;
 
-/// The condition on a field; none where every value of its type is in range.
+/// Expands to the range check of a field. Without a condition, every value is accepted.
 macro_rules! accepts {
     ($field:ident) => {
         |_| true
@@ -126,30 +128,30 @@ macro_rules! accepts {
 }
 pub(super) use accepts;
 
-/// Whether `value` is in the range that `rule` knows.
+/// Applies `rule` to `value`. Passing the closure through this function lets the compiler infer its argument type.
 pub(super) fn holds<T>(value: &T, rule: impl Fn(&T) -> bool) -> bool {
     rule(value)
 }
 
-/// Kafka's sizes are of type `i32`.
+/// The upper bound of Kafka's sizes, which are of type `i32`.
 pub(super) const I32_MAX: u64 = i32::MAX as u64;
 
-/// The range of a number of things.
+/// Returns whether `count` is from 1 to `i32::MAX`.
 pub(super) fn is_count(count: &usize) -> bool {
     (1..=I32_MAX as usize).contains(count)
 }
 
-/// The range of times that Kafka keeps in an `i32`.
+/// Returns whether `time` fits into Kafka's `i32` of milliseconds.
 pub(super) fn is_int_millis(time: &Duration) -> bool {
     *time <= Duration::from_millis(I32_MAX)
 }
 
-/// As [`is_int_millis`], without zero.
+/// Like [`is_int_millis`], but also rejects zero.
 pub(super) fn is_some_millis(time: &Duration) -> bool {
     !time.is_zero() && is_int_millis(time)
 }
 
-/// Sets what `properties` name, for a topic or a broker. Ranges are left to [`check`].
+/// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check`].
 pub(super) fn read<'a, C>(
     (table, others): (&'static [Key<C>], &'static OtherKeys),
     config: &mut C,
@@ -171,7 +173,7 @@ pub(super) fn read<'a, C>(
     Ok(())
 }
 
-/// The properties without what editors and people leave around them.
+/// Trims whitespace and byte order marks from the properties, and drops comment lines.
 pub(super) fn as_typed<'a>(
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -180,18 +182,18 @@ pub(super) fn as_typed<'a>(
     trimmed.filter(|(name, _)| !name.starts_with(['#', '!']))
 }
 
-/// Sets what one property names; false if the table has no such key.
+/// Applies one property to `config`. Returns false if the table has no such key.
 pub(super) fn read_one<C>(table: &'static [Key<C>], config: &mut C, name: &str, text: &str) -> Result<bool> {
     let Some(key) = table.iter().find(|key| key.name == name) else { return Ok(false) };
     if (key.set)(config, text) { Ok(true) } else { Err(invalid(name, text, key.range)) }
 }
 
-/// All keys that are set, with their values, in table order.
+/// Returns all keys that are set, with their values, in table order.
 pub(super) fn write<C>(table: &'static [Key<C>], config: &C) -> Vec<(&'static str, String)> {
     table.iter().filter_map(|key| Some((key.name, (key.get)(config)?))).collect()
 }
 
-/// Refuses the first value, in table order, that is out of its range.
+/// Fails on the first value, in table order, that is out of range.
 pub(super) fn check<C>(table: &'static [Key<C>], config: &C) -> Result<()> {
     match table.iter().find(|key| !(key.accepts)(config)) {
         None => Ok(()),
@@ -199,7 +201,7 @@ pub(super) fn check<C>(table: &'static [Key<C>], config: &C) -> Result<()> {
     }
 }
 
-/// What belongs to the key that the unknown one can be, mistyped: of several, the one that begins more like it.
+/// Returns the value paired with the key that `name` is most likely a typo of. Ties go to the longest common prefix.
 pub(super) fn nearest<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
     let same_bytes = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
     let near = keys.filter_map(|(key, value)| Some(((mistakes(name, key)?, Reverse(same_bytes(key))), value)));
@@ -211,20 +213,20 @@ pub(super) fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }
 
-/// Milliseconds of `time`, as Kafka counts it: at most `i64::MAX`.
+/// Returns `time` in milliseconds, capped at `i64::MAX` as in Kafka.
 pub(super) fn whole_millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// A value in Kafka's spelling.
+/// A setting's value that can be converted to and from Kafka's text format.
 pub(super) trait Value: Sized {
-    /// `None` for a value that is not set.
+    /// Formats the value. Returns `None` if it is not set.
     fn to_text(&self) -> Option<String>;
-    /// `None` for text that is no value of the type.
+    /// Parses a value. Returns `None` if the text is not valid for the type.
     fn from_text(text: &str) -> Option<Self>;
 }
 
-/// Types whose text is that of the standard library.
+/// Implements [`Value`] with the type's `Display` and `FromStr`.
 macro_rules! plain {
     ($($type:ty),+) => {$(
         impl Value for $type {
@@ -241,7 +243,7 @@ macro_rules! plain {
 
 plain!(i32, u32, u64, usize, String);
 
-/// In any case, as Kafka reads it (`ConfigDef.parseType`).
+/// Parsing ignores case, like Kafka's `ConfigDef.parseType`.
 impl Value for bool {
     fn to_text(&self) -> Option<String> {
         Some(self.to_string())
@@ -252,7 +254,7 @@ impl Value for bool {
     }
 }
 
-/// A value that may not be set.
+/// An optional value. `None` means that the key is not set.
 impl<T: Value> Value for Option<T> {
     fn to_text(&self) -> Option<String> {
         self.as_ref().and_then(Value::to_text)
@@ -274,7 +276,7 @@ impl Value for Duration {
     }
 }
 
-/// A limit that may not be there, which Kafka writes as -1.
+/// An optional limit. As in Kafka, the text for "no limit" is -1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limit<T>(pub(super) Option<T>);
 
@@ -288,8 +290,8 @@ impl<T: Value> Value for Limit<T> {
     }
 }
 
-/// A number from 0 to 1. Setters take any, so two are compared by their bits: also what is no number equals itself, and
-/// with it the configuration that holds it.
+/// A ratio from 0 to 1. Setters accept any `f64`, so ratios are compared bitwise: a configuration that holds NaN must
+/// still equal itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ratio(pub(super) f64);
 
@@ -311,8 +313,8 @@ impl Value for Ratio {
     }
 }
 
-/// Bytes a second, or no limit, which is written as -1. Kafka has a floating-point number there, and the largest one for no
-/// limit; these are read, too.
+/// A rate in bytes per second, or no limit, which is written as -1. Kafka's floating-point values are also parsed,
+/// including its `Double.MAX_VALUE` for no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ByteRate(pub(super) Option<u64>);
 
@@ -330,7 +332,7 @@ impl Value for ByteRate {
     }
 }
 
-/// Types whose values have names.
+/// Implements [`Value`] for enums that have `name` and `from_name`.
 macro_rules! named {
     ($($type:ty),+) => {$(
         impl Value for $type {

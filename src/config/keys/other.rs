@@ -1,35 +1,36 @@
-//! Keys of Kafka's topics and brokers that have no field here, so that a file which Kafka reads need not be cut down first.
+//! Kafka's topic and broker keys that have no field here. Knowing them lets users reuse a Kafka configuration file
+//! unchanged.
 //!
-//! What has no meaning here and does no harm is accepted, and the log says why it has no effect. What would promise something
-//! that is not done here is refused, and the error says why and what to do instead. A default for all topics does no harm if
-//! topics have it anyway.
+//! A harmless key is accepted, and a log line explains why it has no effect. A value that would imply a guarantee this
+//! engine does not give is rejected, with the reason and the alternative. A broker-wide topic default is harmless if it
+//! agrees with the default of `TopicConfig`.
 
 use super::client::is_none;
 use crate::config::broker::settings::BROKER_KEYS;
 use crate::config::keys::{self, I32_MAX};
 use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
 
-/// The keys of a topic or a broker that have no field.
+/// The Kafka keys of a topic or a broker that have no field.
 pub(in crate::config) struct OtherKeys {
     rows: &'static [OtherKey],
-    /// What an error expects instead of a key that is none of these either.
+    /// Returns the `expected` text of the error for a key that is not in `rows` either.
     pub(in crate::config) unknown: fn(&str) -> &'static str,
 }
 
-/// A key without a field.
+/// A Kafka key that is recognized but has no field.
 pub(in crate::config) struct OtherKey {
-    /// Kafka's spelling; with a `*` behind it, all keys that begin so.
+    /// The key's name. A trailing `*` matches all keys with that prefix.
     name: &'static str,
-    /// What an error shows after "expected".
+    /// The accepted values, as an error shows them after "expected".
     pub(in crate::config) expected: &'static str,
-    /// Whether a value does no harm.
+    /// Returns whether a value is harmless and can be accepted.
     pub(in crate::config) accepts: fn(&str) -> bool,
-    /// Why a value that does no harm has no effect.
+    /// Why an accepted value has no effect, for the log.
     pub(in crate::config) reason: &'static str,
 }
 
 impl OtherKeys {
-    /// The row for the key `name`: its own one, or else one for all that begin like it.
+    /// Returns the row for the key `name`: an exact match, or else a prefix match.
     pub(in crate::config) fn find(&self, name: &str) -> Option<&'static OtherKey> {
         let begins = |key: &&OtherKey| key.name.strip_suffix('*').is_some_and(|begin| name.starts_with(begin));
         self.rows.iter().find(|key| key.name == name).or_else(|| self.rows.iter().find(begins))
@@ -48,8 +49,8 @@ const fn no_effect_because(name: &'static str, reason: &'static str) -> OtherKey
     OtherKey { reason, ..no_effect(name) }
 }
 
-/// A default of Kafka's for all topics: its name, the values that do no harm as text, the setter of [`TopicConfig`] that takes
-/// the others, and the harmless values as a condition.
+/// Defines the row for one of Kafka's broker-wide topic defaults. The arguments are the key, a description of the
+/// harmless values, the [`TopicConfig`] setter to use for other values, and a predicate for the harmless values.
 macro_rules! for_topics {
     ($name:literal, $harmless:literal, $setter:literal, $accepts:expr) => {
         OtherKey {
@@ -58,7 +59,7 @@ macro_rules! for_topics {
                 $name,
                 concat!(
                     $harmless,
-                    ", as topics have it; give those that need another one their TopicConfig::",
+                    ", to match the topic default; to use another value, set it for each topic with TopicConfig::",
                     $setter
                 ),
                 $accepts,
@@ -67,7 +68,7 @@ macro_rules! for_topics {
     };
 }
 
-/// Those of topics (Kafka's `TopicConfig`).
+/// The topic keys without a field, from Kafka's `TopicConfig`.
 pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
     rows: &[
         other("min.insync.replicas", ONE_COPY, is_one),
@@ -87,46 +88,46 @@ pub(in crate::config) const OTHER_TOPIC_KEYS: OtherKeys = OtherKeys {
         other("remote.log.delete.on.disable", "true or false", is_bool),
         other("local.retention.ms", "-2 to 9223372036854775807 milliseconds", |text| is_in(text, -2, i64::MAX)),
         other("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| is_in(text, -2, i64::MAX)),
-        // Kafka had them until version 4.
+        // Kafka removed these two keys in version 4.
         OtherKey { reason: OTHER_WAY, ..other("message.downconversion.enable", "true or false", is_bool) },
         no_effect_because("message.format.version", OTHER_WAY),
     ],
     unknown: |name| {
         if BROKER_KEYS.iter().any(|key| key.name == name) {
-            "another key: it is one of brokers, for BrokerConfig"
+            "another key: it is a broker setting, so set it in BrokerConfig"
         } else {
-            "another key: TopicConfig::to_properties lists those of topics, and Kafka's others are known, too"
+            "another key: valid keys are those in TopicConfig::to_properties and Kafka's other topic settings"
         }
     },
 };
 
-/// Those of brokers.
+/// The broker keys without a field.
 pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
     rows: &[
-        // What a file says and the application decides.
-        other(
-            "auto.create.topics.enable",
-            "false, because a topic is there once Broker::create_topic has made it",
-            is_false,
-        ),
-        other("delete.topic.enable", "true, because Broker::delete_topic is always there", is_true),
+        // Decisions that belong to the embedding application.
+        other("auto.create.topics.enable", "false, because topics are created only by Broker::create_topic", is_false),
+        other("delete.topic.enable", "true, because Broker::delete_topic cannot be disabled", is_true),
         other(
             "log.cleaner.enable",
-            "true; log.cleaner.backoff.ms=9223372036854775807 compacts on request only",
+            "true; to compact only on request, set log.cleaner.backoff.ms=9223372036854775807",
             is_true,
         ),
-        other("authorizer.class.name", "no class, because whoever is in the process may do everything", is_none),
+        other(
+            "authorizer.class.name",
+            "no class, because in-process clients are not subject to authorization",
+            is_none,
+        ),
         other("create.topic.policy.class.name", NO_POLICY, is_none),
         other("alter.config.policy.class.name", NO_POLICY, is_none),
         no_effect_because("log.dir", DIRECTORY),
         no_effect_because("log.dirs", DIRECTORY),
-        no_effect_because("num.partitions", "Broker::create_topic is told how many"),
-        // Copies.
+        no_effect_because("num.partitions", "the partition count is an argument of Broker::create_topic"),
+        // Replication.
         other("default.replication.factor", ONE_COPY, is_one),
         other("offsets.topic.replication.factor", ONE_COPY, is_one),
         other("min.insync.replicas", ONE_COPY, is_one),
         other("remote.log.storage.system.enable", "false, because all segments stay on this disk", is_false),
-        // Defaults of topics. Smaller segments than asked for, and more of them, do no harm.
+        // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
         for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_in(text, 10_080, 10_080)),
         for_topics!("log.retention.hours", "168", "retention", |text| is_in(text, 168, 168)),
@@ -166,12 +167,12 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect_because("compression.*", "each topic has its own TopicConfig::compression_type"),
         no_effect_because(
             "log.flush.interval.*",
-            "each topic has its own TopicConfig::durability, by default a sync before each answer",
+            "each topic has its own TopicConfig::durability, which by default syncs before each acknowledgement",
         ),
         no_effect_because("log.index.interval.bytes", "each topic has its own TopicConfig::index_interval_bytes"),
         no_effect_because("log.preallocate", "each topic has its own TopicConfig::preallocate"),
         no_effect_because("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
-        // How Kafka does its work.
+        // Tuning of Kafka's internals.
         no_effect_because("background.threads", OTHER_WAY),
         no_effect_because("config.providers", OTHER_WAY),
         no_effect_because("delete.records.purgatory.*", OTHER_WAY),
@@ -194,10 +195,10 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect_because("producer.purgatory.*", OTHER_WAY),
         no_effect_because("server.max.startup.time.ms", OTHER_WAY),
         no_effect_because("unstable.*", OTHER_WAY),
-        no_effect_because("log.message.downconversion.enable", OTHER_WAY), // until version 4, as the next one
+        no_effect_because("log.message.downconversion.enable", OTHER_WAY), // Kafka removed this key and the next in version 4
         no_effect_because("log.message.format.version", OTHER_WAY),
         no_effect_because("offsets.commit.required.acks", OTHER_WAY),
-        // Between machines.
+        // Networking and clusters.
         no_effect("advertised.*"),
         no_effect("allow.everyone.if.no.acl.found"),
         no_effect("alter.log.dirs.*"),
@@ -250,30 +251,30 @@ pub(in crate::config) const OTHER_BROKER_KEYS: OtherKeys = OtherKeys {
         no_effect("telemetry.*"),
         no_effect("unclean.leader.election.*"),
         no_effect("zookeeper.*"),
-        // What this version does not have.
+        // Features that work differently here or are not supported.
         no_effect_because("add.partitions.to.txn.*", OWN_COORDINATOR),
         no_effect_because("transaction.*", OWN_COORDINATOR),
         no_effect_because("errors.deadletterqueue.*", "the application chooses the topics for its dead letters"),
         no_effect_because("group.share.*", "each ShareConsumerConfig has the settings of its group"),
-        no_effect_because("share.*", "there is one copy of the state of share groups, which is in this process"),
-        no_effect_because("group.streams.*", "this version has no groups of Kafka Streams"),
+        no_effect_because("share.*", "the state of share groups is in this process and is not replicated"),
+        no_effect_because("group.streams.*", "this version does not support Kafka Streams groups"),
     ],
     unknown: |name| {
         if TOPIC_KEYS.iter().any(|key| key.name == name) {
-            "another key: it is one of topics, for the TopicConfig that Broker::create_topic takes"
+            "another key: it is a topic setting, so set it in the TopicConfig that Broker::create_topic takes"
         } else {
-            "another key: BrokerConfig::to_properties lists those of brokers, and Kafka's others are known, too"
+            "another key: valid keys are those in BrokerConfig::to_properties and Kafka's other broker settings"
         }
     },
 };
 
-const ONE_COPY: &str = "1, because there is one copy, which is on this machine";
+const ONE_COPY: &str = "1, because partitions are not replicated";
 const NO_POLICY: &str = "no class, because the application decides which topics it creates";
 const DIRECTORY: &str = "the directory is an argument of Broker::open";
-const OTHER_WAY: &str = "it is about how Kafka works inside";
-const OWN_COORDINATOR: &str = "the coordinator of transactions is in this process and needs no tuning";
+const OTHER_WAY: &str = "it tunes Kafka internals that do not exist here";
+const OWN_COORDINATOR: &str = "the transaction coordinator is in this process and needs no tuning";
 
-/// Whether a topic has this value unless it is given another one.
+/// Returns whether `text` is the default value of the topic key `key`.
 fn is_default(key: &str, text: &str) -> bool {
     let mut config = TopicConfig::new();
     matches!(keys::read_one(TOPIC_KEYS, &mut config, key, text), Ok(true)) && config == TopicConfig::new()
@@ -304,7 +305,7 @@ mod tests {
     use crate::config::logged;
     use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 
-    /// The keys that Kafka's files `server.properties` set, from version 3 with its ZooKeeper to version 4.
+    /// The keys that Kafka's stock `server.properties` files set, from version 3 with ZooKeeper to version 4.
     const STOCK: &[(&str, &str)] = &[
         ("process.roles", "broker,controller"),
         ("node.id", "1"),
@@ -338,7 +339,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_file_that_comes_with_kafka_is_accepted_and_the_log_says_what_has_no_effect() {
+    fn stock_server_properties_are_accepted_and_ignored_keys_are_logged() {
         assert_eq!(BrokerConfig::from_properties(STOCK.iter().copied()).unwrap(), BrokerConfig::new());
         let lines = logged(|| BrokerConfig::from_properties(STOCK.iter().copied()).map(drop));
         assert_eq!(lines.len(), STOCK.len());
@@ -353,24 +354,24 @@ mod tests {
         assert!(logged(|| BrokerConfig::from_properties(used).map(drop)).is_empty());
     }
 
-    /// All keys of Kafka 4.2.1's brokers with their defaults, as `KafkaConfig.configDef` has them.
+    /// The fixture lists all broker keys of Kafka 4.2.1 with their defaults, from `KafkaConfig.configDef`.
     #[test]
-    fn every_key_of_kafkas_brokers_has_an_answer() {
+    fn every_kafka_broker_default_is_accepted_or_rejected_with_a_reason() {
         let all = include_str!("../../../tests/fixtures/kafka_broker_keys.tsv").lines();
         let all = all.map(|line| line.split_once('\t').unwrap());
         let refused = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
         let refused: Vec<_> = refused.map(|error| error.to_string()).collect();
         let expected = [
-            "auto.create.topics.enable cannot be true: expected false, because a topic is there once ",
+            "auto.create.topics.enable cannot be true: expected false, because topics are created only by ",
             "group.consumer.migration.policy cannot be bidirectional: expected disabled, because ",
-            "offsets.topic.replication.factor cannot be 3: expected 1, because there is one copy",
+            "offsets.topic.replication.factor cannot be 3: expected 1, because partitions are not replicated",
         ];
         assert_eq!(refused.len(), expected.len(), "{refused:#?}");
         assert!(refused.iter().zip(expected).all(|(error, expected)| error.starts_with(expected)), "{refused:#?}");
     }
 
     #[test]
-    fn what_has_no_meaning_for_one_topic_here_is_accepted_and_logged() {
+    fn harmless_kafka_topic_keys_are_accepted_and_logged() {
         let rows = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "False"), ("retention.ms", "5")];
         let config = TopicConfig::from_properties(rows).unwrap();
         assert_eq!(config, TopicConfig::new().retention(Some(std::time::Duration::from_millis(5))));
@@ -382,10 +383,9 @@ mod tests {
     }
 
     #[test]
-    fn what_would_promise_something_else_is_refused_with_the_reason() {
+    fn unsupported_values_are_rejected_with_the_reason() {
         let topic = |key, value| TopicConfig::from_properties([(key, value)]).unwrap_err().to_string();
-        let expected =
-            "min.insync.replicas cannot be 2: expected 1, because there is one copy, which is on this machine";
+        let expected = "min.insync.replicas cannot be 2: expected 1, because partitions are not replicated";
         assert_eq!(topic("min.insync.replicas", "2"), expected);
         assert!(topic("remote.storage.enable", "true").contains("all segments stay on this disk"));
         assert!(topic("unclean.leader.election.enable", "").contains("expected true or false"));
@@ -393,18 +393,19 @@ mod tests {
             (
                 "log.retention.hours",
                 "24",
-                "168, as topics have it; give those that need another one their TopicConfig::retention",
+                "168, to match the topic default; to use another value, set it for each topic with \
+                 TopicConfig::retention",
             ),
             ("log.retention.minutes", "168", "TopicConfig::retention"),
             ("log.retention.ms", "-1", "TopicConfig::retention"),
             ("log.retention.bytes", "1073741824", "TopicConfig::retention_bytes"),
-            ("log.segment.bytes", "1048576", "134217728 or more, as topics have it"),
+            ("log.segment.bytes", "1048576", "134217728 or more, to match the topic default"),
             ("log.roll.hours", "1", "TopicConfig::segment_age"),
             ("log.cleanup.policy", "compact", "TopicConfig::cleanup_policy"),
             ("log.cleaner.min.compaction.lag.ms", "24", "TopicConfig::min_compaction_lag"),
             ("message.max.bytes", "10485760", "TopicConfig::max_message_bytes"),
             ("auto.create.topics.enable", "true", "Broker::create_topic"),
-            ("default.replication.factor", "3", "there is one copy"),
+            ("default.replication.factor", "3", "partitions are not replicated"),
             ("authorizer.class.name", "org.example.Authorizer", "no class"),
         ] {
             let error = BrokerConfig::from_properties([(key, value)]).unwrap_err().to_string();
@@ -416,14 +417,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_of_brokers_is_no_wrong_value() {
+    fn unknown_broker_key_is_reported_with_a_hint() {
         for (key, expected) in [
             ("store.max.byte", "the nearest is store.max.bytes"),
             ("offsetsRetentionMinutes", "the nearest is offsets.retention.minutes"),
-            ("retention.ms", "it is one of topics, for the TopicConfig that Broker::create_topic takes"),
+            ("retention.ms", "it is a topic setting, so set it in the TopicConfig that Broker::create_topic takes"),
             (
                 "schema.registry.url",
-                "BrokerConfig::to_properties lists those of brokers, and Kafka's others are known, too",
+                "valid keys are those in BrokerConfig::to_properties and Kafka's other broker settings",
             ),
         ] {
             let error = BrokerConfig::from_properties([(key, "1")]).unwrap_err().to_string();
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_cleanup_policy_keeps_everything() {
+    fn empty_cleanup_policy_parses_as_keep() {
         let config = TopicConfig::from_properties([("cleanup.policy", " ")]).unwrap();
         assert_eq!(config, TopicConfig::new().cleanup_policy(CleanupPolicy::Keep));
         assert!(config.to_properties().contains(&("cleanup.policy", String::new())));

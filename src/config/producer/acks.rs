@@ -1,21 +1,22 @@
-//! What an acknowledgement waits for.
+//! The values of `acks`.
 
-/// What an acknowledgement waits for.
+/// What a producer's acknowledgement waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Acks {
-    /// `0`: nothing. It resolves when the record is in its batch, without an offset; what goes wrong later is logged and
-    /// counted.
+    /// `0`: the acknowledgement resolves as soon as the record is added to its batch, without an offset. Later failures
+    /// are only logged and counted.
     None,
-    /// `1`: the record is in the log and has its offset. In mode `fsync` consumers may not see it yet.
+    /// `1`: the record has been appended to the log and has its offset. With durability `fsync`, consumers may not see
+    /// it yet.
     Leader,
-    /// `all` or `-1`: the promise of the topic's [`Durability`](crate::Durability) holds, and consumers can see it.
+    /// `all` or `-1`: the record meets the topic's [`Durability`](crate::Durability) and is visible to consumers.
     #[default]
     All,
 }
 
 impl Acks {
-    /// The value in properties: `0`, `1` or `all`.
+    /// Returns the name used in properties: `0`, `1` or `all`.
     pub fn name(self) -> &'static str {
         match self {
             Acks::None => "0",

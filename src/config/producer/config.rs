@@ -1,4 +1,4 @@
-//! Settings of a producer.
+//! The handwritten methods of `ProducerConfig`: parsing, validation and getters.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::sync::Arc;
 use crate::types::Compression;
 
 impl ProducerConfig {
-    /// Kafka's defaults.
+    /// Creates a configuration with Kafka's defaults.
     pub fn new() -> Self {
         ProducerConfig::defaults()
     }
 
-    /// Reads keys and values in the spelling of Kafka's producer, such as `("linger.ms", "20")`. Keys that are missing keep
-    /// their default; of a key that is there twice the last value counts.
+    /// Parses the properties of a Kafka producer, such as `("linger.ms", "20")`. Missing keys keep their default. If a
+    /// key is repeated, the last value wins.
     ///
-    /// All keys of Kafka's producer are taken. Those that only mean something between machines, such as
-    /// `bootstrap.servers`, `send.buffer.bytes` and those of TLS and SASL, are kept and have no effect, and the log says so.
-    /// So do those that name Java classes: serializers are given to `typed::Producer::new`, interceptors to
-    /// [`interceptor`](Self::interceptor), and a partitioner other than `RoundRobinPartitioner`, which is here, too, to
-    /// [`partitioner`](Self::partitioner). Other keys are in [`unknown_keys`](Self::unknown_keys), and in the log as a
-    /// warning.
+    /// All keys of Kafka's producer are accepted. Network keys, such as `bootstrap.servers`, `send.buffer.bytes` and
+    /// those for TLS and SASL, are stored but have no effect, which is logged. Keys that name Java classes have no
+    /// effect either: pass serializers to `typed::Producer::new` and interceptors to
+    /// [`interceptor`](Self::interceptor). `partitioner.class` accepts `RoundRobinPartitioner`; pass other partitioners
+    /// to [`partitioner`](Self::partitioner). Any other key is logged as a warning and listed in
+    /// [`unknown_keys`](Self::unknown_keys).
     ///
     /// ```
     /// use thalweg::ProducerConfig;
@@ -40,9 +40,9 @@ impl ProducerConfig {
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`](ErrorKind::InvalidConfig) for a value that is not of the key's type or out of its range, for values
-    /// that contradict each other, and for a partitioner that is not here.
-    /// [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a `transactional.id` with two-phase commit.
+    /// - [`InvalidConfig`](ErrorKind::InvalidConfig) for a value of the wrong type or out of range, conflicting values,
+    ///   or an unknown partitioner class.
+    /// - [`UnsupportedVersion`](ErrorKind::UnsupportedVersion) for a `transactional.id` with two-phase commit.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ProducerConfig::new();
         for (name, text) in keys::as_typed(properties) {
@@ -52,9 +52,9 @@ impl ProducerConfig {
         Ok(config)
     }
 
-    /// Every key that has a value, in a fixed order and in the spelling that [`from_properties`](Self::from_properties)
-    /// reads; among them, in plain text, passwords that were read. Interceptors, and a partitioner that was given to
-    /// [`partitioner`](Self::partitioner), have no spelling and are left out.
+    /// Returns every key that has a value, in a fixed order and in the format that
+    /// [`from_properties`](Self::from_properties) parses. Passwords are included in plain text. Interceptors, and a
+    /// partitioner that was passed to [`partitioner`](Self::partitioner), have no text form and are omitted.
     ///
     /// ```
     /// let properties = thalweg::ProducerConfig::new().to_properties();
@@ -64,13 +64,13 @@ impl ProducerConfig {
         other_keys::write(self)
     }
 
-    /// The keys given to [`from_properties`](Self::from_properties) that no producer has, with those that may have been
-    /// meant. They have no effect.
+    /// Returns the keys given to [`from_properties`](Self::from_properties) that are not producer settings, each with
+    /// the most similar known key. They have no effect.
     pub fn unknown_keys(&self) -> &[UnknownKey] {
         &self.others.unknown
     }
 
-    /// As [`validate`](Self::validate), and says in the log where defaults gave way to other settings.
+    /// Calls [`validate`](Self::validate), and logs each default that other settings have overridden.
     pub(crate) fn check(&self) -> Result<()> {
         self.validate()?;
         if self.enable_idempotence.is_none() && !self.get_enable_idempotence() {
@@ -84,10 +84,11 @@ impl ProducerConfig {
         Ok(())
     }
 
-    /// Refuses values out of range and values that contradict each other: `InvalidConfig`; and what is not there:
-    /// `UnsupportedVersion`.
+    /// Fails with `InvalidConfig` if a value is out of range or values conflict, and with `UnsupportedVersion` for
+    /// two-phase commit.
     ///
-    /// Rule: Kafka's ProducerConfig.postProcessAndValidateIdempotenceConfigs, KafkaProducer.configureDeliveryTimeout.
+    /// Follows Kafka's `ProducerConfig.postProcessAndValidateIdempotenceConfigs` and
+    /// `KafkaProducer.configureDeliveryTimeout`.
     fn validate(&self) -> Result<()> {
         keys::check(PRODUCER_KEYS, self)?;
         self.check_delivery_timeout()?;
@@ -97,11 +98,12 @@ impl ProducerConfig {
 
     fn check_delivery_timeout(&self) -> Result<()> {
         let Some(time) = self.delivery_timeout.filter(|time| *time < self.linger_and_request()) else { return Ok(()) };
-        let expected = "at least linger.ms and request.timeout.ms together";
+        let expected = "at least the sum of linger.ms and request.timeout.ms";
         Err(invalid("delivery.timeout.ms", &whole_millis(time).to_string(), expected))
     }
 
-    /// As Kafka does, the number of requests is looked at first also where the default is about to be switched off.
+    /// Checks the settings that idempotence restricts. As in Kafka, the limit on in-flight requests applies even if
+    /// `acks` or `retries` would turn the default idempotence off.
     fn check_idempotence(&self) -> Result<()> {
         if self.enable_idempotence == Some(false) {
             return Ok(());
@@ -129,7 +131,11 @@ impl ProducerConfig {
         }
         let Some(id) = &self.transactional_id else { return Ok(()) };
         if !self.get_enable_idempotence() {
-            return Err(invalid("transactional.id", id, "no value, or idempotence to be on"));
+            return Err(invalid(
+                "transactional.id",
+                id,
+                "no value, because idempotence is off and transactions require it",
+            ));
         }
         if self.two_phase_commit {
             return Err(Error::new(ErrorKind::UnsupportedVersion { feature: "transaction.two.phase.commit.enable" }));
@@ -145,28 +151,28 @@ impl ProducerConfig {
         self.transaction_timeout.unwrap_or(Duration::from_secs(60))
     }
 
-    /// Time that a batch may take without anything having gone wrong.
+    /// Returns the sum of `linger.ms` and `request.timeout.ms`, which is how long a batch can take without any retry.
     fn linger_and_request(&self) -> Duration {
         self.get_linger().saturating_add(self.request_timeout).min(INT_MAX)
     }
 }
 
-/// Largest `max.in.flight.requests.per.connection` of an idempotent producer: the log knows its last
-/// five batches.
+/// The maximum `max.in.flight.requests.per.connection` of an idempotent producer. The log remembers only the last five
+/// batches of each producer.
 const IN_FLIGHT_MAX_WITH_IDEMPOTENCE: usize = 5;
 
-/// `delivery.timeout.ms`, unless lingering needs more.
+/// The default of `delivery.timeout.ms`. It is raised if `linger.ms` and `request.timeout.ms` add up to more.
 const DELIVERY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2 * 60);
 
-/// The largest number of milliseconds that Kafka computes with here.
+/// The cap that Kafka's producer applies to these durations: `i32::MAX` milliseconds.
 const INT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// Setters.
 impl ProducerConfig {
-    /// `partitioner.class`: chooses the partitions of records that name none. By default the hash of the key does, and
-    /// records without a key go to one partition until it has got a batch.
+    /// `partitioner.class`: chooses the partition of each record that does not specify one. By default the hash of the
+    /// key decides, and records without a key go to the same partition until it has received a batch.
     ///
-    /// Producers that are made from clones of this configuration share the partitioner.
+    /// Producers created from clones of this configuration share the partitioner.
     ///
     /// ```
     /// use thalweg::{ProducerConfig, RoundRobinPartitioner};
@@ -183,18 +189,19 @@ impl ProducerConfig {
         self.round_robin_by_name = false;
     }
 
-    /// `interceptor.classes`: adds an interceptor behind those that are there. Default none.
+    /// `interceptor.classes`: appends an interceptor to the chain. Default none.
     ///
-    /// Producers that are made from clones of this configuration share the interceptors.
+    /// Producers created from clones of this configuration share the interceptors.
     pub fn interceptor(mut self, interceptor: impl ProducerInterceptor + 'static) -> Self {
         self.interceptors.push(Arc::new(interceptor));
         self
     }
 }
 
-/// What the engine reads. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
+/// `std::process::Command`.
 impl ProducerConfig {
-    /// Whether batches carry a producer id and sequence numbers.
+    /// Returns whether batches carry a producer id and sequence numbers.
     pub(crate) fn get_enable_idempotence(&self) -> bool {
         self.enable_idempotence.unwrap_or(self.acks == Acks::All && self.retries > 0)
     }
@@ -203,12 +210,13 @@ impl ProducerConfig {
         self.delivery_timeout.unwrap_or_else(|| DELIVERY_TIMEOUT_DEFAULT.max(self.linger_and_request()))
     }
 
-    /// At most `i32::MAX` milliseconds, so that it can be added to any instant (KafkaProducer.lingerMs).
+    /// Returns `linger.ms`, capped at `i32::MAX` milliseconds so that it can be added to any `Instant`. Follows Kafka's
+    /// `KafkaProducer.lingerMs`.
     pub(crate) fn get_linger(&self) -> Duration {
         self.linger.min(INT_MAX)
     }
 
-    /// The level of `codec`, for codecs that have one.
+    /// Returns the configured compression level of `codec`, or `None` if the codec has no levels.
     pub(crate) fn get_compression_level(&self, codec: Compression) -> Option<i32> {
         match codec {
             Compression::Gzip => Some(self.compression_gzip_level),
@@ -218,17 +226,17 @@ impl ProducerConfig {
         }
     }
 
-    /// The application's own choice of partitions, if it has one.
+    /// Returns the custom partitioner, if one is set.
     pub(crate) fn get_partitioner(&self) -> Option<&dyn Partitioner> {
         self.partitioner.as_deref()
     }
 
-    /// In the order in which they are called.
+    /// Returns the interceptors in the order in which they are called.
     pub(crate) fn get_interceptors(&self) -> &[Arc<dyn ProducerInterceptor>] {
         &self.interceptors
     }
 
-    /// The first and the longest time between two attempts.
+    /// Returns the initial and the maximum retry backoff.
     pub(crate) fn get_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
     }

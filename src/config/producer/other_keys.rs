@@ -1,4 +1,4 @@
-//! The keys of a producer that other clients do not have.
+//! The producer keys that have no field in the key table, including `partitioner.class`.
 
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client::RoundRobinPartitioner;
@@ -27,7 +27,7 @@ const PRODUCER: ClientKeys<ProducerConfig> = ClientKeys {
 
 const PARTITIONER_CLASS: &str = "partitioner.class";
 
-/// Takes one property. Ranges of fields are left to [`keys::check`].
+/// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
 pub(super) fn read_one(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
     if name == PARTITIONER_CLASS {
         return read_partitioner(config, text);
@@ -35,7 +35,7 @@ pub(super) fn read_one(config: &mut ProducerConfig, name: &str, text: &str) -> R
     PRODUCER.read_one(config, name, text)
 }
 
-/// The keys that are kept, behind those that have a field.
+/// Returns all properties of `config`: first the keys that have a field, then the stored network keys.
 pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
     let mut properties = keys::write(PRODUCER_KEYS, config);
     if config.round_robin_by_name {
@@ -45,9 +45,9 @@ pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
     properties
 }
 
-/// The one class of Kafka's that is here.
+/// Applies `partitioner.class`. The only Kafka partitioner class that is supported is `RoundRobinPartitioner`.
 fn read_partitioner(config: &mut ProducerConfig, text: &str) -> Result<()> {
-    const EXPECTED: &str = "nothing or RoundRobinPartitioner; others are given to ProducerConfig::partitioner";
+    const EXPECTED: &str = "no value or RoundRobinPartitioner; pass other partitioners to ProducerConfig::partitioner";
     let class = text.trim();
     let is_round_robin = class.strip_prefix(PACKAGE).unwrap_or(class) == ROUND_ROBIN;
     if is_round_robin {

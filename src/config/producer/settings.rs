@@ -1,4 +1,4 @@
-//! The settings of a producer.
+//! The keys of `ProducerConfig`, with their ranges, defaults and setters.
 
 use std::time::Duration;
 
@@ -118,13 +118,13 @@ settings! {
         ///
         /// Batches of similar records become several times smaller, on disk and in the page cache. Larger batches compress
         /// better. Writing then takes time for compression, and reading takes time for decompression and a copy.
-        "compression.type" in "none, gzip, snappy, lz4 or zstd, if this build has it" if |codec| codec.is_supported();
+        "compression.type" in "none, gzip, snappy, lz4 or zstd, if the codec's Cargo feature is enabled" if |codec| codec.is_supported();
         compression_type: Compression = Compression::None;
         fn compression_type(compression: Compression) = compression, get_compression_type;
 
         /// `compression.gzip.level`: default -1, which is the codec's default; range 1 to 9, or -1. Higher levels give smaller
         /// batches and are slower.
-        "compression.gzip.level" in "1 to 9, or -1 for the codec's own" if |level| *level == -1 || (1..=9).contains(level);
+        "compression.gzip.level" in "1 to 9, or -1 for the default" if |level| *level == -1 || (1..=9).contains(level);
         compression_gzip_level: i32 = -1;
         fn compression_gzip_level(level: i32) = level;
 
@@ -191,7 +191,8 @@ settings! {
         two_phase_commit: bool = false;
         fn transaction_two_phase_commit_enable(enable: bool) = enable;
 
-        /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: changes of topics are seen at once.
+        /// `metadata.max.age.ms`: default 300000, range 0 to 9223372036854775807. No effect: topic changes are seen
+        /// immediately.
         "metadata.max.age.ms" in "0 to 9223372036854775807 milliseconds";
         metadata_max_age: Duration = Duration::from_secs(5 * 60);
         fn metadata_max_age(time: Duration) = in_whole_millis(time);
@@ -227,7 +228,7 @@ settings! {
         fn client_rack(rack: impl Into<String>) = rack.into();
     } without keys {
         partitioner: Option<Arc<dyn Partitioner>> = None;
-        /// Whether `partitioner` was named by a property.
+        /// Whether `partitioner` was set through the property `partitioner.class`.
         round_robin_by_name: bool = false;
         interceptors: Vec<Arc<dyn ProducerInterceptor>> = Vec::new();
         others: OtherProperties = OtherProperties::default();

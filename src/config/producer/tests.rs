@@ -13,7 +13,7 @@ use crate::types::Compression;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// For every key with a field a value that is not the default; those of transactions come by themselves.
+/// A non-default value for every key that has a field. `transactional.id` and two-phase commit are tested separately.
 const OTHER_VALUES: &[(&str, &str)] = &[
     ("acks", "1"),
     ("enable.idempotence", "false"),
@@ -58,16 +58,16 @@ fn refusal(properties: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn the_table_holds_the_defaults() {
+fn empty_properties_give_valid_defaults() {
     let defaults = ProducerConfig::new();
     defaults.check().unwrap();
     assert_eq!(read(&[]).unwrap().to_properties(), defaults.to_properties());
-    assert!(defaults.get_enable_idempotence(), "on, though it is not set");
+    assert!(defaults.get_enable_idempotence(), "idempotence must be on by default");
     assert_eq!(defaults.get_delivery_timeout(), Duration::from_secs(2 * 60));
 }
 
 #[test]
-fn every_key_makes_the_round_trip() {
+fn every_key_round_trips_through_properties() {
     let missing = ["transactional.id", "transaction.two.phase.commit.enable"];
     let names = PRODUCER_KEYS.iter().map(|key| key.name).filter(|name| !missing.contains(name));
     assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(names));
@@ -78,14 +78,17 @@ fn every_key_makes_the_round_trip() {
         let context = [("enable.idempotence", "false"), (key, value)];
         let text = read(&context).unwrap().to_properties();
         assert!(text.contains(&(key, value.to_owned())), "{key}");
-        assert!(!ProducerConfig::new().to_properties().contains(&(key, value.to_owned())), "{key} sets nothing");
+        assert!(
+            !ProducerConfig::new().to_properties().contains(&(key, value.to_owned())),
+            "the test value of {key} equals its default"
+        );
         let again = ProducerConfig::from_properties(text.iter().map(|(key, value)| (*key, value.as_str()))).unwrap();
         assert_eq!(again.to_properties(), text, "{key}");
     }
 }
 
 #[test]
-fn properties_and_setters_mean_the_same_fields() {
+fn properties_and_setters_set_the_same_fields() {
     let set = ProducerConfig::new()
         .acks(Acks::Leader)
         .enable_idempotence(false)
@@ -129,10 +132,10 @@ fn properties_and_setters_mean_the_same_fields() {
 }
 
 #[test]
-fn the_bounds_of_every_range_hold() {
+fn range_bounds_are_enforced_for_every_key() {
     const LONG: (&str, &str) = ("9223372036854775807", "9223372036854775808");
     const INT: (&str, &str) = ("2147483647", "2147483648");
-    // (key, lowest and the one below, highest and the one above)
+    // (key, (minimum, just below it), (maximum, just above it))
     let bounds = [
         ("retries", ("0", "-1"), INT),
         ("delivery.timeout.ms", ("1", "-1"), INT),
@@ -159,7 +162,7 @@ fn the_bounds_of_every_range_hold() {
         ("reconnect.backoff.ms", ("0", "-1"), LONG),
     ];
     for (key, (lowest, below), (highest, above)) in bounds {
-        // Settings that let the others be alone.
+        // These settings disable the cross-checks, so that each key is tested in isolation.
         let with = |value| {
             let mut properties = vec![("enable.idempotence", "false"), ("linger.ms", "0"), ("request.timeout.ms", "0")];
             properties.push((key, value));
@@ -182,7 +185,7 @@ fn key_of(config: &ProducerConfig, key: &str) -> &'static str {
 }
 
 #[test]
-fn words_are_spelled_as_kafka_spells_them() {
+fn text_values_are_parsed_as_in_kafka() {
     for (text, acks) in [("all", Acks::All), ("-1", Acks::All), ("0", Acks::None), ("1", Acks::Leader)] {
         assert_eq!(read(&[("acks", text)]).unwrap().get_acks(), acks);
     }
@@ -205,7 +208,7 @@ fn words_are_spelled_as_kafka_spells_them() {
 }
 
 #[test]
-fn a_codec_that_is_not_built_in_is_refused() {
+fn codec_missing_from_the_build_is_rejected() {
     for codec in Compression::ALL {
         let config = ProducerConfig::new().compression_type(codec);
         assert_eq!(config.check().is_ok(), codec.is_supported(), "{codec}");
@@ -214,7 +217,7 @@ fn a_codec_that_is_not_built_in_is_refused() {
 }
 
 #[test]
-fn typed_values_out_of_range_fail_in_check() {
+fn check_rejects_out_of_range_setter_values() {
     let bad = [
         (ProducerConfig::new().batch_size(1 << 31), "batch.size cannot be 2147483648: expected 0 to 2147483647 bytes"),
         (ProducerConfig::new().retries(u32::MAX), "retries cannot be 4294967295: expected 0 to 2147483647"),
@@ -236,18 +239,18 @@ fn typed_values_out_of_range_fail_in_check() {
     }
     let longest = ProducerConfig::new().linger(Duration::MAX).max_block(Duration::MAX);
     longest.check().unwrap();
-    assert_eq!(longest.get_linger().as_millis(), i32::MAX as u128, "more is of no use, as with Kafka");
+    assert_eq!(longest.get_linger().as_millis(), i32::MAX as u128, "linger.ms must be capped at i32::MAX, as in Kafka");
     assert_eq!(ProducerConfig::new().linger(Duration::from_micros(1)).get_linger(), MS);
 }
 
 #[test]
-fn the_delivery_timeout_covers_lingering_and_one_request() {
-    let expected = "at least linger.ms and request.timeout.ms together";
+fn delivery_timeout_must_cover_linger_and_request_timeout() {
+    let expected = "at least the sum of linger.ms and request.timeout.ms";
     let short = [("delivery.timeout.ms", "30004")];
     assert_eq!(refusal(&short), format!("delivery.timeout.ms cannot be 30004: expected {expected}"));
     read(&[("delivery.timeout.ms", "30005")]).unwrap();
     assert!(ProducerConfig::new().delivery_timeout(Duration::ZERO).check().is_err());
-    // Only defaulted: raised.
+    // If delivery.timeout.ms is not set, its default is raised instead.
     let long = read(&[("linger.ms", "100000"), ("request.timeout.ms", "50000")]).unwrap();
     assert_eq!(long.get_delivery_timeout(), 150_000 * MS);
     long.check().unwrap();
@@ -257,9 +260,10 @@ fn the_delivery_timeout_covers_lingering_and_one_request() {
     read(&set_to_it).unwrap();
 }
 
-/// (enable.idempotence, other key, its value) -> idempotent, or refused for the key that is named.
+/// Each row has `enable.idempotence`, another key, its value, and the result: whether idempotence is on, or the
+/// rejected key.
 #[test]
-fn cross_checks_of_idempotence() {
+fn idempotence_restricts_acks_retries_and_in_flight_requests() {
     let in_flight = "max.in.flight.requests.per.connection";
     type Row = (Option<&'static str>, &'static str, &'static str, std::result::Result<bool, &'static str>);
     let table: &[Row] = &[
@@ -293,12 +297,12 @@ fn cross_checks_of_idempotence() {
             (found, _) => panic!("{properties:?}: {found:?}"),
         }
     }
-    // Kafka looks at the number of requests before it gives the default up.
+    // Kafka checks the in-flight limit before it turns the default idempotence off.
     assert!(refusal(&[("acks", "1"), (in_flight, "6")]).starts_with(in_flight));
 }
 
 #[test]
-fn transactions_need_idempotence_and_have_one_phase() {
+fn transactions_require_idempotence_and_reject_two_phase_commit() {
     let error = read(&[("transactional.id", "x"), ("transaction.two.phase.commit.enable", "true")]).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }), "{error}");
     assert!(error.to_string().contains("two.phase"));
@@ -308,7 +312,10 @@ fn transactions_need_idempotence_and_have_one_phase() {
     let two_phase = ("transaction.two.phase.commit.enable", "true");
     read(&[two_phase]).unwrap();
     assert!(refusal(&[two_phase, ("transaction.timeout.ms", "5")]).starts_with("transaction.timeout.ms cannot be 5"));
-    assert!(refusal(&[two_phase, ("transaction.timeout.ms", "60000")]).contains("two.phase"), "set is set");
+    assert!(
+        refusal(&[two_phase, ("transaction.timeout.ms", "60000")]).contains("two.phase"),
+        "an explicit timeout must conflict even if it equals the default"
+    );
     let typed = ProducerConfig::new().transaction_two_phase_commit_enable(true).transaction_timeout(MS);
     assert!(typed.check().is_err());
 }
@@ -333,9 +340,9 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
     assert!(ProducerConfig::new().unknown_keys().is_empty());
 }
 
-/// What Kafka's producer of version 4.2.1 answers for `ProducerConfig.configNames()`, without those that have a field.
+/// The keys are a sample of `ProducerConfig.configNames()` in Kafka 4.2.1 that have no field here.
 #[test]
-fn keys_between_machines_are_kept_and_change_nothing() {
+fn network_keys_are_stored_without_effect() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("client.dns.lookup", "use_all_dns_ips"),
@@ -360,7 +367,7 @@ fn keys_between_machines_are_kept_and_change_nothing() {
 }
 
 #[test]
-fn partitioners_have_one_name_and_any_type() {
+fn partitioner_class_accepts_only_round_robin_and_setter_accepts_any() {
     let kafkas = "org.apache.kafka.clients.producer.RoundRobinPartitioner";
     for name in ["RoundRobinPartitioner", kafkas] {
         let config = read(&[("partitioner.class", name)]).unwrap();
@@ -386,7 +393,7 @@ fn partitioners_have_one_name_and_any_type() {
     }
     let config = read(&[("partitioner.class", kafkas)]).unwrap().partitioner(Mine);
     assert_eq!(config.get_partitioner().unwrap().partition(&ProducerRecord::new("t", "v"), 9), 8);
-    assert_eq!(config.to_properties(), ProducerConfig::new().to_properties(), "a type has no spelling");
+    assert_eq!(config.to_properties(), ProducerConfig::new().to_properties(), "a custom partitioner has no text form");
     assert!(ProducerConfig::new().partitioner(RoundRobinPartitioner::new()).get_partitioner().is_some());
 }
 
@@ -407,7 +414,7 @@ fn interceptors_keep_their_order() {
 }
 
 #[test]
-fn the_log_says_what_has_no_effect() {
+fn keys_without_effect_are_logged() {
     let quiet = logged(|| read(OTHER_VALUES.get(..15).unwrap()).map(drop));
     assert_eq!(quiet, Vec::<String>::new());
     let lines = logged(|| {
@@ -437,7 +444,7 @@ fn the_log_says_what_has_no_effect() {
 }
 
 #[test]
-fn the_log_says_where_defaults_gave_way() {
+fn overridden_defaults_are_logged() {
     assert_eq!(logged(|| ProducerConfig::new().check()), Vec::<String>::new());
     let off = logged(|| ProducerConfig::new().acks(Acks::Leader).check());
     assert_eq!(off, ["INFO enable.idempotence is switched off because acks is 1"]);
@@ -448,7 +455,7 @@ fn the_log_says_where_defaults_gave_way() {
     assert!(raised[0].starts_with("INFO delivery.timeout.ms is raised to 150000"), "{raised:?}");
 }
 
-/// Levels and messages of the events that `work` leads to.
+/// Runs `work` twice, and returns the level and message of each `tracing` event that the second run emits.
 pub(crate) fn logged(work: impl Fn() -> Result<()>) -> Vec<String> {
     #[derive(Default)]
     struct Lines(Mutex<Vec<String>>);
@@ -489,8 +496,8 @@ pub(crate) fn logged(work: impl Fn() -> Result<()>) -> Vec<String> {
         fn exit(&self, _: &tracing::span::Id) {}
     }
 
-    // A place in the code that logs for the first time, on another thread, just as a subscriber comes, is silent until the
-    // next one comes. So each has logged before.
+    // If another thread registers a `tracing` callsite just as a subscriber is installed, the callsite stays disabled
+    // until the next subscriber. Running `work` once beforehand registers all its callsites.
     work().unwrap();
     let lines = Arc::new(Lines::default());
     tracing::subscriber::with_default(Log(Arc::clone(&lines)), work).unwrap();

@@ -1,6 +1,6 @@
-//! How members of a share group take and acknowledge records.
+//! The enum-valued settings of share consumers.
 
-/// Makes an enum whose values have names in properties.
+/// Defines enums with `name` and `from_name`, for use in properties.
 macro_rules! choices {
     ($($(#[$about:meta])* $choice:ident { $($(#[$doc:meta])* $value:ident = $name:literal,)* })*) => {$(
         $(#[$about])*
@@ -11,7 +11,7 @@ macro_rules! choices {
         }
 
         impl $choice {
-            /// The value's name in properties.
+            /// Returns the name used in properties.
             pub fn name(self) -> &'static str {
                 match self {
                     $($choice::$value => $name,)*
@@ -27,36 +27,36 @@ macro_rules! choices {
 }
 
 choices! {
-    /// How a [`ShareConsumer`](crate::queue::ShareConsumer) says what has become of records.
+    /// How a [`ShareConsumer`](crate::queue::ShareConsumer) acknowledges records.
     AcknowledgementMode {
         /// The next poll or commit accepts all records of the last poll.
         #[default]
         Implicit = "implicit",
-        /// Each record is acknowledged by itself before the next poll.
+        /// The application acknowledges each record before the next poll.
         Explicit = "explicit",
     }
     /// How many records a poll returns.
     AcquireMode {
-        /// Whole batches, as they are in the log: the last one may exceed `max.poll.records`.
+        /// Whole batches, as stored in the log. The last batch may take the poll beyond `max.poll.records`.
         BatchOptimized = "batch_optimized",
         /// At most `max.poll.records`.
         #[default]
         RecordLimit = "record_limit",
     }
-    /// In which order a group works on the records of a partition.
+    /// The order in which a share group processes the records of a partition.
     ShareOrder {
-        /// In none: each worker takes the next free record.
+        /// No order: each worker takes the next available record.
         #[default]
         None = "none",
-        /// Of records with the same key one at a time, in the order of their offsets.
+        /// Records with the same key are processed one at a time, in offset order.
         Key = "key",
     }
-    /// Which topic of a subscription gives the next record.
+    /// Which of the subscribed topics supplies the next record.
     ShareTopicOrder {
         /// Topics take turns.
         #[default]
         Rotate = "rotate",
-        /// The first of the subscription that has one. Topics behind it can starve.
+        /// The first topic in the subscription that has an available record. Later topics can starve.
         Subscription = "subscription",
     }
 }

@@ -28,7 +28,7 @@ settings! {
     /// ```
     #[derive(Clone, Debug)]
     pub struct ShareConsumerConfig in SHARE_CONSUMER_KEYS {
-        /// `group.id`: the group whose members share the records. It has to be set. At most 32767 bytes.
+        /// `group.id`: the share group to join. Required. At most 32767 bytes.
         "group.id" in "any text";
         group_id: Option<String> = None;
         fn group_id(id: impl Into<String>) = Some(id.into());
@@ -66,7 +66,7 @@ settings! {
         /// `share.auto.offset.reset`: where the group starts in a partition that it has never read: `earliest`, `latest` or
         /// `by_duration`. The default is [`Earliest`](AutoOffsetReset::Earliest), which includes records from before the first
         /// member joined. Kafka's default is `latest`.
-        "share.auto.offset.reset" in "earliest, latest or by_duration:PnDTnHnMn.nS, which is not negative"
+        "share.auto.offset.reset" in "earliest, latest or by_duration:PnDTnHnMn.nS with a non-negative duration"
             if |reset| *reset != AutoOffsetReset::None;
         share_auto_offset_reset: AutoOffsetReset = AutoOffsetReset::Earliest;
         fn share_auto_offset_reset(policy: AutoOffsetReset) = policy, get_share_auto_offset_reset;
@@ -103,7 +103,7 @@ settings! {
         /// `errors.deadletterqueue.topic.name`: the topic for records that have failed permanently. It is created when it is
         /// first needed. The default is `dlq.<group.id>`, and an empty name turns dead letters off. Names that start with `__`
         /// are rejected.
-        "errors.deadletterqueue.topic.name" in "the name of a topic that does not begin with __, or empty"
+        "errors.deadletterqueue.topic.name" in "a topic name that does not start with __, or empty"
             if |name| name.as_deref().is_none_or(|name| !name.starts_with("__"));
         errors_deadletterqueue_topic_name: Option<String> = None;
         fn errors_deadletterqueue_topic_name(name: impl Into<String>) = Some(name.into());
@@ -127,10 +127,9 @@ settings! {
         share_retry_backoff_max: Duration = Duration::from_secs(86_400);
         fn share_retry_backoff_max(time: Duration) = in_whole_millis(time), get_share_retry_backoff_max;
 
-        /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting for a
-        /// retry, no new records are taken from it. Records that wait for their key do not count.
-        /// Each takes up to 200 bytes of memory. Default 100000, range 100 to
-        /// 10000000.
+        /// `share.partition.max.waiting.records` (not a Kafka key): when this many records of a partition are waiting
+        /// for a retry, no new records are taken from it. Records that wait for their key do not count. Each takes up
+        /// to 200 bytes of memory. Default 100000, range 100 to 10000000.
         "share.partition.max.waiting.records" in "100 to 10000000" if |count| (100..=10_000_000).contains(count);
         share_partition_max_waiting_records: usize = 100_000;
         fn share_partition_max_waiting_records(count: usize) = count, get_share_partition_max_waiting_records;
@@ -151,7 +150,7 @@ settings! {
     }
 }
 
-/// The keys that are a member's own. The others are the group's, and the same for all members.
+/// The keys that each member sets for itself. All other keys belong to the group and must be the same for all members.
 const OWN_KEYS: [&str; 6] = [
     "group.id",
     "client.id",
@@ -161,7 +160,7 @@ const OWN_KEYS: [&str; 6] = [
     "share.acquire.mode",
 ];
 
-/// Longest group id, in bytes: its length is 16 bits in the records of the group.
+/// The maximum length of a group id, in bytes. Group records store the length in 16 bits.
 const GROUP_ID_LEN_MAX: usize = 32_767;
 
 const SHARE_CONSUMER: ClientKeys<ShareConsumerConfig> = ClientKeys {
@@ -173,13 +172,13 @@ const SHARE_CONSUMER: ClientKeys<ShareConsumerConfig> = ClientKeys {
 };
 
 impl ShareConsumerConfig {
-    /// The defaults.
+    /// Creates a configuration with the defaults.
     pub fn new() -> Self {
         ShareConsumerConfig::defaults()
     }
 
-    /// Reads keys and values, such as `("max.poll.records", "100")`, as
-    /// [`ConsumerConfig::from_properties`](crate::ConsumerConfig::from_properties) does.
+    /// Parses keys and values, such as `("max.poll.records", "100")`, in the same way as
+    /// [`ConsumerConfig::from_properties`](crate::ConsumerConfig::from_properties).
     ///
     /// # Errors
     ///
@@ -193,14 +192,16 @@ impl ShareConsumerConfig {
         Ok(config)
     }
 
-    /// Every key that has a value, in a fixed order and in the spelling that [`from_properties`](Self::from_properties) reads.
+    /// Returns every key that has a value, in a fixed order and in the format that
+    /// [`from_properties`](Self::from_properties) parses.
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
         let mut properties = keys::write(SHARE_CONSUMER_KEYS, self);
         properties.extend(self.others.kept.0.iter().cloned());
         properties
     }
 
-    /// The keys given to [`from_properties`](Self::from_properties) that no share consumer has. They have no effect.
+    /// Returns the keys given to [`from_properties`](Self::from_properties) that are not share consumer settings. They
+    /// have no effect.
     pub fn unknown_keys(&self) -> &[UnknownKey] {
         &self.others.unknown
     }
@@ -225,7 +226,7 @@ impl ShareConsumerConfig {
         &self.client_id
     }
 
-    /// The topic for dead letters; `None` if there is to be none.
+    /// Returns the name of the dead letter topic, or `None` if dead letters are turned off.
     pub(crate) fn get_dead_letter_topic(&self) -> Option<String> {
         let name = self.errors_deadletterqueue_topic_name.clone();
         Some(name.unwrap_or_else(|| format!("dlq.{}", self.get_group_id()))).filter(|name| !name.is_empty())
@@ -237,7 +238,7 @@ impl ShareConsumerConfig {
         properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
     }
 
-    /// What all members of the group have to agree on, with its values.
+    /// Returns the group-level settings, on which all members must agree.
     pub(crate) fn of_group(&self) -> Vec<(&'static str, String)> {
         let properties = keys::write(SHARE_CONSUMER_KEYS, self);
         properties.into_iter().filter(|(key, _)| !OWN_KEYS.contains(key)).collect()

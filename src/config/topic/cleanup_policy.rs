@@ -1,24 +1,25 @@
-//! Which records of a topic may go.
+//! The values of `cleanup.policy`.
 
 use std::fmt;
 
-/// Which records of a topic may go: old ones, superseded ones, or both.
+/// Which records of a topic are deleted automatically: old ones, superseded ones, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum CleanupPolicy {
-    /// Whole segments go, by age and by size.
+    /// Whole segments are deleted by age and by size.
     #[default]
     Delete,
-    /// Of the records with the same key the last stays.
+    /// The log is compacted: only the latest record of each key is kept.
     Compact,
-    /// Superseded records go, and segments that are too old as well.
+    /// The log is compacted, and old segments are deleted as well.
     CompactAndDelete,
-    /// Nothing goes by itself. In Kafka's spelling, the list of policies is empty.
+    /// Nothing is deleted automatically. In Kafka's format, this is the empty list of policies.
     Keep,
 }
 
 impl CleanupPolicy {
-    /// Kafka's spelling: `delete`, `compact`, `compact,delete`, or nothing for [`Keep`](CleanupPolicy::Keep).
+    /// Returns Kafka's name: `delete`, `compact`, `compact,delete`, or the empty string for
+    /// [`Keep`](CleanupPolicy::Keep).
     pub fn name(self) -> &'static str {
         match self {
             CleanupPolicy::Delete => "delete",
@@ -28,7 +29,8 @@ impl CleanupPolicy {
         }
     }
 
-    /// The inverse of [`name`](CleanupPolicy::name). The two words come in any order, with blanks around the comma.
+    /// The inverse of [`name`](CleanupPolicy::name). The two words can be in either order, with whitespace around the
+    /// comma.
     ///
     /// ```
     /// use thalweg::CleanupPolicy;
@@ -48,12 +50,12 @@ impl CleanupPolicy {
         }
     }
 
-    /// Whether old segments go.
+    /// Returns whether old segments are deleted.
     pub fn deletes(self) -> bool {
         matches!(self, CleanupPolicy::Delete | CleanupPolicy::CompactAndDelete)
     }
 
-    /// Whether superseded records go.
+    /// Returns whether the log is compacted.
     pub fn compacts(self) -> bool {
         matches!(self, CleanupPolicy::Compact | CleanupPolicy::CompactAndDelete)
     }
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cleanup_policies_have_kafkas_names() {
+    fn cleanup_policy_names_match_kafka() {
         let all = [CleanupPolicy::Delete, CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete, CleanupPolicy::Keep];
         for policy in all {
             assert_eq!(CleanupPolicy::from_name(policy.name()), Some(policy));

@@ -1,4 +1,4 @@
-//! How a topic's batches are compressed.
+//! The values of a topic's `compression.type`.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::settings::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::Compression;
 
-/// How the batches of a topic are stored: as their producer compressed them, or all in the same way.
+/// How a topic's batches are compressed on disk: as their producer compressed them, or all with the same codec.
 ///
 /// ```
 /// use thalweg::{Compression, TopicCompression};
@@ -16,15 +16,16 @@ use crate::types::Compression;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum TopicCompression {
-    /// As the producer compressed them.
+    /// Batches keep the codec that the producer used.
     #[default]
     Producer,
-    /// With this codec, or not at all. A batch that comes otherwise is written anew.
+    /// All batches use this codec, which can be [`Compression::None`]. A batch that arrives with another codec is
+    /// recompressed.
     Codec(Compression),
 }
 
 impl TopicCompression {
-    /// Kafka's spelling: `producer`, `uncompressed`, `gzip`, `snappy`, `lz4` or `zstd`.
+    /// Returns Kafka's name: `producer`, `uncompressed`, `gzip`, `snappy`, `lz4` or `zstd`.
     pub fn name(self) -> &'static str {
         match self {
             TopicCompression::Producer => "producer",
@@ -39,7 +40,7 @@ impl TopicCompression {
         codecs.chain([TopicCompression::Producer]).find(|compression| compression.name() == name)
     }
 
-    /// The codec of a batch whose producer has chosen `source`.
+    /// Returns the codec to store a batch with, given the codec `source` that its producer chose.
     pub(crate) fn target(self, source: Compression) -> Compression {
         match self {
             TopicCompression::Producer => source,
@@ -61,12 +62,12 @@ impl fmt::Display for TopicCompression {
 }
 
 impl TopicConfig {
-    /// `compression.type`.
+    /// Returns `compression.type`.
     pub(crate) fn get_compression_type(&self) -> TopicCompression {
         self.compression_type
     }
 
-    /// The level that the topic has for `codec`; `None` for one without levels.
+    /// Returns the topic's compression level for `codec`, or `None` if the codec has no levels.
     pub(crate) fn get_compression_level(&self, codec: Compression) -> Option<i32> {
         match codec {
             Compression::None | Compression::Snappy => None,
@@ -76,15 +77,15 @@ impl TopicConfig {
         }
     }
 
-    /// Refuses a `compression.type` that this build cannot write: [`ErrorKind::InvalidConfig`]. Looked at where a topic
-    /// is created or changed, and not by [`check`](TopicConfig::check): a topic that another build has made can be read
-    /// all the same.
+    /// Fails with [`ErrorKind::InvalidConfig`] if this build cannot write the topic's `compression.type`. This runs
+    /// when a topic is created or altered. It is not part of [`check`](TopicConfig::check), so that a topic created by
+    /// a build with more codecs can still be opened.
     pub(crate) fn check_codec(&self) -> Result<()> {
         match self.compression_type {
             TopicCompression::Codec(codec) if !codec.is_supported() => Err(Error::new(ErrorKind::InvalidConfig {
                 key: "compression.type".to_owned(),
                 value: codec.name().to_owned(),
-                expected: "a codec that this build has: those of the features gzip, snappy, lz4 and zstd that are on",
+                expected: "a codec that this build has: enable the Cargo feature gzip, snappy, lz4 or zstd",
             })),
             _ => Ok(()),
         }
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_kafkas() {
+    fn compression_names_match_kafka() {
         for name in ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"] {
             assert_eq!(TopicCompression::from_name(name).unwrap().to_string(), name);
         }
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topic_wins_unless_it_leaves_it_to_the_producer() {
+    fn topic_codec_overrides_producer_codec_unless_set_to_producer() {
         for source in Compression::ALL {
             assert_eq!(TopicCompression::Producer.target(source), source);
             assert_eq!(TopicCompression::from(Compression::Lz4).target(source), Compression::Lz4);
@@ -114,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn each_codec_has_its_level() {
+    fn each_codec_uses_its_own_level_setting() {
         let config = TopicConfig::new().compression_gzip_level(1).compression_lz4_level(2).compression_zstd_level(-3);
         let levels = Compression::ALL.map(|codec| config.get_compression_level(codec));
         assert_eq!(levels, [None, Some(1), None, Some(2), Some(-3)]);
     }
 
     #[test]
-    fn a_codec_that_is_not_built_in_is_refused_where_a_topic_is_made() {
+    fn codec_missing_from_the_build_fails_only_check_codec() {
         for codec in Compression::ALL {
             let config = TopicConfig::new().compression_type(codec);
             config.check().unwrap();

@@ -1,4 +1,4 @@
-//! What can be configured per topic.
+//! The handwritten methods of `TopicConfig`: parsing, validation and getters.
 
 use std::time::Duration;
 
@@ -9,17 +9,18 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::types::Durability;
 
 impl TopicConfig {
-    /// Kafka's defaults, with three exceptions that suit an engine without replicas: `durability` is `fsync`,
-    /// `flush.ms` is one second (it matters for `durability=interval` only), and `segment.bytes` is 128 MiB.
+    /// Creates a configuration with Kafka's defaults, with three exceptions that suit an engine without replicas:
+    /// `durability` is `fsync`, `flush.ms` is one second (it matters for `durability=interval` only), and
+    /// `segment.bytes` is 128 MiB.
     pub fn new() -> Self {
         TopicConfig::defaults()
     }
 
-    /// Reads keys and values in Kafka's spelling, such as `("segment.bytes", "1048576")`. Keys that are missing keep
-    /// their default; of a key that is there twice the last value counts.
+    /// Parses Kafka's topic properties, such as `("segment.bytes", "1048576")`. Missing keys keep their default. If a
+    /// key is repeated, the last value wins.
     ///
-    /// Keys of Kafka's that only mean something with more than one machine, such as `min.insync.replicas=1`, have no effect,
-    /// and the log says so. Blanks around keys and values do not count, and keys that begin with `#` or `!` are comments.
+    /// Kafka keys that only matter in a cluster, such as `min.insync.replicas=1`, have no effect, which is logged.
+    /// Whitespace around keys and values is ignored, and keys that start with `#` or `!` are comments.
     ///
     /// ```
     /// use thalweg::TopicConfig;
@@ -33,9 +34,8 @@ impl TopicConfig {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidConfig`] for a key that this version does not honour, for a value that is not of the key's
-    /// type or out of its range, for one that asks for what this engine does not do, such as `min.insync.replicas=2`, and for
-    /// values that contradict each other.
+    /// [`ErrorKind::InvalidConfig`] for an unknown key, a value of the wrong type or out of range, a value that
+    /// requests an unsupported feature, such as `min.insync.replicas=2`, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = TopicConfig::new();
         keys::read((TOPIC_KEYS, &OTHER_TOPIC_KEYS), &mut config, properties)?;
@@ -43,8 +43,9 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Every key with its value, in a fixed order and in the spelling that
-    /// [`from_properties`](TopicConfig::from_properties) reads. `internal.segment.bytes` is there only if it was set.
+    /// Returns every key with its value, in a fixed order and in the format that
+    /// [`from_properties`](TopicConfig::from_properties) parses. `internal.segment.bytes` is included only if it was
+    /// set.
     ///
     /// ```
     /// let properties = thalweg::TopicConfig::new().to_properties();
@@ -54,14 +55,14 @@ impl TopicConfig {
         keys::write(TOPIC_KEYS, self)
     }
 
-    /// Refuses values out of range and values that contradict each other: [`ErrorKind::InvalidConfig`].
+    /// Fails with [`ErrorKind::InvalidConfig`] if a value is out of range or values conflict.
     pub(crate) fn check(&self) -> Result<()> {
         keys::check(TOPIC_KEYS, self)?;
         self.check_compaction_lags()?;
         self.check_interval_has_a_bound()
     }
 
-    /// A record cannot be compacted at the latest before it may be at all. Rule: `LogConfig.validateValues`.
+    /// Fails if `min.compaction.lag.ms` exceeds `max.compaction.lag.ms`. Follows Kafka's `LogConfig.validateValues`.
     fn check_compaction_lags(&self) -> Result<()> {
         if self.max_compaction_lag < self.min_compaction_lag {
             return Err(Error::new(ErrorKind::InvalidConfig {
@@ -73,7 +74,8 @@ impl TopicConfig {
         Ok(())
     }
 
-    /// `durability=interval` without a bound would promise what it never does.
+    /// Fails if `durability` is `interval` but neither `flush.ms` nor `flush.messages` has a limit, since neither would
+    /// ever trigger a sync.
     fn check_interval_has_a_bound(&self) -> Result<()> {
         let unbounded = self.flush_interval == NO_LIMIT && self.flush_messages == i64::MAX as u64;
         if self.durability == Durability::Interval && unbounded {
@@ -87,30 +89,33 @@ impl TopicConfig {
     }
 }
 
-/// What the engine reads. The setters own the plain names, hence `get_`, as in `std::process::Command`.
+/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
+/// `std::process::Command`.
 impl TopicConfig {
-    /// The size at which a segment rolls, in bytes: `internal.segment.bytes` if it was set, else `segment.bytes`.
+    /// Returns the size at which a segment rolls, in bytes: `internal.segment.bytes` if it is set, otherwise
+    /// `segment.bytes`.
     pub(crate) fn get_segment_bytes(&self) -> u64 {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
-    /// Bytes that a compressed batch may grow to that somebody else made and hands in: 64 times
-    /// `max.message.bytes`, and not less than its default allows. What is in the log is read whatever it takes.
+    /// Returns the maximum decompressed size, in bytes, of an incoming batch that was encoded elsewhere: 64 times
+    /// `max.message.bytes`, or 64 times its default if that is larger. Batches that are already in the log are read
+    /// without this limit.
     pub(crate) fn inflated_max(&self) -> usize {
         64 * self.max_message_bytes.max(MAX_MESSAGE_BYTES_DEFAULT)
     }
 
-    /// `retention.ms`; `None` for no limit.
+    /// Returns `retention.ms`, or `None` for no limit.
     pub(crate) fn get_retention(&self) -> Option<Duration> {
         self.retention.0
     }
 
-    /// `retention.bytes`; `None` for no limit.
+    /// Returns `retention.bytes`, or `None` for no limit.
     pub(crate) fn get_retention_bytes(&self) -> Option<u64> {
         self.retention_bytes.0
     }
 
-    /// `min.cleanable.dirty.ratio`, from 0 to 1.
+    /// Returns `min.cleanable.dirty.ratio`, from 0 to 1.
     pub(crate) fn get_min_cleanable_dirty_ratio(&self) -> f64 {
         self.min_cleanable_dirty_ratio.0
     }
@@ -122,7 +127,8 @@ impl Default for TopicConfig {
     }
 }
 
-/// The resolution of Kafka's keys. Rounded up, so that a short time does not become zero, which often means "always".
+/// Rounds `time` up to whole milliseconds, the resolution of Kafka's keys, and caps it at [`NO_LIMIT`]. Rounding up
+/// keeps a short time from becoming zero, which often means "always".
 pub(in crate::config) fn in_whole_millis(time: Duration) -> Duration {
     let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     let rounded = if whole < time { whole.saturating_add(Duration::from_millis(1)) } else { whole };
@@ -132,7 +138,7 @@ pub(in crate::config) fn in_whole_millis(time: Duration) -> Duration {
 /// Kafka's "no limit" for times: `i64::MAX` milliseconds.
 pub(in crate::config) const NO_LIMIT: Duration = Duration::from_millis(i64::MAX as u64);
 
-/// 1 MiB of records and the 12 bytes before the part of a batch that its length field counts.
+/// The default of `max.message.bytes`: 1 MiB, plus the 12 bytes of a batch's base offset and length fields.
 pub(in crate::config) const MAX_MESSAGE_BYTES_DEFAULT: usize = (1 << 20) + 12;
 
 #[cfg(test)]
@@ -140,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_rounded_up_to_milliseconds_and_capped_at_kafkas_largest() {
+    fn durations_are_rounded_up_to_milliseconds_and_capped() {
         let config = TopicConfig::new().flush_interval(Duration::from_micros(1500)).segment_age(Duration::MAX);
         assert_eq!(config.get_flush_interval(), Duration::from_millis(2));
         assert_eq!(config.get_segment_age(), NO_LIMIT);
@@ -151,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_internal_segment_size_wins() {
+    fn internal_segment_bytes_overrides_segment_bytes() {
         let config = TopicConfig::new().internal_segment_bytes(300);
         assert_eq!(config.get_segment_bytes(), 300);
         assert_eq!(TopicConfig::new().get_segment_bytes(), 134_217_728);
@@ -159,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_may_be_compacted_before_it_has_to_be() {
+    fn min_compaction_lag_must_not_exceed_max_compaction_lag() {
         let lags = |min, max| {
             let config = TopicConfig::new().min_compaction_lag(Duration::from_millis(min));
             config.max_compaction_lag(Duration::from_millis(max)).check()
@@ -171,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn interval_needs_a_bound() {
+    fn interval_durability_requires_a_flush_limit() {
         let unbounded = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::MAX);
         let error = unbounded.check().unwrap_err();
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The settings of a topic.
+//! The keys of `TopicConfig`, with their ranges, defaults and setters.
 
 use std::time::Duration;
 
@@ -276,7 +276,7 @@ settings! {
         /// let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "cleanup.policy" in "delete, compact, both with a comma, or empty";
+        "cleanup.policy" in "delete, compact, both separated by a comma, or empty";
         cleanup_policy: CleanupPolicy = CleanupPolicy::Delete;
         fn cleanup_policy(policy: CleanupPolicy) = policy, get_cleanup_policy;
 

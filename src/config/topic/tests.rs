@@ -7,7 +7,7 @@ use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::ErrorKind;
 use crate::types::{Compression, Durability, OnCorruption, TimestampType};
 
-/// For every key a value that is not the default.
+/// A non-default value for every key.
 const OTHER_VALUES: &[(&str, &str)] = &[
     ("segment.bytes", "1048577"),
     ("internal.segment.bytes", "4096"),
@@ -48,20 +48,20 @@ fn refusal(key: &str, value: &str) -> String {
 }
 
 #[test]
-fn the_table_holds_the_defaults() {
+fn empty_properties_give_valid_defaults() {
     let defaults = TopicConfig::new();
     defaults.check().unwrap();
     assert_eq!(TopicConfig::from_properties([]).unwrap(), defaults);
 }
 
 #[test]
-fn every_key_makes_the_round_trip() {
+fn every_key_round_trips_through_properties() {
     assert!(OTHER_VALUES.iter().map(|(key, _)| *key).eq(TOPIC_KEYS.iter().map(|key| key.name)));
     let config = TopicConfig::from_properties(OTHER_VALUES.iter().copied()).unwrap();
     assert_eq!(config.to_properties(), owned(OTHER_VALUES));
     for &(key, value) in OTHER_VALUES {
         let config = TopicConfig::from_properties([(key, value)]).unwrap();
-        assert_ne!(config, TopicConfig::new(), "{key} sets nothing");
+        assert_ne!(config, TopicConfig::new(), "the test value of {key} equals its default");
         assert!(config.to_properties().contains(&(key, value.to_owned())), "{key}");
         let text = config.to_properties();
         let again = TopicConfig::from_properties(text.iter().map(|(key, value)| (*key, value.as_str()))).unwrap();
@@ -70,7 +70,7 @@ fn every_key_makes_the_round_trip() {
 }
 
 #[test]
-fn properties_and_setters_mean_the_same_fields() {
+fn properties_and_setters_set_the_same_fields() {
     let set = TopicConfig::new()
         .segment_bytes(1_048_577)
         .internal_segment_bytes(4096)
@@ -116,10 +116,10 @@ fn properties_and_setters_mean_the_same_fields() {
 }
 
 #[test]
-fn the_bounds_of_every_range_hold() {
+fn range_bounds_are_enforced_for_every_key() {
     const LONG: (&str, &str) = ("9223372036854775807", "9223372036854775808");
     const INT: (&str, &str) = ("2147483647", "2147483648");
-    // (key, lowest and the one below, highest and the one above)
+    // (key, (minimum, just below it), (maximum, just above it))
     let bounds = [
         ("segment.bytes", ("1048576", "1048575"), INT),
         ("internal.segment.bytes", ("256", "255"), INT),
@@ -151,7 +151,7 @@ fn the_bounds_of_every_range_hold() {
 }
 
 #[test]
-fn typed_values_out_of_range_fail_in_check() {
+fn check_rejects_out_of_range_setter_values() {
     let config = TopicConfig::new().segment_bytes(1).max_message_bytes(usize::MAX);
     let error = config.check().unwrap_err();
     assert_eq!(error.to_string(), "segment.bytes cannot be 1: expected 1048576 to 2147483647 bytes");
@@ -170,7 +170,7 @@ fn typed_values_out_of_range_fail_in_check() {
 }
 
 #[test]
-fn words_are_spelled_as_kafka_spells_them() {
+fn text_values_are_parsed_as_in_kafka() {
     for (key, wrong) in [
         ("message.timestamp.type", "createtime"),
         ("message.timestamp.type", ""),
@@ -196,9 +196,9 @@ fn words_are_spelled_as_kafka_spells_them() {
     );
 }
 
-/// What is left of a line when an application splits it at the `=`.
+/// The inputs are what an application gets by splitting the lines of a properties file at `=`.
 #[test]
-fn files_are_read_as_people_save_them() {
+fn whitespace_byte_order_mark_and_comments_are_ignored() {
     let typed = [
         ("\u{feff}preallocate", "TRUE"),
         (" segment.roll.timer\t", " True \r"),
@@ -219,13 +219,13 @@ fn files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn the_last_of_two_values_counts() {
+fn last_value_of_a_repeated_key_wins() {
     let config = TopicConfig::from_properties([("flush.ms", "1"), ("flush.ms", "2")]).unwrap();
     assert_eq!(config.get_flush_interval(), Duration::from_millis(2));
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
+fn unknown_key_is_rejected_with_the_nearest_known_key() {
     for (unknown, near) in [
         ("segment.byte", "segment.bytes"),
         ("segment_ms", "segment.ms"),
@@ -238,9 +238,9 @@ fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
     }
     for unlike in ["", "node.id", "log.flush.interval.ms", "schema.registry.url"] {
         let error = refusal(unlike, "1");
-        let expected = "TopicConfig::to_properties lists those of topics";
+        let expected = "valid keys are those in TopicConfig::to_properties";
         assert!(error.starts_with(&format!("unknown setting {unlike}: {expected}")), "{error}");
     }
     let error = refusal("store.max.bytes", "1");
-    assert_eq!(error, "unknown setting store.max.bytes: it is one of brokers, for BrokerConfig");
+    assert_eq!(error, "unknown setting store.max.bytes: it is a broker setting, so set it in BrokerConfig");
 }
