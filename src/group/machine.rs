@@ -19,9 +19,9 @@ use super::group::{Group, Kind, offset_record};
 use super::member::LOCAL_HOST;
 use super::modern::{ModernConfig, ModernGroup, TopicsImage};
 use super::offsets_log::RECORD_BYTES_MAX;
-use super::readers::Readers;
+use super::pending_commits::Unsettled;
 use super::record::{CommittedOffset, CoordinatorRecord, GroupMetadata, MemberMetadata};
-use super::recorded::Unsettled;
+use super::topic_index::Readers;
 use crate::assignor::server_assignor;
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
@@ -313,7 +313,8 @@ impl GroupMachine {
         now: Now,
     ) -> Result<Vec<CoordinatorRecord>, Refusal> {
         let len_max = self.settings.get_offset_metadata_max_bytes().min(STRING_LEN_MAX); // what a record can hold
-        let records = offsets.iter().map(|offset| commit_record(group, offset, len_max, now.timestamp));
+        let records =
+            offsets.iter().map(|(partition, offset)| commit_record(group, partition, offset, len_max, now.timestamp));
         records.collect::<Result<_, _>>().map_err(Refusal::Unwritten)
     }
 
@@ -462,7 +463,8 @@ impl GroupMachine {
 
 fn commit_record(
     group: &str,
-    (partition, offset): &(TopicPartition, OffsetAndMetadata),
+    partition: &TopicPartition,
+    offset: &OffsetAndMetadata,
     metadata_len_max: usize,
     now: Timestamp,
 ) -> Result<CoordinatorRecord, Error> {

@@ -24,12 +24,12 @@ mod member;
 mod member_memory;
 mod modern;
 mod offsets_log;
+mod pending_commits;
 mod pending_offsets;
 mod protocol;
 mod read_only;
-mod readers;
 mod record;
-mod recorded;
+mod topic_index;
 
 pub(crate) use coordinator::Coordinator;
 pub(crate) use coordinator::administration::SHARE_PROTOCOL_TYPE;

@@ -48,7 +48,8 @@ impl TransactionCoordinator {
     /// for other operations on the same transactional id.
     pub(crate) fn init(
         &self,
-        (id, timeout): (&str, Duration),
+        id: &str,
+        timeout: Duration,
         known_as: Option<ProducerEpoch>,
         new_producer_id: impl Fn() -> Result<i64>,
         deadline: Option<Instant>,
@@ -208,7 +209,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;
-        let init = |known_as| coordinator.init(("id", Duration::from_secs(60)), known_as, || Ok(1), None);
+        let init = |known_as| coordinator.init("id", Duration::from_secs(60), known_as, || Ok(1), None);
         let producer = init(None).unwrap();
         let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();
         coordinator.add("id", producer, &long).unwrap();

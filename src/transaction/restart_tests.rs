@@ -29,7 +29,7 @@ fn begin(broker: &Broker, durability: Durability) -> ProducerEpoch {
         broker.create_topic(topic, 1, TopicConfig::new().durability(durability)).unwrap();
     }
     let (transactions, groups) = (&broker.engine().transactions, &broker.engine().coordinator);
-    let producer = transactions.init(("id", TIMEOUT), None, || Ok(1), None).unwrap();
+    let producer = transactions.init("id", TIMEOUT, None, || Ok(1), None).unwrap();
     let offsets = groups.offsets_partition("g").unwrap().name().clone();
     transactions.add_durably("id", producer, &[first("t"), offsets]).unwrap();
     producer

@@ -43,7 +43,7 @@ impl BrokerConfig {
     /// range, a value that requests an unsupported feature, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = BrokerConfig::new();
-        keys::read((BROKER_KEYS, &OTHER_BROKER_KEYS), &mut config, properties)?;
+        keys::read(BROKER_KEYS, &OTHER_BROKER_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }

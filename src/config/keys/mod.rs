@@ -153,7 +153,8 @@ pub(super) fn is_some_millis(time: &Duration) -> bool {
 
 /// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check`].
 pub(super) fn read<'a, C>(
-    (table, others): (&'static [Key<C>], &'static OtherKeys),
+    table: &'static [Key<C>],
+    others: &'static OtherKeys,
     config: &mut C,
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<()> {

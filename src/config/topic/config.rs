@@ -38,7 +38,7 @@ impl TopicConfig {
     /// requests an unsupported feature, such as `min.insync.replicas=2`, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = TopicConfig::new();
-        keys::read((TOPIC_KEYS, &OTHER_TOPIC_KEYS), &mut config, properties)?;
+        keys::read(TOPIC_KEYS, &OTHER_TOPIC_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }

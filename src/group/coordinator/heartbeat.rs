@@ -117,7 +117,9 @@ impl Coordinator {
         }
         let next = state.machine.next_deadline();
         drop(state);
-        next.into_iter().for_each(|next| self.look_again_at(next));
+        if let Some(next) = next {
+            self.look_again_at(next);
+        }
         self.notify(&concerned);
         if !is_awaited && let Ok(Some(recorded)) = &written {
             recorded.partition().wake_waiters();

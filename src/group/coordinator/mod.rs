@@ -28,8 +28,8 @@ use super::machine::GroupMachine;
 use super::member::{Call, Link, Member, MemberSettings};
 use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
+use super::pending_commits::Unsettled;
 use super::record::{CoordinatorRecord, GroupMetadata};
-use super::recorded::Unsettled;
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client::PartitionAssignor;
@@ -161,7 +161,9 @@ impl Coordinator {
             let answers = state.machine.close();
             state.take_calls(answers)
         };
-        answers.into_iter().for_each(|(call, answer)| call.settle(answer));
+        for (call, answer) in answers {
+            call.settle(answer);
+        }
     }
 
     /// Does what groups wait for no longer at `now`.
@@ -217,8 +219,12 @@ impl Coordinator {
         }
         let next = state.machine.next_deadline();
         drop(state);
-        next.into_iter().for_each(|next| self.look_again_at(next));
-        answers.into_iter().for_each(|(call, answer)| self.answer(&call, answer));
+        if let Some(next) = next {
+            self.look_again_at(next);
+        }
+        for (call, answer) in answers {
+            self.answer(&call, answer);
+        }
         self.notify(&effects.notified);
         if let Some(recorded) = recorded {
             self.tell_when_durable(&recorded, depend);
@@ -252,7 +258,9 @@ impl Coordinator {
     fn answer(&self, call: &Call, answer: Answer) {
         if let (Answer::Joined(Ok(joined)), Some(link)) = (&answer, &call.link) {
             let first_heartbeat = link.note_joined(joined, self.clock.instant());
-            first_heartbeat.into_iter().for_each(|first| self.look_after_at(link, first));
+            if let Some(first) = first_heartbeat {
+                self.look_after_at(link, first);
+            }
         }
         call.settle(answer);
     }

@@ -156,10 +156,10 @@ mod tests {
         ];
         let expected = expected.map(|record| CoordinatorRecord::ShareGroup { group: "g".to_owned(), record });
         assert_eq!(group.membership_tombstones("g"), expected);
-        expected.into_iter().for_each(|record| {
-            let CoordinatorRecord::ShareGroup { record, .. } = record else { return };
+        for record in expected {
+            let CoordinatorRecord::ShareGroup { record, .. } = record else { continue };
             group.apply_share(record);
-        });
+        }
         assert!(group.is_unknown());
     }
 }

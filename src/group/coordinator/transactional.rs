@@ -52,7 +52,9 @@ impl Coordinator {
         };
         let records = in_their_topics(records?, topic_ids);
         let (appended, outcome) = self.log.append_for(Some(producer), partition, &records, false);
-        records.into_iter().take(appended.len()).for_each(|record| state.unsettled.pending.add(producer, record));
+        for record in records.into_iter().take(appended.len()) {
+            state.unsettled.pending.add(producer, record);
+        }
         outcome.map(|()| appended.last().map(|last| last + 1)).map_err(Refusal::Unwritten)
     }
 

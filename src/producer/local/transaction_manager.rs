@@ -172,8 +172,14 @@ impl Transactional {
     }
 
     fn init(&self, shared: &Shared, known_as: Option<ProducerEpoch>) -> Result<()> {
-        let id = (&*self.id, shared.config.get_transaction_timeout());
-        let producer = shared.engine.transactions.init(id, known_as, || shared.new_producer_id(), shared.deadline())?;
+        let timeout = shared.config.get_transaction_timeout();
+        let producer = shared.engine.transactions.init(
+            &self.id,
+            timeout,
+            known_as,
+            || shared.new_producer_id(),
+            shared.deadline(),
+        )?;
         *self.phase.write() = (Phase::Ready, producer);
         Ok(())
     }

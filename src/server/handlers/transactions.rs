@@ -40,7 +40,7 @@ pub(super) fn init(
     let (timeout, now) = (millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
     engine
         .transactions
-        .init((id, timeout), known_as, || engine.producer_ids.next(), now)
+        .init(id, timeout, known_as, || engine.producer_ids.next(), now)
         .map_err(|error| refused(call, error))
 }
 

@@ -12,13 +12,13 @@
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
 mod commits;
-mod known;
+mod convergence;
 mod member;
 mod model;
-mod order;
 mod polls;
 mod process;
 mod random;
+mod regressions;
 mod step;
 mod world;
 

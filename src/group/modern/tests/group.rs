@@ -1,3 +1,6 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use super::test_assignor::Modulo;
 use super::test_group::{REBALANCE, SECOND, TestGroup, beating, joining, joining_as, owning};
 use super::test_topics::TestTopics;
@@ -6,12 +9,9 @@ use crate::group::event::{ConsumerHeartbeat, MemberIdentity, Now, Refusal};
 use crate::group::modern::config::ModernConfig;
 use crate::group::modern::group::RETRY_INTERVAL;
 use crate::group::modern::group_records::ConsumerGroupState;
-use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
-use crate::group::record::{GroupEpoch, TopicIdPartition};
+use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, GroupEpoch, TopicIdPartition};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// Two members that share `t` with 4 partitions, each with what it has.
 fn pair() -> (TestGroup, BTreeSet<TopicIdPartition>, BTreeSet<TopicIdPartition>) {

@@ -6,20 +6,18 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::test_assignor::Modulo;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
-use crate::group::event::ConsumerHeartbeat;
-use crate::group::event::{LeavingMember, MemberIdentity, Now, Refusal};
+use crate::group::event::{ConsumerHeartbeat, LeavingMember, MemberIdentity, Now, Refusal};
 use crate::group::modern::config::ModernConfig;
 use crate::group::modern::group::ModernGroup;
-use crate::group::record::CoordinatorRecord;
-use crate::group::record::TopicIdPartition;
+use crate::group::record::{CoordinatorRecord, TopicIdPartition};
 use crate::sync::Arc;
-use std::time::{Duration, Instant};
 
 #[test]
 fn stories_end_as_with_kafka() {

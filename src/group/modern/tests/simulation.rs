@@ -9,8 +9,7 @@ use super::test_group::{SECOND, TestGroup, beating, joining, joining_as};
 use crate::group::event::{ConsumerHeartbeat, Refusal};
 use crate::group::modern::TopicsImage;
 use crate::group::modern::group_records::ConsumerGroupState;
-use crate::group::record::TopicIdPartition;
-use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
+use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
 
 /// A member, as it sees itself.
 #[derive(Debug, Default)]

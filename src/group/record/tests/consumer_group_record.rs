@@ -1,18 +1,15 @@
 //! The bytes come from Kafka 4.4.0: `GroupCoordinatorRecordSerde` over what `GroupCoordinatorRecordHelpers` makes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
 use super::samples::{bytes, decoded, encoded};
 use crate::group::record::consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetEpoch};
-use crate::group::record::consumer_member::ClassicMember;
-use crate::group::record::consumer_member::ConsumerMember;
+use crate::group::record::consumer_member::{ClassicMember, ConsumerMember};
 use crate::group::record::coordinator_record::CoordinatorRecord;
 use crate::group::record::error::Unwritable;
-use crate::group::record::member_assignment::MemberState;
-use crate::group::record::member_assignment::{MemberAssignment, TopicIdPartition};
-use std::collections::BTreeSet;
+use crate::group::record::member_assignment::{MemberAssignment, MemberState, TopicIdPartition};
 
 const GROUP_KEY: &str = "00 02 67 31";
 const MEMBER_KEY: &str = "00 02 67 31 00 03 6d 2d 31";
