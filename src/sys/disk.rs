@@ -151,7 +151,7 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns whether less than half of the file is known to be in the page cache, so that reading it would evict
+    /// Returns whether the page cache is known to hold less than half of the file, so that reading it would evict
     /// other data.
     fn is_cold(&self) -> bool {
         false

@@ -41,6 +41,8 @@ pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<d
 
 /// Atomically replaces the content of `path`, so that a power loss leaves either the old or the new file. Writes and
 /// syncs a temporary file, renames it over `path`, and syncs the directory. The change is durable on return.
+///
+/// `points` are the sync points for the file's content and for the directory.
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
     // Use one fixed temporary name per directory, because a topic file's name may be too long for a suffix (the limit
     // is 255 bytes). Each directory has one writer at a time.

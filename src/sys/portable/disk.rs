@@ -17,7 +17,7 @@ use crate::types::{ReadMode, Timestamp};
 /// The real file system.
 #[derive(Debug, Default)]
 pub(crate) struct RealDisk {
-    many: SyncMany,
+    syncer: SyncMany,
 }
 
 impl RealDisk {
@@ -104,11 +104,11 @@ impl Disk for RealDisk {
     }
 
     fn sync_together(&self, files: &[&dyn DiskFile], _point: SyncPoint) -> Vec<io::Result<()>> {
-        self.many.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>())
+        self.syncer.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>())
     }
 
     fn sync_method(&self) -> Option<(SyncMethod, Option<&io::Error>)> {
-        Some((self.many.method(), self.many.refusal()))
+        Some((self.syncer.method(), self.syncer.io_uring_error()))
     }
 
     fn sync_dir(&self, dir: &Path, _point: SyncPoint) -> io::Result<()> {

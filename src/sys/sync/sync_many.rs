@@ -65,7 +65,7 @@ impl SyncMany {
     }
 
     /// Returns the error that prevented the use of io_uring, if it was preferred.
-    pub(crate) fn refusal(&self) -> Option<&io::Error> {
+    pub(crate) fn io_uring_error(&self) -> Option<&io::Error> {
         self.ring()?.as_ref().err()
     }
 
@@ -110,8 +110,8 @@ mod tests {
     fn methods() -> Vec<SyncMany> {
         let ring = SyncMany::new(SyncMethod::IoUring);
         let threads = SyncMany::new(SyncMethod::Threads);
-        assert!(threads.method() == SyncMethod::Threads && threads.refusal().is_none());
-        match ring.refusal() {
+        assert!(threads.method() == SyncMethod::Threads && threads.io_uring_error().is_none());
+        match ring.io_uring_error() {
             None => vec![threads, ring],
             Some(error) => {
                 assert_eq!(ring.method(), SyncMethod::Threads);
@@ -204,7 +204,7 @@ mod tests {
         let mut sync_many = SyncMany::new(SyncMethod::IoUring);
         sync_many.ring = OnceLock::from(Err(io::ErrorKind::PermissionDenied.into()));
         assert_eq!(sync_many.method(), SyncMethod::Threads);
-        assert_eq!(sync_many.refusal().map(io::Error::kind), Some(io::ErrorKind::PermissionDenied));
+        assert_eq!(sync_many.io_uring_error().map(io::Error::kind), Some(io::ErrorKind::PermissionDenied));
         let files = dirty_files(3);
         assert_eq!(codes(&sync_many.sync(&files.iter().collect::<Vec<_>>())), [None; 3]);
     }

@@ -49,7 +49,8 @@ sync_points! {
     CheckpointInPlace,
     /// Syncs the list of leader epochs before it replaces the old one.
     LeaderEpochs,
-    /// Syncs the name of that list before a truncation. Without it, offsets can be reused within one epoch.
+    /// Syncs the name of the list of leader epochs before a truncation. Without it, offsets can be reused within one
+    /// epoch.
     LeaderEpochsName,
     /// Syncs the deletion of segments. Without it, deleted records can take up space again until the next open.
     RemovedSegment,
@@ -82,9 +83,9 @@ sync_points! {
     CutSegment,
     /// Syncs the kept part of a truncated segment before it replaces the segment.
     CutCopy,
-    /// Syncs the bytes in a side file before they are removed from their segment.
+    /// Syncs the bytes that are saved in a `.corrupt` file before they are removed from their segment.
     SideFile,
-    /// Syncs the name of a side file before its bytes are removed from their segment.
+    /// Syncs the name of a `.corrupt` file before its bytes are removed from their segment.
     SideFileName,
     /// Syncs a compacted segment before it supersedes the old segments.
     CleanedSegment,

@@ -124,7 +124,7 @@ impl HeldDirectory {
         let mut lock = self.lock.lock();
         let Some(lock) = lock.as_mut() else { return Ok(()) };
         let found = if self.is_replaced() {
-            let now = self.place_now().map(|place| place.display().to_string());
+            let now = self.current_path().map(|place| place.display().to_string());
             match now.as_deref() {
                 Some(now) if now.ends_with(" (deleted)") => {
                     format!("{REPLACED}, which was deleted along with its records")
@@ -153,7 +153,7 @@ impl HeldDirectory {
 
     /// Returns the directory's current path, if the system can report it.
     #[cfg(target_vendor = "apple")]
-    fn place_now(&self) -> Option<PathBuf> {
+    fn current_path(&self) -> Option<PathBuf> {
         use std::os::unix::ffi::OsStringExt;
 
         Some(OsString::from_vec(rustix::fs::getpath(&self.dir).ok()?.into_bytes()).into())
@@ -161,7 +161,7 @@ impl HeldDirectory {
 
     /// Returns the directory's current path, if the system can report it.
     #[cfg(not(target_vendor = "apple"))]
-    fn place_now(&self) -> Option<PathBuf> {
+    fn current_path(&self) -> Option<PathBuf> {
         use std::os::fd::AsRawFd;
 
         fs::read_link(format!("/proc/self/fd/{}", self.dir.as_raw_fd())).ok()

@@ -32,7 +32,7 @@ use crate::types::{FilePos, ReadMode, Timestamp};
 /// The real file system.
 #[derive(Debug, Default)]
 pub(crate) struct RealDisk {
-    many: SyncMany,
+    syncer: SyncMany,
     read_mode: ReadMode,
     /// The data directory, once it is [pinned](Disk::hold).
     held: OnceLock<Arc<HeldDirectory>>,
@@ -47,7 +47,7 @@ impl RealDisk {
     /// If `barrier` is set, syncs on macOS only order writes and do not wait for the drive to flush its cache.
     pub(crate) fn with_barrier(mut self, barrier: bool) -> Self {
         if barrier {
-            self.many.sync_file = barrier_sync;
+            self.syncer.sync_file = barrier_sync;
         }
         self
     }
@@ -148,7 +148,7 @@ impl Disk for RealDisk {
         let file = File::from(retry_on_intr(open)?);
         let held = self.held.get().filter(|_| !place.is_anywhere()).map(Arc::clone);
         let device = (mode == OpenMode::Device).then(Mutex::default);
-        let sync_file = self.many.sync_file;
+        let sync_file = self.syncer.sync_file;
         Ok(Arc::new(RealFile { file, read_mode: self.read_mode, sync_file, held, device }))
     }
 
@@ -182,12 +182,12 @@ impl Disk for RealDisk {
         if let Err(error) = self.held.get().map_or(Ok(()), |held| held.check()) {
             return refuse(error);
         }
-        let results = self.many.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>());
+        let results = self.syncer.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>());
         self.confirm().map_or_else(refuse, |()| results)
     }
 
     fn sync_method(&self) -> Option<(SyncMethod, Option<&io::Error>)> {
-        Some((self.many.method(), self.many.refusal()))
+        Some((self.syncer.method(), self.syncer.io_uring_error()))
     }
 
     fn sync_dir(&self, dir: &Path, _point: SyncPoint) -> io::Result<()> {

@@ -15,7 +15,7 @@ const ERROR_HANDLE_EOF: i32 = 38;
 
 /// The errors that mean that a directory cannot be synced: `ERROR_INVALID_FUNCTION`, `ERROR_ACCESS_DENIED`,
 /// `ERROR_NOT_SUPPORTED` and `ERROR_INVALID_PARAMETER`.
-const NOT_FOR_DIRECTORIES: [i32; 4] = [1, 5, 50, 87];
+const DIR_SYNC_UNSUPPORTED: [i32; 4] = [1, 5, 50, 87];
 
 const FILE_SHARE_READ: u32 = 1;
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
@@ -36,7 +36,7 @@ pub(crate) fn identity(path: &Path, _metadata: &Metadata) -> io::Result<(u64, u6
     // Request no read access, because another process that has the file open can deny it. Retry, because opening a file
     // that is being deleted fails briefly.
     let open = || OpenOptions::new().access_mode(0).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
-    let found = information(try_again(MOMENT, open)?)?;
+    let found = information(retry_while_in_use(SHORT_RETRY_DELAYS, open)?)?;
     Ok((found.file_index(), found.number_of_links()))
 }
 
@@ -49,13 +49,13 @@ pub(crate) fn open_to_read(path: &Path) -> io::Result<File> {
 /// one, or while a file in it is open.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
-        return try_again(SECOND, || std::fs::rename(from, to));
+        return retry_while_in_use(LONG_RETRY_DELAYS, || std::fs::rename(from, to));
     }
     if to.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
         return Err(io::ErrorKind::CrossesDevices.into()); // the link points to another location
     }
     let _ = std::fs::remove_dir(to); // usually absent; a non-empty directory is not removed
-    match try_again(MOMENT, || std::fs::rename(from, to)) {
+    match retry_while_in_use(SHORT_RETRY_DELAYS, || std::fs::rename(from, to)) {
         Err(error) if is_in_use(&error) => Err(io::Error::new(io::ErrorKind::CrossesDevices, error)),
         renamed => renamed,
     }
@@ -63,12 +63,12 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes a file. The name disappears immediately, and the content when the last handle is closed.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
-    try_again(SECOND, || std::fs::remove_file(path))
+    retry_while_in_use(LONG_RETRY_DELAYS, || std::fs::remove_file(path))
 }
 
 /// Removes a directory recursively.
 pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
-    try_again(SECOND, || std::fs::remove_dir_all(dir))
+    retry_while_in_use(LONG_RETRY_DELAYS, || std::fs::remove_dir_all(dir))
 }
 
 /// Makes the content of a file durable.
@@ -86,15 +86,15 @@ fn is_in_use(error: &io::Error) -> bool {
 }
 
 /// Delays between retries in milliseconds, about one second in total.
-const SECOND: &[u64] = &[1, 4, 16, 64, 256, 512];
+const LONG_RETRY_DELAYS: &[u64] = &[1, 4, 16, 64, 256, 512];
 
 /// Shorter retry delays in milliseconds, for operations that have a fallback or may run on many files in a row.
-const MOMENT: &[u64] = &[1, 4, 16, 64];
+const SHORT_RETRY_DELAYS: &[u64] = &[1, 4, 16, 64];
 
 /// Retries `change` while the file is in use. Virus scanners and search indexers briefly open new files in a mode that
 /// forbids changes.
-fn try_again<T>(pauses: &[u64], change: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    for milliseconds in pauses {
+fn retry_while_in_use<T>(delays_ms: &[u64], change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    for milliseconds in delays_ms {
         match change() {
             Err(error) if is_in_use(&error) => std::thread::sleep(Duration::from_millis(*milliseconds)),
             changed => return changed,
@@ -117,7 +117,7 @@ pub(crate) fn reserve(file: &File, len: u64) -> io::Result<bool> {
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
     match dir.and_then(|dir| dir.sync_all()) {
-        Err(error) if error.raw_os_error().is_some_and(|code| NOT_FOR_DIRECTORIES.contains(&code)) => Ok(()),
+        Err(error) if error.raw_os_error().is_some_and(|code| DIR_SYNC_UNSUPPORTED.contains(&code)) => Ok(()),
         synced => synced,
     }
 }
@@ -148,7 +148,7 @@ mod tests {
     use crate::types::ReadMode;
 
     /// Creates a file and holds it open the way a virus scanner does.
-    fn scanned(path: &Path) -> File {
+    fn open_like_virus_scanner(path: &Path) -> File {
         fs::write(path, "content").unwrap();
         OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).unwrap()
     }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn remove_dir_retries_until_virus_scanner_closes_the_file() {
         let dir = tempfile::tempdir().unwrap();
-        let scanner = scanned(&dir.path().join("x"));
+        let scanner = open_like_virus_scanner(&dir.path().join("x"));
         fs::remove_dir_all(dir.path()).unwrap_err();
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -171,7 +171,7 @@ mod tests {
     fn followed_file_syncs_after_virus_scanner_closes_it() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
-        let scanner = scanned(&path);
+        let scanner = open_like_virus_scanner(&path);
         let mut file = FollowedFile::open(&disk, &path, 100, ReadMode::Pread).unwrap();
         assert!(is_sync_refused(&file.sync(&disk).unwrap_err()));
         drop(scanner);
