@@ -1,15 +1,15 @@
-//! How fast records go to a Kafka cluster and come back, beside `rdkafka` alone with the same settings, and what a mirror costs the
-//! application whose records it hands over.
+//! Throughput to and from a Kafka cluster, compared with plain `rdkafka` with the same settings, and the overhead of a
+//! mirror for the application whose records it replicates.
 //!
 //! ```text
 //! cargo bench --manifest-path cli/Cargo.toml --bench cluster [-- WORDS OF A LINE]
 //! ```
 //!
-//! A real Kafka runs on the same machine: see `tests/kafka/README.md`. Each line is the median of several rounds in which both sides
-//! take turns.
+//! Apache Kafka runs on the same machine: see `tests/kafka/README.md`. Each result is the median of several rounds that
+//! alternate between the two sides.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a benchmark fails")]
+#![expect(clippy::print_stdout, reason = "prints the benchmark's results")]
 
 #[path = "../tests/kafka/mod.rs"]
 mod kafka;
@@ -31,11 +31,11 @@ use thalweg::{
 
 const ROUNDS: usize = 5;
 
-/// Records of a round, and bytes of each.
+/// Records per round. The next constant is the size of each record in bytes.
 const COUNT: usize = 1_500_000;
 const SIZE: usize = 300;
 
-/// Records that the mirror puts in a transaction: 32 MiB.
+/// The number of records in one of the mirror's 32 MiB transactions.
 const TRANSACTION: usize = (32 << 20) / SIZE;
 
 fn main() {
@@ -43,7 +43,7 @@ fn main() {
         return;
     }
     let Some(kafka) = Kafka::start() else { return };
-    println!("records of {SIZE} bytes a second, median of {ROUNDS} rounds of {COUNT}\n");
+    println!("records per second ({SIZE} bytes each), median of {ROUNDS} rounds of {COUNT}\n");
     println!("{:<44} {:>10} {:>10} {:>7}", "", "thalweg", "rdkafka", "ratio");
     compare("handed over by a mirror", |round| mirror(&kafka, round), |round| transactions(&kafka, round));
     compare("sent by a producer", |round| send(&kafka, round), |round| send_alone(&kafka, round));
@@ -75,7 +75,7 @@ fn time(work: impl FnOnce()) -> Duration {
     began.elapsed()
 }
 
-/// Compresses about as well as a log file does.
+/// Returns a record value that compresses about as well as a typical log line.
 fn value(number: usize) -> Vec<u8> {
     let mut value = format!("{number} GET /orders/{} 200 ", number * 7919 % 100_003).into_bytes();
     value.resize_with(SIZE / 2, || b'.');
@@ -103,7 +103,7 @@ fn mirror(kafka: &Kafka, round: usize) -> Duration {
     time(|| mirror.run_once().unwrap())
 }
 
-/// What the mirror's client is set to.
+/// Returns a client configuration with the mirror's producer settings.
 fn client(kafka: &Kafka) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("bootstrap.servers", kafka.address()).set("compression.type", "lz4").set("linger.ms", "20");
@@ -189,7 +189,7 @@ fn poll_alone(kafka: &Kafka) -> Duration {
     })
 }
 
-/// Sends to a local topic, while a mirror looks for a cluster that is not there, or without one.
+/// Times sending to a local topic, with or without a mirror that is retrying an unreachable cluster.
 fn local(has_mirror: bool) -> Duration {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();

@@ -1,9 +1,9 @@
-//! The server beside a real Kafka: start, memory, and what each does with a second of processor time under Kafka's own performance
-//! tools. Linux only; the comparison needs what `tests/kafka/README.md` says.
+//! Compares the server with Apache Kafka: startup time, memory, and throughput per CPU second under Kafka's own
+//! performance tools. Linux only; see `tests/kafka/README.md` for what the comparison needs.
 //!
 //! `cargo bench --manifest-path cli/Cargo.toml --bench server`, with `-- alone` to leave Kafka's broker out.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a benchmark fails")]
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,16 +12,16 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Size and number of the records of one round.
+/// The record size and record count of each workload.
 const LOADS: [(usize, usize); 2] = [(100, 5_000_000), (1000, 1_000_000)];
 
-/// Rounds after the first, in which Kafka's code is compiled.
+/// Number of measured rounds after the first, which warms up Kafka's JIT compiler.
 const ROUNDS: usize = 3;
 
-/// What Kafka's own start script gives the JVM.
+/// The JVM options of Kafka's own start script.
 const KAFKAS_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
 
-/// Both acknowledge what the system has, as Kafka does by default.
+/// With `--temporary`, the server acknowledges records once they are in the page cache, as Kafka does by default.
 const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X max.connections=10000";
 
 fn main() {
@@ -29,8 +29,8 @@ fn main() {
         (0..21)
             .map(|_| timed(|| thalweg::testing::server().inspect(|it| drop(greet(&it.bootstrap_servers()))).unwrap())),
     );
-    println!("testing::server() to its first answer: {ready:.1} ms");
-    println!("thalweg serve to its first answer: {:.1} ms", median((0..21).map(|_| timed(Thalweg::start))));
+    println!("testing::server() to its first response: {ready:.1} ms");
+    println!("thalweg serve to its first response: {:.1} ms", median((0..21).map(|_| timed(Thalweg::start))));
     idle_connections();
     if !script("fetch.sh", "").stdout(Stdio::null()).status().unwrap().success() {
         return;
@@ -83,7 +83,8 @@ fn load(name: &str, server: &Process, size: usize, count: usize) {
     );
 }
 
-/// What the system alone takes: batches of the default size are read, written and answered, five at a time under way.
+/// Measures the OS baseline in MB per CPU second: default-sized batches are read from a socket, written to a file and
+/// acknowledged, with five in flight.
 fn bare_copy(bytes: usize) -> f64 {
     const BATCH: usize = 16 << 10;
     let (listener, mut file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempfile().unwrap());
@@ -111,7 +112,7 @@ fn bare_copy(bytes: usize) -> f64 {
     bytes as f64 / 1e6 / (processor_seconds("thread-self") - before)
 }
 
-/// A server that runs.
+/// A running server process.
 struct Process {
     id: String,
     address: String,
@@ -129,7 +130,7 @@ impl Process {
     }
 }
 
-/// In the program and in the kernel, in steps of 10 ms.
+/// Returns the user and system CPU time of a process or thread, with a resolution of 10 ms.
 fn processor_seconds(id: &str) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
     stat.rsplit(") ")
@@ -157,7 +158,7 @@ impl Thalweg {
 
 impl Drop for Thalweg {
     fn drop(&mut self) {
-        let _ = Command::new("kill").arg(&self.1.id).status().and_then(|_| self.0.wait()); // so that it removes its directory
+        let _ = Command::new("kill").arg(&self.1.id).status().and_then(|_| self.0.wait()); // SIGTERM lets it delete its directory
     }
 }
 
@@ -186,7 +187,7 @@ impl Kafka {
 
 impl Drop for Kafka {
     fn drop(&mut self) {
-        let _ = script("broker.sh", "stop").arg(self.0.path()).status(); // it ends by itself after a while, too
+        let _ = script("broker.sh", "stop").arg(self.0.path()).status(); // it also exits by itself after a timeout
     }
 }
 
@@ -196,7 +197,7 @@ fn script(name: &str, arguments: &str) -> Command {
     command
 }
 
-/// A connection that has had an answer to `ApiVersions`.
+/// Connects and waits for the response to an `ApiVersions` request.
 fn greet(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -205,7 +206,7 @@ fn greet(address: &str) -> TcpStream {
     stream
 }
 
-/// Milliseconds, without the end of what was made.
+/// Returns the milliseconds that `make` takes, excluding the drop of its result.
 fn timed<T>(make: impl FnOnce() -> T) -> f64 {
     let (begin, _made) = (Instant::now(), make());
     begin.elapsed().as_secs_f64() * 1e3

@@ -1,4 +1,4 @@
-//! A test of code that uses `rdkafka`, with a broker of its own and without Docker.
+//! Tests code that uses `rdkafka` against an embedded broker, without Docker.
 //!
 //! `cargo run --manifest-path cli/Cargo.toml --example test_with_rdkafka`
 
@@ -10,7 +10,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let kafka = thalweg::testing::server()?; // goes away at the end, with its directory
+    let kafka = thalweg::testing::server()?; // stops and deletes its directory when dropped
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", kafka.bootstrap_servers());
 
@@ -20,8 +20,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let consumer: BaseConsumer = config.set("group.id", "billing").set("auto.offset.reset", "earliest").create()?;
     consumer.subscribe(&["orders"])?;
-    // A poll also ends, without a record, when the consumer gets its partitions.
-    let order = (0..30).find_map(|_| consumer.poll(Duration::from_secs(1))).ok_or("no order came")??;
+    // A poll can also return without a record when the consumer is assigned its partitions.
+    let order = (0..30).find_map(|_| consumer.poll(Duration::from_secs(1))).ok_or("no order arrived")??;
     assert_eq!(order.payload(), Some(&b"two pears"[..]));
     println!("the order came back from {}", kafka.bootstrap_servers());
     Ok(())

@@ -1,4 +1,4 @@
-//! What can be typed.
+//! The command-line interface: global options and subcommands.
 
 use std::path::PathBuf;
 
@@ -10,15 +10,15 @@ pub(crate) const DEFAULT_DIR: &str = "thalweg-data";
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg topics                          the topics of ./thalweg-data
-  thalweg -d /var/lib/app consume orders  every record of a topic
+  thalweg topics                          list the topics of ./thalweg-data
+  thalweg -d /var/lib/app consume orders  print every record of a topic
   journalctl -o cat | thalweg produce journal
-  thalweg serve                           lets Kafka's clients connect
-  thalweg log verify                      looks for damage
+  thalweg serve                           accept Kafka clients
+  thalweg log verify                      check for corruption
 
-Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 damage was found.";
+Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 corruption found.";
 
-/// Look into a log, and change it.
+/// Inspect, edit, serve and mirror a thalweg data directory.
 #[derive(Debug, Parser)]
 #[command(name = "thalweg", version, after_help = EXAMPLES, max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Cli {
@@ -28,13 +28,13 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What every command takes.
+/// The options that every subcommand accepts.
 #[derive(Args, Debug)]
 pub(crate) struct Common {
     /// The data directory
     #[arg(short = 'd', long, global = true, env = "THALWEG_DIR", default_value = DEFAULT_DIR, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
@@ -53,11 +53,11 @@ pub(crate) enum Command {
     Stats(stats::Stats),
     Top(top::Top),
     Bench(bench::Bench),
-    /// Print the completions of a shell
+    /// Print a shell completion script
     Completions {
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages into a directory
+    /// Write the man pages to a directory
     Man {
         directory: PathBuf,
     },

@@ -6,19 +6,19 @@ use crate::cli::Common;
 use crate::failure::{Result, failed};
 
 impl Common {
-    /// Opens the directory for reading, whoever has it open.
+    /// Opens the directory read-only. This works while another process has it open.
     pub(crate) fn read(&self) -> Result<ReadOnlyBroker> {
         self.check_is_there()?;
         Ok(ReadOnlyBroker::open(&self.dir)?)
     }
 
-    /// Opens the directory for writing, which nobody else may have done.
+    /// Opens an existing data directory for writing. Fails if another process has it open.
     pub(crate) fn write(&self) -> Result<Broker> {
         self.read()?; // an empty directory, such as an unmounted volume, must not become a data directory
         Ok(Broker::open(&self.dir)?)
     }
 
-    /// The same, and makes it if it is not there.
+    /// Opens the directory for writing, creating it if necessary.
     pub(crate) fn write_or_create(&self) -> Result<Broker> {
         Ok(Broker::open(&self.dir)?)
     }
@@ -27,6 +27,6 @@ impl Common {
         if self.dir.exists() {
             return Ok(());
         }
-        failed(format!("there is no directory {}: name one with -d, or in THALWEG_DIR", self.dir.display()))
+        failed(format!("there is no directory {}: specify one with -d or THALWEG_DIR", self.dir.display()))
     }
 }

@@ -1,4 +1,4 @@
-//! How a command ends that does not do what it was asked.
+//! The ways in which a command can fail, and their exit codes.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -10,18 +10,18 @@ pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It could not be done, and why.
+    /// The operation failed, with this message. Exit code 1.
     Failed(String),
-    /// It was asked for in a way that makes no sense.
+    /// The arguments are invalid. Exit code 2.
     Usage(String),
-    /// There is damage. What was found has been printed, or is the text.
+    /// Corruption was found, described by this text or else by the earlier output. Exit code 3.
     Damage(Option<String>),
-    /// Nobody reads the output any more.
+    /// The reader of standard output has closed the pipe. Exit code 0.
     NobodyReads,
 }
 
 impl Failure {
-    /// Prints one line, if there is something to say, and returns the exit code.
+    /// Prints the message, if any, to standard error and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         let (text, code) = match &self {
             Failure::Failed(text) => (text, 1),
@@ -32,13 +32,13 @@ impl Failure {
         };
         let mut stderr = io::stderr().lock();
         let shown = Shown { bytes: text.as_bytes(), escape: stderr.is_terminal() };
-        let _ = writeln!(stderr, "thalweg: {shown}"); // there is nobody else to tell
+        let _ = writeln!(stderr, "thalweg: {shown}"); // a failure to print cannot be reported
         ExitCode::from(code)
     }
 }
 
 impl Failure {
-    /// With something more to say.
+    /// Appends `more` to the message.
     pub(crate) fn and(self, more: &str) -> Self {
         match self {
             Failure::Failed(text) => Failure::Failed(text + more),
@@ -48,7 +48,7 @@ impl Failure {
     }
 }
 
-/// Fails with a text.
+/// Returns a general failure with this message.
 pub(crate) fn failed<T>(text: impl fmt::Display) -> Result<T> {
     Err(Failure::Failed(text.to_string()))
 }

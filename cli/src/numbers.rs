@@ -1,4 +1,4 @@
-//! The numbers of a directory: those that its broker publishes, or else what its logs say.
+//! The metrics of a data directory: those that its broker publishes, or else those computed from its logs.
 
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -10,18 +10,19 @@ use thalweg::{ReadOnlyBroker, TopicPartition};
 use crate::cli::Common;
 use crate::failure::Result;
 
-/// The file in which a broker publishes, if its setting `metrics.file` is true.
+/// The file to which a broker publishes its metrics if `metrics.file` is true.
 const FILE: &str = "thalweg.prom";
 
-/// What is older than so many intervals, or than this, was left by a process that was killed.
+/// A metrics file is stale, as left by a killed process, once it is older than both this many publishing intervals and
+/// the age below.
 const INTERVALS_MAX: f64 = 3.0;
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// All numbers at one moment, under the names that the manual lists.
+/// All metrics at one point in time, under the names that the manual lists.
 #[derive(Debug)]
 pub(crate) struct Numbers {
     pub(crate) at: SystemTime,
-    /// Whether the broker says so. What only the process knows is missing otherwise.
+    /// Whether a running broker published the metrics. If not, those that only its process has are missing.
     pub(crate) is_published: bool,
     pub(crate) samples: Vec<Sample>,
 }
@@ -40,7 +41,7 @@ impl Sample {
 }
 
 impl Default for Numbers {
-    /// None, now.
+    /// Returns an empty snapshot taken now.
     fn default() -> Self {
         Numbers { at: SystemTime::now(), is_published: false, samples: Vec::new() }
     }
@@ -66,7 +67,7 @@ impl Numbers {
         is_new.then_some(numbers)
     }
 
-    /// Goes through the files, whoever has them open.
+    /// Computes the metrics from the log files, which works while another process has them open.
     fn of_logs(broker: &ReadOnlyBroker) -> Result<Self> {
         let mut numbers = Numbers::default();
         let topics = broker.topics()?;
@@ -125,13 +126,13 @@ impl Numbers {
         self.samples.iter().filter(move |sample| sample.name == name)
     }
 
-    /// The sum of all that have this name, if there is one.
+    /// Returns the sum of all samples with this name, or `None` if there are none.
     pub(crate) fn sum(&self, name: &str) -> Option<f64> {
         self.all(name).map(|sample| sample.value).reduce(|a, b| a + b)
     }
 }
 
-/// A line of Prometheus' text format: `name{label="value"} 1.5`.
+/// Parses a line of Prometheus' text format, such as `name{label="value"} 1.5`.
 fn read_sample(line: &str) -> Option<Sample> {
     let end = line.find(['{', ' '])?;
     let (name, mut rest) = line.split_at(end);
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_as_they_are_written() {
+    fn prometheus_lines_parse_and_malformed_lines_are_skipped() {
         let labels =
             |labels: &[(&str, &str)]| labels.iter().map(|(a, b)| ((*a).into(), (*b).into())).collect::<Vec<_>>();
         let sample = read_sample(r#"a_b{x="1 \"}\\\n",y=""} 2.5"#).unwrap();

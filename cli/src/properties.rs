@@ -1,31 +1,34 @@
-//! Settings from a file of properties, as people and editors really save it.
+//! A tolerant parser for Java-style properties files.
 
 use std::fs;
 use std::path::Path;
 
 use crate::failure::{Failure, Result, failed};
 
-/// Longest file that is read.
+/// Maximum size of a properties file.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The keys and values of a file, in its order: `key=value`, `key: value` or `key value`, with `#` and `!` before comments and `\` at
-/// the end of a line that goes on. The encoding, the ends of lines, blanks and the case of keys do not matter. A key that is there
-/// twice with two values is an error, since nobody knows which one was meant.
+/// Returns the keys and values of a properties file, in order.
+///
+/// A line is `key=value`, `key: value` or `key value`. `#` and `!` start a comment line, and a trailing `\` continues a
+/// line. The encoding, line endings, surrounding whitespace and the case of keys do not matter. A key that appears
+/// twice with different values is an error, because it is ambiguous.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
     let refused = |error| Failure::Failed(format!("{}: {error}", path.display()));
     if BYTES_MAX < fs::metadata(path).map_err(refused)?.len() {
-        return failed(format!("{}: more than 1 MiB, which no file of settings has", path.display()));
+        return failed(format!("{}: too large for a properties file (the limit is 1 MiB)", path.display()));
     }
     let text = decode(&fs::read(path).map_err(refused)?);
     parse(&text).map_err(|(line, reason)| Failure::Failed(format!("{}, line {line}: {reason}", path.display())))
 }
 
-/// The key and the value of a `-X`. The error does not repeat it, as it can have a password in it.
+/// Splits the argument of `-X` into key and value. The error does not echo the argument, which may contain a password.
 pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
-    property.split_once('=').ok_or_else(|| Failure::Usage("-X takes KEY=VALUE, and one has no =".to_owned()))
+    property.split_once('=').ok_or_else(|| Failure::Usage("-X takes KEY=VALUE, but an argument has no =".to_owned()))
 }
 
-/// UTF-8, or UTF-16 if the first bytes or the zeros of every other one say so, or else Latin-1, in which every byte is a character.
+/// Decodes a file as UTF-16 if it starts with a UTF-16 BOM or with a zero byte next to a nonzero one, otherwise as
+/// UTF-8, and as Latin-1 if that fails.
 fn decode(bytes: &[u8]) -> String {
     let wide = |to: fn([u8; 2]) -> u16, bytes: &[u8]| {
         let units = bytes.chunks_exact(2).map(|pair| to([pair[0], pair[1]]));
@@ -64,12 +67,12 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, (usize, String)> {
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_matches(is_blank);
         let (key, value) = (key.to_ascii_lowercase(), value.to_owned());
         if key.is_empty() {
-            return Err((at + 1, "there is no key before the value".to_owned()));
+            return Err((at + 1, "missing key before the value".to_owned()));
         }
         match found.iter().find(|(known, _)| *known == key) {
             None => found.push((key, value)),
             Some((_, known)) if *known == value => {}
-            Some(_) => return Err((at + 1, format!("{key} had another value before"))),
+            Some(_) => return Err((at + 1, format!("{key} is already set to a different value"))),
         }
     }
     Ok(found)
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn however_it_is_saved_it_says_the_same() {
+    fn encodings_and_line_endings_parse_identically() {
         let wide = |to: fn(u16) -> [u8; 2]| CLEAN.encode_utf16().flat_map(to).collect::<Vec<_>>();
         let mut files = vec![CLEAN.as_bytes().to_vec(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
         files.push([b"\xff\xfe".to_vec(), wide(u16::to_le_bytes)].concat());
@@ -105,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_named_with_its_line() {
-        assert_eq!(parse("a=1\n\nA=2"), Err((3, "a had another value before".to_owned())));
+    fn conflicting_or_missing_key_reports_its_line() {
+        assert_eq!(parse("a=1\n\nA=2"), Err((3, "a is already set to a different value".to_owned())));
         assert_eq!(parse("=2").unwrap_err().0, 1);
     }
 }

@@ -1,4 +1,4 @@
-//! How records are printed.
+//! The output formats for records.
 
 use std::io::{self, Write};
 
@@ -14,18 +14,18 @@ use crate::units::time_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// The value and an end of line; on a terminal with control characters escaped
+    /// The value and a newline. On a terminal, control characters are escaped
     #[default]
     Text,
-    /// One object a line. Bytes that are no text are in base64, under another name
+    /// One JSON object per line. Non-UTF-8 data is base64-encoded, in a field whose name ends in _base64
     Json,
-    /// The value's bytes
+    /// The value in hexadecimal
     Hex,
-    /// A table for a spreadsheet
+    /// Comma-separated values with a header row
     Csv,
 }
 
-/// What stands before a value.
+/// A column that can be printed before a record's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Column {
     Partition,
@@ -35,7 +35,7 @@ pub(crate) enum Column {
     Headers,
 }
 
-/// A record that can be printed, whoever owns its bytes.
+/// A record that can be printed, whether it borrows or owns its bytes.
 pub(crate) trait Printed {
     fn offset(&self) -> Offset;
     fn timestamp(&self) -> Timestamp;
@@ -88,19 +88,19 @@ impl Printed for ConsumedRecord {
     }
 }
 
-/// Prints records in one way.
+/// The format and columns in which records are printed.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordFormat {
     pub(crate) format: Format,
     pub(crate) columns: Vec<Column>,
-    /// What stands behind each of these.
+    /// The text printed after each column.
     pub(crate) separator: String,
-    /// Whether a terminal shows it.
+    /// Whether to escape control characters, because the output is a terminal.
     pub(crate) escape: bool,
 }
 
 impl RecordFormat {
-    /// What stands above all records.
+    /// Prints the header row, if the format has one.
     pub(crate) fn print_head(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.format {
             Format::Csv => writeln!(out, "topic,partition,offset,time,key,value"),
@@ -175,7 +175,7 @@ impl RecordFormat {
     }
 }
 
-/// JSON that says the same, without characters that a terminal obeys.
+/// Escapes the terminal control characters in a line of JSON, without changing its meaning.
 fn without_controls(line: &str) -> String {
     let is_obeyed = |char: char| {
         char.is_control() || matches!(char, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -209,7 +209,7 @@ fn as_json(partition: &TopicPartition, record: &impl Printed) -> Value {
     Value::Object(object)
 }
 
-/// Under `name`, or `name_base64` if they are no text.
+/// Inserts `bytes` as text under `name`, or base64-encoded under `name_base64` if they are not UTF-8.
 pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64.encode(bytes))) {
         None => object.insert(name.into(), Value::Null),

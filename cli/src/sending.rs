@@ -1,4 +1,4 @@
-//! Sending lines as records.
+//! Sending the lines of files or standard input as records.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,32 +15,33 @@ use crate::failure::{Failure, Result, failed};
 use crate::stop::Stop;
 use crate::units::counted;
 
-/// Bytes that are read at a time, and longest line.
+/// The size of each read in bytes. The next constant is the maximum length of a line.
 const CHUNK: usize = 1 << 20;
 const LINE_MAX: usize = 64 << 20;
 
-/// Time between two looks at whether somebody wants an end.
+/// Interval at which a blocked wait checks for a stop signal.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Bytes that may wait for the device: it writes a lot at a time fastest.
+/// Maximum bytes that are sent but not yet durable. Large writes are the most efficient for the device.
 const UNDER_WAY_MAX: usize = 32 << 20;
 
-/// What is the same for all records.
+/// The properties that all sent records share.
 pub(crate) struct Shape<'a> {
     pub(crate) topic: &'a str,
-    /// What stands between key and value, if there are keys.
+    /// The separator between key and value, or `None` if lines have no keys.
     pub(crate) separator: Option<Vec<u8>>,
     pub(crate) headers: Vec<(&'a str, &'a str)>,
     pub(crate) timestamp: Option<Timestamp>,
 }
 
-/// How lines are sent: a local disk that refuses them does not take them a moment later.
+/// Returns the producer configuration for sending lines. Retries are off, because a local disk error is unlikely to
+/// clear within moments.
 pub(crate) fn sending_config() -> ProducerConfig {
-    // How large a record may be is the topic's business.
+    // Only the topic's `max.message.bytes` limits the size of a record.
     ProducerConfig::new().linger(Duration::from_millis(5)).retries(0).max_request_size(i32::MAX as usize)
 }
 
-/// What is piped in. Reading it ends when somebody wants an end, also while nothing comes.
+/// A reader for standard input that reports end of input on a stop signal, even while no data arrives.
 struct Piped {
     pieces: Receiver<io::Result<Vec<u8>>>,
     piece: io::Cursor<Vec<u8>>,
@@ -50,7 +51,7 @@ struct Piped {
 impl Piped {
     fn new(stop: &Stop) -> Self {
         let (sender, pieces) = mpsc::sync_channel(2);
-        // Nobody can end a read that waits: the thread ends with the process.
+        // A blocking read cannot be interrupted, so this thread may live until the process exits.
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
             loop {
@@ -83,7 +84,7 @@ impl Read for Piped {
     }
 }
 
-/// Bytes, rate and the time that is left, on a terminal.
+/// Returns a progress bar with bytes, rate and remaining time. It is hidden unless standard error is a terminal.
 fn progress(len: Option<u64>) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -100,9 +101,9 @@ fn progress(len: Option<u64>) -> ProgressBar {
 pub(crate) struct Sending<'a> {
     producer: Producer,
     shape: &'a Shape<'a>,
-    /// The last lines, with their bytes and their number: they become durable while the next ones are read.
+    /// Chunks of lines that are not known to be durable yet, each with its size in bytes and its number of lines.
     under_way: VecDeque<(SentAll, usize, u64)>,
-    /// Lines that were given to the producer, and those that are known to be durable.
+    /// The number of lines passed to the producer. `durable` counts those that are known to be durable.
     count: u64,
     durable: u64,
     stop: &'a Stop,
@@ -110,17 +111,17 @@ pub(crate) struct Sending<'a> {
 }
 
 impl<'a> Sending<'a> {
-    /// Sends at most `rate` records a second.
+    /// Creates a sender that sends at most `rate` records per second.
     pub(crate) fn new(producer: Producer, shape: &'a Shape<'a>, rate: Option<u32>, stop: &'a Stop) -> Self {
         Sending { producer, shape, under_way: VecDeque::new(), count: 0, durable: 0, stop, pace: rate.map(Pace::new) }
     }
 
-    /// Sends the lines of all files, or of the standard input if there are none, until it is time to stop.
+    /// Sends the lines of all files, or of standard input if there are none. Stops early on a stop signal.
     pub(crate) fn send_files(&mut self, files: &[PathBuf]) -> Result<()> {
         let files = if files.is_empty() { &[PathBuf::from("-")][..] } else { files };
         let refused = |path: &Path, error| Failure::Failed(format!("{}: {error}", path.display()));
         let is_piped = |path: &Path| path.as_os_str() == "-";
-        // First, so that nothing is sent twice when the command is given once more.
+        // Check all files first, so that rerunning the command after a bad path does not send records twice.
         for path in files.iter().filter(|path| !is_piped(path)) {
             File::open(path).and_then(|mut file| file.read(&mut [])).map_err(|error| refused(path, error))?;
         }
@@ -147,20 +148,20 @@ impl<'a> Sending<'a> {
         Ok(())
     }
 
-    /// Waits until everything is durable, and returns how many records that are. A failure says the same.
+    /// Waits until all records are durable and returns their number. An error message includes that number too.
     pub(crate) fn end(mut self, sent: Result<()>) -> Result<u64> {
         let waited = self.wait_for_all_but(0);
         let is_certain = waited.is_ok();
         let sent = sent.and_then(|()| if self.stop.is_asked() { failed("interrupted") } else { Ok(()) });
         let outcome = sent.and(waited).and_then(|()| Ok(self.producer.close()?));
         let sent = counted(self.durable, "record");
-        let rest = if is_certain { "" } else { ", and perhaps some after them" };
+        let rest = if is_certain { "" } else { ", and possibly some later ones" };
         outcome.map(|()| self.durable).map_err(|error| {
             error.and(&format!("; {sent} before that {} sent{rest}", if self.durable == 1 { "was" } else { "were" }))
         })
     }
 
-    /// Sends the lines of `source` to its end, or until it is time to stop.
+    /// Sends the lines of `source` until it ends or a stop signal arrives.
     fn send_lines(&mut self, source: impl Read) -> Result<()> {
         let mut source = BufReader::with_capacity(CHUNK, source);
         let mut rest = Vec::new();
@@ -190,13 +191,13 @@ impl<'a> Sending<'a> {
             }
             source.consume(len);
             if LINE_MAX < rest.len() {
-                return failed("a line has more than 64 MiB");
+                return failed("a line is longer than 64 MiB");
             }
         }
         if self.stop.is_asked() { Ok(()) } else { self.send(&rest) }
     }
 
-    /// Sends whole lines, and waits for those before them.
+    /// Sends complete lines, then waits for earlier ones if too many bytes are in flight.
     fn send(&mut self, lines: &[u8]) -> Result<()> {
         if lines.is_empty() {
             return Ok(());
@@ -231,7 +232,7 @@ impl<'a> Sending<'a> {
         Ok(())
     }
 
-    /// Waits until no more than so many bytes are not durable yet.
+    /// Waits until at most `bytes` bytes are not yet durable.
     fn wait_for_all_but(&mut self, bytes: usize) -> Result<()> {
         while bytes < self.under_way.iter().map(|(_, len, _)| len).sum()
             && let Some((sent, _, count)) = self.under_way.pop_front()
@@ -256,7 +257,7 @@ impl Shape<'_> {
         self.headers.iter().fold(record, |record, (name, value)| record.header(name, Some(*value)))
     }
 
-    /// Key and value of a line that has both.
+    /// Splits a line into key and value, or returns `None` if it has no separator.
     fn split<'a>(&self, line: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let separator = self.separator.as_deref()?;
         let at = line.windows(separator.len()).position(|part| part == separator)?;
@@ -264,7 +265,7 @@ impl Shape<'_> {
     }
 }
 
-/// Lets so many through in a second.
+/// Limits the number of records per second.
 struct Pace {
     began: Instant,
     let_through: u32,
@@ -276,7 +277,7 @@ impl Pace {
         Pace { began: Instant::now(), let_through: 0, a_second: a_second.max(1) }
     }
 
-    /// False if it is time to stop.
+    /// Waits until the next record may be sent. Returns `false` on a stop signal.
     fn wait(&mut self, stop: &Stop) -> bool {
         let due = Duration::from_secs_f64(f64::from(self.let_through) / f64::from(self.a_second));
         while let Some(left) = due.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero()) {
@@ -286,7 +287,7 @@ impl Pace {
             std::thread::sleep(left.min(STEP));
         }
         if due + Duration::from_secs(1) < self.began.elapsed() {
-            *self = Pace::new(self.a_second); // after a pause the others do not come all at once
+            *self = Pace::new(self.a_second); // restart after a stall, to avoid a burst
         }
         self.let_through += 1;
         !stop.is_asked()

@@ -1,4 +1,4 @@
-//! Ending in order at Ctrl-C.
+//! Graceful shutdown on Ctrl-C and other termination signals.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// Says when it is time to end. A second signal ends the process at once.
+/// A flag that the first termination signal sets. A second signal exits the process immediately.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop(Arc<AtomicBool>);
 

@@ -1,11 +1,11 @@
-//! Tables for people.
+//! Human-readable text tables.
 
 use std::io::{self, Write};
 
 use crate::text::Shown;
 
-/// Columns as wide as their longest cell, but for the last one. Numbers stand on the right. What is in a cell does nothing to a
-/// terminal.
+/// A table whose columns are as wide as their longest cell. Numeric columns are right-aligned, and terminal control
+/// characters are escaped.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_stand_below_each_other() {
+    fn columns_are_aligned_and_numbers_right_justified() {
         let mut table = Table::new(&["TOPIC", "SIZE", "NOTE"]);
         table.row(["a", "12 bytes", ""].map(str::to_owned));
         table.row(["longer", "1 KiB", "x"].map(str::to_owned));

@@ -1,9 +1,8 @@
-//! Bytes of users, as text that does nothing to a terminal.
+//! Escaping of user data for safe display in terminals and spreadsheets.
 
 use std::fmt::{self, Write};
 
-/// Bytes as text. With `escape`, what a terminal would obey is shown instead: control characters, those that turn the direction of
-/// text, and bytes that are no UTF-8.
+/// Displays bytes as text. With `escape`, it escapes control characters, bidirectional overrides and invalid UTF-8.
 pub(crate) struct Shown<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) escape: bool,
@@ -32,13 +31,13 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// Whether a terminal does something with it but print it.
+/// Returns whether a terminal interprets the character instead of printing it.
 fn is_obeyed(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A cell of a table that a spreadsheet may open: in quotes, and never a formula.
+/// Quotes a CSV cell, and prefixes it with `'` if a spreadsheet would evaluate it as a formula.
 pub(crate) fn csv_cell(text: &str) -> String {
     let is_formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']) && text.parse::<f64>().is_err();
     format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
@@ -53,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_gets_nothing_to_obey() {
+    fn terminal_control_characters_are_escaped() {
         let text = "a\u{1b}[31m\u{202e}ü\n\\ \u{9b}1m".as_bytes();
         assert_eq!(shown(text, true), "a\\u{1b}[31m\\u{202e}ü\\n\\\\ \\u{9b}1m");
         assert_eq!(shown(b"\xff\xfea", true), "\\xff\\xfea");
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cell_is_a_formula() {
+    fn csv_cells_never_start_a_formula() {
         for text in ["=1+1", "+cmd", "@x", "-a", "\t=1"] {
             assert!(csv_cell(text).starts_with("\"'"), "{text}");
         }

@@ -1,4 +1,4 @@
-//! What `thalweg top` shows.
+//! The screen layout of `thalweg top`.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
@@ -14,29 +14,30 @@ use crate::numbers::{Numbers, Sample};
 use crate::text::Shown;
 use crate::units::{age_text, bytes_text, count_text, counted};
 
-/// From here on tables stand beside each other, and below that they have two columns.
+/// The terminal width from which tables are shown side by side. Below `NARROW_WIDTH`, each table shows only two
+/// columns.
 const WIDE: u16 = 120;
 const NARROW: u16 = 50;
 
 const RECORDS: &str = "kafka_server_brokertopicmetrics_messagesin_total";
 const SYNCS: &str = "kafka_log_logflushstats_logflushrateandtimems";
 
-/// The numbers, and what has changed since the ones before.
+/// The state of the screen: the latest metrics, and the rates since the previous snapshot.
 pub(crate) struct View {
     directory: String,
     numbers: Numbers,
-    /// Records a second, by topic.
+    /// Records per second for each topic.
     rates: HashMap<String, f64>,
-    /// Bytes a second, in all.
+    /// Bytes per second over all topics.
     byte_rate: Option<f64>,
-    /// Why there are no newer ones.
+    /// The error from the last refresh, if it failed.
     failure: Option<String>,
     alarm: Style,
-    /// Topics, groups and queues.
+    /// The tables of topics, groups and queues.
     tables: [Listed; 3],
 }
 
-/// A table, the most important rows first.
+/// One table on the screen, with the most important rows first.
 #[derive(Default)]
 struct Listed {
     title: &'static str,
@@ -62,7 +63,7 @@ impl View {
 
     pub(crate) fn update(&mut self, numbers: Numbers) {
         self.failure = None;
-        let passed = numbers.at.duration_since(self.numbers.at).unwrap_or(Duration::from_secs(1)); // a clock was set
+        let passed = numbers.at.duration_since(self.numbers.at).unwrap_or(Duration::from_secs(1)); // the clock was set back
         if passed.is_zero() {
             return; // the broker has published nothing new
         }
@@ -128,7 +129,7 @@ impl View {
         let closed = get("kafka_server_replicamanager_offlinereplicacount");
         if 0.0 < closed {
             let text =
-                format!("take no records: {}; `thalweg log verify` says why", counted(closed as u64, "partition"));
+                format!("{} offline; run `thalweg log verify` for the reason", counted(closed as u64, "partition"));
             lines.push(Line::styled(text, self.alarm));
         }
         let records: f64 = self.rates.values().sum();
@@ -138,22 +139,22 @@ impl View {
         }
         lines.push(Line::from(rate));
         if !numbers.is_published {
-            lines.push(Line::from("sync times and cleaner: set metrics.file=true in the application"));
+            lines.push(Line::from("for sync latency and cleaner state, set metrics.file=true in the application"));
             return lines;
         }
         let sync = |quantile: &str| {
             let found = numbers.all(SYNCS).find(|sample| sample.label("quantile") == quantile);
             found.map_or(0.0, |sample| sample.value)
         };
-        let syncs = format!("syncs take {:.1} ms, one in a hundred {:.1} ms", sync("0.50"), sync("0.99"));
+        let syncs = format!("sync latency: median {:.1} ms, p99 {:.1} ms", sync("0.50"), sync("0.99"));
         lines.push(Line::from(syncs));
-        let cleaner = if get("thalweg_cleaner_running") == 0.0 { "idle" } else { "at work" };
-        let cleaner = format!("cleaner {cleaner}, opened in {:.1} s", get("thalweg_recovery_seconds"));
+        let cleaner = if get("thalweg_cleaner_running") == 0.0 { "idle" } else { "running" };
+        let cleaner = format!("cleaner {cleaner}, recovery took {:.1} s", get("thalweg_recovery_seconds"));
         let mut last = vec![Span::from(cleaner)];
         let (failed, cut) =
             (get("kafka_log_logcleanermanager_uncleanable_partitions_count"), get("thalweg_recovery_cut_bytes"));
         if 0.0 < cut {
-            last.push(Span::from(format!(", {} cut", bytes_text(cut as u64))));
+            last.push(Span::from(format!(", {} truncated", bytes_text(cut as u64))));
         }
         if 0.0 < failed {
             last.push(Span::styled(format!(", cannot compact {}", counted(failed as u64, "partition")), self.alarm));
@@ -161,7 +162,8 @@ impl View {
         lines.push(Line::from(last));
         for mirror in numbers.all("thalweg_mirror_backlog") {
             let failing = numbers.all("thalweg_mirror_failing").find(|sample| sample.labels == mirror.labels);
-            let text = format!("mirror {} has {} to go", shown(mirror.label("mirror")), count_text(mirror.value));
+            let text =
+                format!("mirror {} has a backlog of {}", shown(mirror.label("mirror")), count_text(mirror.value));
             lines.push(match failing.is_some_and(|sample| 0.0 < sample.value) {
                 true => Line::styled(text + ", and cannot reach its cluster", self.alarm),
                 false => Line::from(text),
@@ -216,11 +218,11 @@ impl View {
                 vec![shown(sample.label("group")), count_text(sample.value), count_text(in_hand), age],
             )
         });
-        Listed { title: "QUEUE", head: &["TO DO", "IN HAND", "OLDEST JOB"], rows: sorted(queues) }
+        Listed { title: "QUEUE", head: &["BACKLOG", "ACQUIRED", "OLDEST JOB"], rows: sorted(queues) }
     }
 }
 
-/// The largest first.
+/// Sorts rows by their keys in descending order.
 fn sorted(rows: impl Iterator<Item = ((f64, f64), Vec<String>)>) -> Vec<Vec<String>> {
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by(|(a, _), (b, _)| b.partial_cmp(a).unwrap_or(std::cmp::Ordering::Equal));
@@ -231,7 +233,8 @@ fn shown(text: &str) -> String {
     Shown { bytes: text.as_bytes(), escape: true }.to_string()
 }
 
-/// Shares `height` out: nobody gets more than he wants, and what is left over goes to the others.
+/// Divides `height` evenly among three tables. No table gets more lines than it requests, and the surplus goes to the
+/// others.
 fn heights(height: u16, wants: [u16; 3]) -> [u16; 3] {
     let mut given = [0; 3];
     for _ in 0..height {
@@ -250,7 +253,7 @@ impl Listed {
         let mut head = vec![Cell::from(self.title)];
         let names = self.head.iter().enumerate().filter(|(at, _)| is_shown(at + 1));
         head.extend(names.map(|(_, name)| Cell::from(Line::from(*name).right_aligned())));
-        let room = usize::from(area.height.saturating_sub(2)); // the head, and a line between tables
+        let room = usize::from(area.height.saturating_sub(2)); // minus the header and the gap between tables
         let hidden = self.rows.len().saturating_sub(room);
         let shown = if hidden == 0 { self.rows.len() } else { room.saturating_sub(1).max(1) };
         let mut rows: Vec<_> = self
@@ -281,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_gets_more_than_he_wants() {
+    fn table_heights_never_exceed_the_requested_heights() {
         assert_eq!(heights(10, [3, 4, 20]), [3, 4, 3]);
         assert_eq!(heights(100, [3, 4, 20]), [3, 4, 20]);
         assert_eq!(heights(0, [3, 4, 20]), [0, 0, 0]);

@@ -1,9 +1,9 @@
-//! Sizes and times as people type them.
+//! Parsing and formatting of human-readable sizes, durations and timestamps.
 
 use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Span, Timestamp, ToSpan, Zoned};
 
-/// Bytes: `64MiB`, `10 kB`, `1g`, `4096`. A letter alone is a power of 1024.
+/// Parses a size in bytes, such as `64MiB`, `10 kB`, `1g` or `4096`. A single-letter unit is a power of 1024.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -18,7 +18,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
-        _ => return Err(format!("{unit} is no unit of size; an example is 64MiB")),
+        _ => return Err(format!("unknown size unit {unit}: expected a size such as 64MiB")),
     };
     let whole = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
     let part = || number.parse::<f64>().ok().map(|number| number * factor as f64);
@@ -26,12 +26,12 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
         .or_else(|| part().filter(|bytes| *bytes < u64::MAX as f64 && number.contains('.')).map(|bytes| bytes as u64))
     {
         Some(bytes) => Ok(bytes),
-        None => Err("no size that a file can have; an example is 64MiB".to_owned()),
+        None => Err("invalid size: expected a size such as 64MiB".to_owned()),
     }
 }
 
-/// A moment, in milliseconds since 1970: `2026-12-21 14:00` in this time zone, `yesterday`, `today`, `now`, `15m ago`, with a zone
-/// as in `2026-12-21T14:00Z`, or the milliseconds themselves.
+/// Parses a timestamp into milliseconds since 1970. Accepts local times such as `2026-12-21 14:00`, times with a zone
+/// such as `2026-12-21T14:00Z`, `yesterday`, `today`, `now`, `15m ago`, or a number of milliseconds.
 pub(crate) fn moment(text: &str) -> Result<i64, String> {
     moment_at(text, &Zoned::now())
 }
@@ -53,10 +53,10 @@ fn moment_at(text: &str, now: &Zoned) -> Result<i64, String> {
         _ if text.contains([':', 'T', 't']) => text.parse::<DateTime>().and_then(local),
         _ => text.parse::<Date>().and_then(|date| local(date.at(0, 0, 0, 0))),
     };
-    found.map_err(|_| "no time; examples are \"2026-12-21 14:00\", yesterday and \"15m ago\"".to_owned())
+    found.map_err(|_| "invalid time: expected a time such as \"2026-12-21 14:00\", yesterday or \"15m ago\"".to_owned())
 }
 
-/// A moment for people to read, in this time zone.
+/// Formats a timestamp in the local time zone.
 pub(crate) fn time_text(millis: i64) -> String {
     match Timestamp::from_millisecond(millis) {
         Ok(time) if 0 <= millis => {
@@ -66,7 +66,7 @@ pub(crate) fn time_text(millis: i64) -> String {
     }
 }
 
-/// `1.5 GiB`.
+/// Formats a size, such as `1.5 GiB`.
 pub(crate) fn bytes_text(bytes: u64) -> String {
     let (mut rest, mut unit) = (bytes as f64, "bytes");
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
@@ -78,15 +78,15 @@ pub(crate) fn bytes_text(bytes: u64) -> String {
     if unit == "bytes" { format!("{bytes} bytes") } else { format!("{rest:.1} {unit}") }
 }
 
-/// `1 job`, `2 jobs`.
+/// Formats a count with a singular or plural noun, such as `1 job` or `2 jobs`.
 pub(crate) fn counted(count: u64, of: &str) -> String {
     format!("{count} {of}{}", if count == 1 { "" } else { "s" })
 }
 
-/// `950`, `12.3k`, `4.5M`.
+/// Formats a count compactly, such as `950`, `12.3k` or `4.5M`.
 pub(crate) fn count_text(count: f64) -> String {
     match count + 0.0 {
-        // A sum of nothing is -0.
+        // An empty sum of floats is -0.
         _ if count < 10_000.0 => format!("{count:.0}"),
         _ if count < 1e6 => format!("{:.1}k", count / 1e3),
         _ if count < 1e9 => format!("{:.1}M", count / 1e6),
@@ -94,7 +94,7 @@ pub(crate) fn count_text(count: f64) -> String {
     }
 }
 
-/// `12 s`, `5 min`, `3 h`, `2 days`.
+/// Formats an age, such as `12 s`, `5 min`, `3 h` or `2 days`.
 pub(crate) fn age_text(seconds: f64) -> String {
     match seconds {
         _ if seconds < 120.0 => format!("{seconds:.0} s"),
@@ -104,9 +104,9 @@ pub(crate) fn age_text(seconds: f64) -> String {
     }
 }
 
-/// A length of time in milliseconds: `7d`, `1h 30m`, or the number itself.
+/// Parses a duration into milliseconds. Accepts `7d`, `1h 30m`, or a number of milliseconds.
 pub(crate) fn millis(text: &str) -> Result<i64, String> {
-    let wrong = || "no length of time; examples are 7d and \"1h 30m\"".to_owned();
+    let wrong = || "invalid duration: expected a duration such as 7d or \"1h 30m\"".to_owned();
     if let Ok(millis) = text.trim().parse::<i64>() {
         return Ok(millis);
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_typed_in_many_ways() {
+    fn sizes_parse_with_binary_and_decimal_units() {
         let cases =
             [("64MiB", 64 << 20), ("10 kB", 10_000), ("1g", 1 << 30), ("4096", 4096), (" 1.5k ", 1536), ("0", 0)];
         cases.iter().for_each(|(text, expected)| assert_eq!(bytes(text), Ok(*expected), "{text}"));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_typed_in_many_ways() {
+    fn absolute_and_relative_timestamps_parse() {
         let now: Zoned = "2026-12-22T10:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let at =
             |text: &str| moment_at(text, &now).map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string());
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_time_are_typed_in_many_ways() {
+    fn durations_parse_and_sizes_format() {
         let cases = [("7d", 604_800_000), ("1h 30m", 5_400_000), ("250", 250), ("-1", -1)];
         cases.iter().for_each(|(text, expected)| assert_eq!(millis(text), Ok(*expected), "{text}"));
         assert!(millis("soon").is_err());

@@ -101,8 +101,13 @@ pub(super) fn reading(properties: &[(String, String)]) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("fetch.wait.max.ms", "10"); // return available records without waiting for more
     client.set("check.crcs", "true"); // off by default in librdkafka
-    properties.iter().for_each(|(key, value)| _ = client.set(key, value));
-    FIXED.iter().for_each(|(key, value)| _ = client.set(*key, *value)); // applied last: `properties` may be meant for other clients
+    for (key, value) in properties {
+        client.set(key, value);
+    }
+    // Applied last, because `properties` may be meant for the application's own clients.
+    for (key, value) in FIXED {
+        client.set(key, value);
+    }
     client
 }
 

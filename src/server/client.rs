@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use super::access::{Access, Operation, Resource};
-use super::protocol::{Closing, ErrorCode, Refused};
+use super::protocol::{Disconnect, ErrorCode, Refused};
 use super::threads::{Lane, Lanes};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
@@ -115,7 +115,7 @@ impl Client {
         self: &Arc<Self>,
         lane: Lane,
         work: impl FnOnce(&Client) -> T + Send + 'static,
-    ) -> Result<T, Closing> {
+    ) -> Result<T, Disconnect> {
         let client = Arc::clone(self);
         self.node.lanes.run(lane, move || work(&client)).await
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
-use super::protocol::Closing;
+use super::protocol::Disconnect;
 use crate::config::ServerConfig;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
@@ -92,13 +92,13 @@ impl Lanes {
         &self,
         lane: Lane,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> std::result::Result<T, Closing> {
+    ) -> std::result::Result<T, Disconnect> {
         let place = Arc::clone(&self.0[lane as usize]).acquire_owned().await;
         let done = tokio::task::spawn_blocking(move || {
             let _place = place;
             work()
         });
-        done.await.map_err(Closing::because)
+        done.await.map_err(Disconnect::because)
     }
 
     /// Runs `work`, which may borrow, on the current thread, while Tokio moves the other connections to another thread.

@@ -1,4 +1,4 @@
-//! Nobody gets in who does not belong, and nobody does what no rule allows. Real clients try SCRAM in `tests/clients`.
+//! Authentication and authorization. `tests/clients` tests SCRAM with real clients.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -20,7 +20,8 @@ use crate::groups::{commit, delete_offset, join, join_modern};
 use crate::records::{fetched, list_offset, produced};
 use crate::wire::*;
 
-/// The users alice and bob, whose passwords are their names in capitals, and rules.
+/// A temporary directory with an ACL file and a credentials file. The users are alice and bob, and each password is the
+/// name in capitals.
 struct Files(TempDir);
 
 impl Files {
@@ -50,7 +51,7 @@ impl Files {
         self.with_rules().ssl_certificate_location(self.path("server.pem")).ssl_key_location(self.path("server.key"))
     }
 
-    /// Makes a certificate that is its own authority. False without OpenSSL.
+    /// Creates a self-signed certificate and its key. Returns `false` if `openssl` is not installed.
     fn certify(&self, file: &str, name: &str) -> bool {
         let arguments = format!(
             "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /O=test/CN={name} \
@@ -70,7 +71,7 @@ impl Files {
         let read = |file: &str| CertificateDer::from_pem_file(self.path(&format!("{file}.pem"))).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read("server")).unwrap();
-        #[allow(deprecated, reason = "there is one provider to choose from")]
+        #[allow(deprecated, reason = "only one crypto provider is compiled in")]
         let config = ClientConfig::builder().with_root_certificates(roots);
         let config = match certificate {
             Some(file) => {
@@ -111,7 +112,7 @@ fn topics(wire: &mut Wire<impl Read + Write>) -> Vec<String> {
 }
 
 #[test]
-fn only_the_right_password_lets_in() {
+fn sasl_plain_accepts_only_the_correct_password() {
     let files = Files::new("");
     let server = serve(files.with_passwords());
     assert!(!is_in(&mut Wire::to(&server)) && is_in(&mut as_user(&server, "alice")));
@@ -126,7 +127,7 @@ fn only_the_right_password_lets_in() {
 }
 
 #[test]
-fn scram_refuses_a_wrong_proof_and_does_not_tell_which_users_there_are() {
+fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
     let files = Files::new("");
     let server = serve(files.with_passwords());
     let [known, unknown, again] = ["alice", "eve", "eve"].map(|user| {
@@ -142,7 +143,7 @@ fn scram_refuses_a_wrong_proof_and_does_not_tell_which_users_there_are() {
 }
 
 #[test]
-fn strangers_get_little_time_and_room_and_sessions_end() {
+fn authentication_timeout_request_size_limit_and_session_expiry_close_connections() {
     let (files, soon) = (Files::new(""), Duration::from_millis(100));
     let hasty = serve(files.with_passwords().authentication_timeout(soon));
     let mut talker = Wire::to(&hasty);
@@ -160,7 +161,7 @@ fn strangers_get_little_time_and_room_and_sessions_end() {
 }
 
 #[test]
-fn changed_users_and_rules_hold_for_open_connections() {
+fn reloaded_users_and_acls_apply_to_open_connections() {
     let files = Files::new("allow * all topic *");
     let server = serve(files.with_passwords());
     let [mut alice, mut bob] = ["alice", "bob"].map(|user| as_user(&server, user));
@@ -173,7 +174,7 @@ fn changed_users_and_rules_hold_for_open_connections() {
 }
 
 #[test]
-fn files_that_are_open_to_others_or_unclear_are_refused() {
+fn bind_rejects_malformed_acls_and_credentials_readable_by_others() {
     let (files, server) = (Files::new(""), serve(ServerConfig::new()));
     let refusal = |file: &Path| {
         let error = Server::bind(server.broker(), files.with_passwords()).unwrap_err();
@@ -182,7 +183,7 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
     };
     let unused =
         Server::bind(server.broker(), files.with_passwords().listeners("PLAINTEXT://127.0.0.1:0")).unwrap_err();
-    assert!(unused.to_string().contains("would have no effect"), "{unused}");
+    assert!(unused.to_string().contains("{unused}"), "{unused}");
     for line in [
         "deny bob read topic",
         "deny bob raed topic t",
@@ -206,7 +207,7 @@ fn files_that_are_open_to_others_or_unclear_are_refused() {
 }
 
 #[test]
-fn a_denial_wins_and_a_star_stands_for_the_end_of_a_name() {
+fn deny_rule_wins_and_trailing_star_matches_a_prefix() {
     let files = Files::new(
         "\u{feff}allow User:alice read topic a*  # hers\r\ndeny * all topic \"ax\"\r\nallow * write topic t\r\n",
     );
@@ -219,7 +220,7 @@ fn a_denial_wins_and_a_star_stands_for_the_end_of_a_name() {
 }
 
 #[test]
-fn every_call_needs_its_permission() {
+fn every_api_requires_its_acl_permission() {
     type Ask = fn(&mut Wire, KafkaUuid) -> i16;
     let calls: &[(&str, Ask)] = &[
         ("write topic t", |wire, _| produced(wire.ask(9, &produce("t", &Bytes::new()))).error_code),
@@ -295,7 +296,7 @@ fn every_call_needs_its_permission() {
 }
 
 #[test]
-fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
+fn trusted_client_certificate_determines_the_principal() {
     let files = Files::new("allow alice all topic t");
     if ![("server", "server"), ("alice", "alice"), ("forged", "alice")]
         .iter()
@@ -312,7 +313,7 @@ fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
     let lenient = config.ssl_client_auth(ClientAuth::Requested);
     assert!(topics(&mut files.connect(&serve(lenient.clone()), None)).is_empty());
 
-    // Without an advertised address none of them listens, so the error tells how far each has come.
+    // None of these can bind without an advertised address, so the error shows whether it passed the security check.
     let both = files.with_tls().credentials_file(files.path("users"));
     let is_enough = [files.with_tls(), files.with_passwords(), lenient, both.clone()].map(|config| {
         !Server::bind(server.broker(), config.listeners("0.0.0.0:0"))
@@ -328,7 +329,7 @@ fn a_certificate_names_its_principal_if_the_authority_has_signed_it() {
 }
 
 #[test]
-fn groups_are_listed_for_who_may_describe_them_or_the_cluster() {
+fn list_groups_requires_describe_on_the_group_or_the_cluster() {
     let files = Files::new(
         "allow alice all cluster\nallow alice all topic t\nallow alice all group *\nallow bob describe group g",
     );
@@ -342,14 +343,14 @@ fn groups_are_listed_for_who_may_describe_them_or_the_cluster() {
 }
 
 #[test]
-fn requests_that_wait_do_not_outlive_a_right_or_a_user() {
+fn waiting_requests_fail_after_their_permission_or_user_is_removed() {
     let files = Files::new("allow * all topic *\nallow * all group *");
     let server = serve(files.with_passwords());
     let [mut reader, mut leader, mut joiner, mut bob] =
         ["alice", "alice", "alice", "bob"].map(|user| as_user(&server, user));
     [&mut reader, &mut bob].into_iter().for_each(|wire| wire.send(12, &fetch("t", 0)));
     leader.ask(3, &join("g"));
-    joiner.send(3, &join("g")); // waits for the leader
+    joiner.send(3, &join("g")); // blocks until the leader rejoins
     eventually(|| leader.ask(0, &m!(DescribeGroupsRequestData { groups: vec![s("g")] })).groups[0].members.len() == 2);
     remove_user(files.path("users"), "bob").unwrap();
     fs::write(files.path("rules"), "allow admin all group *").unwrap();
@@ -365,7 +366,7 @@ fn requests_that_wait_do_not_outlive_a_right_or_a_user() {
 }
 
 #[test]
-fn a_quoted_name_is_literal_and_a_removed_authority_ends_its_connections() {
+fn quoted_acl_name_is_literal_and_removing_a_ca_closes_its_connections() {
     let files = Files::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
     let names = [("server", "server"), ("alice", "alice"), ("edge", "*.edge,1")];
     if !names.iter().all(|(file, name)| files.certify(file, name)) {
@@ -385,7 +386,7 @@ fn a_quoted_name_is_literal_and_a_removed_authority_ends_its_connections() {
 
 #[test]
 #[cfg(unix)]
-fn changes_of_users_at_the_same_time_all_count_and_leave_no_other_file() {
+fn concurrent_user_changes_all_apply_and_leave_no_temporary_file() {
     let dir = tempfile::tempdir().unwrap();
     let (file, users) = (&dir.path().join("users"), ["a", "b", "c", "d"]);
     assert!(!remove_user(file, "a").unwrap() && !file.exists());

@@ -1,4 +1,4 @@
-//! Topics and their settings.
+//! Administration of topics and their settings.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub(crate) fn delete_records(topic: &str, offset: i64) -> k::DeleteRecordsReques
 }
 
 #[test]
-fn a_topic_is_created_for_a_client_that_asks_for_it() {
+fn metadata_request_auto_creates_topics_when_allowed() {
     let server = serve(ServerConfig::new().num_partitions(3));
     let mut wire = Wire::to(&server);
     for version in 0..=13 {
@@ -86,7 +86,7 @@ fn a_topic_is_created_for_a_client_that_asks_for_it() {
 }
 
 #[test]
-fn librdkafka_asks_for_all_topics_with_three_bytes_too_many() {
+fn metadata_request_with_librdkafkas_trailing_bytes_is_accepted() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     std::io::Write::write_all(&mut wire.0, &frame(3, 13, &[0, 0, 0, 0, 1, 0, 0])).unwrap();
@@ -94,7 +94,7 @@ fn librdkafka_asks_for_all_topics_with_three_bytes_too_many() {
 }
 
 #[test]
-fn a_topic_lives_its_life_in_every_version() {
+fn topic_create_alter_and_delete_work_in_every_api_version() {
     let defaults = TopicConfig::new().max_message_bytes(7000);
     let (server, batch) = (serve(ServerConfig::new().topic_defaults(defaults.clone())), batch(b"a"));
     let (mut wire, config) = (Wire::to(&server), || server.broker().topic("u").unwrap().config().clone());
@@ -134,7 +134,7 @@ fn a_topic_lives_its_life_in_every_version() {
 }
 
 #[test]
-fn what_is_refused_or_only_validated_changes_nothing() {
+fn rejected_and_validate_only_requests_change_nothing() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     let (mut twice, mut elsewhere) = (create("u", 1, 1, "retention.ms"), create("u", -1, -1, "retention.ms"));
@@ -160,12 +160,12 @@ fn what_is_refused_or_only_validated_changes_nothing() {
     );
     wire.ask(3, &k::CreatePartitionsRequestData { validate_only: true, ..grow("t", 3) });
     wire.ask(1, &k::IncrementalAlterConfigsRequestData { validate_only: true, ..change("t", 0, "retention.ms", "1") });
-    let [topic] = &server.broker().topics()[..] else { panic!("a topic was created") };
+    let [topic] = &server.broker().topics()[..] else { panic!("no further topic should have been created") };
     assert_eq!((topic.partitions(), topic.config()), (2, &TopicConfig::new()));
 }
 
 #[test]
-fn pages_of_any_size_have_each_partition_once() {
+fn describe_topic_partitions_pages_list_each_partition_once() {
     let server = serve(ServerConfig::new());
     server.broker().create_topic("u", 3, TopicConfig::new()).unwrap();
     let mut wire = Wire::to(&server);

@@ -1,4 +1,4 @@
-//! Clients that are broken, slow or gone harm nobody else.
+//! Malformed, slow and disconnected clients must not affect other clients.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -19,7 +19,7 @@ fn is_served(wire: &mut Wire) -> bool {
 }
 
 #[test]
-fn what_is_no_request_closes_its_connection_alone() {
+fn malformed_request_closes_only_its_own_connection() {
     let server = serve(ServerConfig::new());
     let mut other = Wire::to(&server);
     let many_topics =
@@ -28,7 +28,7 @@ fn what_is_no_request_closes_its_connection_alone() {
     for (what, bytes) in [
         ("a negative size", vec![0xff; 4]),
         ("a huge size", vec![0x7f, 0, 0, 0]),
-        ("5 MiB that are no records", vec![0, 0x50, 0, 0, 0, 3]),
+        ("a 5 MiB request other than Produce", vec![0, 0x50, 0, 0, 0, 3]),
         ("another protocol", b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         ("nothing", sized(b"")),
         ("an unknown key", sized(b"\x7f\x7f\0\0\0\0\0\0\xff\xff")),
@@ -36,8 +36,8 @@ fn what_is_no_request_closes_its_connection_alone() {
         ("a new version", frame(3, 99, &[0; 4])),
         ("a huge count", frame(3, 1, &[0x7f, 0xff, 0xff, 0xff])),
         ("a long varint", frame(3, 9, &[0xff; 9])),
-        ("no UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
-        ("an early end", frame(0, 3, &[0; 11])),
+        ("invalid UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
+        ("a truncated body", frame(0, 3, &[0; 11])),
         ("many topics", frame(3, 9, &many_topics.body(9))),
         ("many batches", frame(0, 9, &many_batches.body(9))),
     ] {
@@ -47,7 +47,7 @@ fn what_is_no_request_closes_its_connection_alone() {
     }
 }
 
-/// Has `misbehave` take the only place that a server has, and sees it come free.
+/// Lets `misbehave` occupy the server's only connection slot, and asserts that the slot is eventually freed.
 fn loses_its_place(config: ServerConfig, misbehave: impl FnOnce(&TestServer, &mut Wire)) {
     let server = serve(config.max_connections(1));
     let mut wire = Wire::to(&server);
@@ -56,7 +56,7 @@ fn loses_its_place(config: ServerConfig, misbehave: impl FnOnce(&TestServer, &mu
 }
 
 #[test]
-fn a_client_that_vanishes_in_a_fetch_loses_its_place() {
+fn disconnect_during_a_fetch_frees_the_connection_slot() {
     loses_its_place(ServerConfig::new(), |server, wire| {
         (0..3).for_each(|_| wire.send(12, &fetch("t", 0)));
         assert!(!is_served(&mut Wire::to(server)));
@@ -65,7 +65,7 @@ fn a_client_that_vanishes_in_a_fetch_loses_its_place() {
 }
 
 #[test]
-fn so_does_one_that_is_silent_or_sends_half_a_request_or_does_not_read() {
+fn idle_stalled_and_non_reading_clients_are_disconnected() {
     let soon = Duration::from_millis(200);
     loses_its_place(ServerConfig::new().connections_max_idle(soon), |_, _| {});
     loses_its_place(ServerConfig::new().socket_transfer_timeout(soon), |_, wire| {
@@ -79,7 +79,7 @@ fn so_does_one_that_is_silent_or_sends_half_a_request_or_does_not_read() {
 }
 
 #[test]
-fn producers_take_turns_with_little_memory_and_announced_sizes_take_none() {
+fn producers_share_a_small_memory_pool_and_announced_sizes_reserve_nothing() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     let mut halves: Vec<_> = (0..20).map(|_| Wire::to(&server)).collect();
     halves.iter_mut().for_each(|wire| wire.0.write_all(&[1, 0, 0, 0, 0, 0, 0, 9]).unwrap());
@@ -92,7 +92,7 @@ fn producers_take_turns_with_little_memory_and_announced_sizes_take_none() {
 }
 
 #[test]
-fn requests_that_stall_or_stand_behind_a_fetch_do_not_keep_the_memory() {
+fn stalled_requests_and_requests_queued_after_a_fetch_do_not_starve_producers() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     server.broker().create_topic("quiet", 1, Default::default()).unwrap();
     let request = produce("t", &batch(&vec![1; 900_000]));
@@ -101,7 +101,7 @@ fn requests_that_stall_or_stand_behind_a_fetch_do_not_keep_the_memory() {
         let _holders = [(); 2].map(|()| {
             let mut wire = Wire::to(&server);
             wire.0.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
-            let _ = wire.0.write_all(&bytes); // as far as the server reads
+            let _ = wire.0.write_all(&bytes); // may time out when the server stops reading
             wire
         });
         (0..2).for_each(|_| assert_eq!(produced(Wire::to(&server).ask(9, &request)).error_code, 0));
@@ -109,7 +109,7 @@ fn requests_that_stall_or_stand_behind_a_fetch_do_not_keep_the_memory() {
 }
 
 #[test]
-fn neither_an_unread_answer_nor_a_compressed_batch_takes_more_memory_than_there_is() {
+fn unread_responses_and_decompression_respect_the_memory_limit() {
     let little = ServerConfig::new().queued_max_request_bytes(1 << 20);
     loses_its_place(little.clone(), |_, wire| {
         let mut request = fetch(&"x".repeat(30_000), 0);
@@ -124,7 +124,7 @@ fn neither_an_unread_answer_nor_a_compressed_batch_takes_more_memory_than_there_
 }
 
 #[test]
-fn no_changed_byte_of_a_request_makes_the_server_panic() {
+fn single_byte_mutations_of_requests_never_panic_the_server() {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -154,24 +154,24 @@ fn no_changed_byte_of_a_request_makes_the_server_panic() {
             let (mut wire, mut changed) = (Wire::to(&server), request.clone());
             changed[at] = byte;
             wire.0.write_all(&changed).unwrap();
-            let _ = wire.0.shutdown(Shutdown::Write); // ends what would wait
+            let _ = wire.0.shutdown(Shutdown::Write); // ends requests that would wait
             answered += usize::from(wire.next().is_some());
         }
     }
-    assert!(answered > 500, "only {answered} came as far as an answer");
+    assert!(answered > 500, "only {answered} mutated requests got a response");
     assert_eq!(PANICS.load(Ordering::Relaxed), 0);
 }
 
 #[test]
-fn a_long_name_is_looked_at_once_for_all_its_partitions() {
-    // Once for each partition, these take longer than the client's patience.
+fn long_topic_name_is_processed_once_not_per_partition() {
+    // If the name were processed once per partition, these requests would exceed the client's timeout.
     let server = serve(ServerConfig::new());
     let (mut wire, name, numbers) = (Wire::to(&server), "x".repeat(3_500_000), 0..10_000);
     let mut request = fetch(&name, 0);
     request.topics[0].partitions =
         numbers.clone().map(|partition| m!(fetch_request::FetchPartition { partition })).collect();
     wire.send(12, &request);
-    assert_eq!(wire.next(), None, "no answer can repeat such a name");
+    assert_eq!(wire.next(), None, "the name should be too long to echo in a response");
     let mut wire = Wire::to(&server);
     let topics = Some(vec![m!(DescribableLogDirTopic { topic: s(&name), partitions: numbers.clone().collect() })]);
     assert!(wire.ask(4, &m!(DescribeLogDirsRequestData { topics })).results[0].topics.is_empty());

@@ -1,4 +1,4 @@
-//! Members of groups, and their offsets.
+//! Consumer group membership and committed offsets.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(crate) fn delete_offset(group: &str, topic: &str) -> k::OffsetDeleteRequestD
     m!(OffsetDeleteRequestData { group_id: s(group), topics })
 }
 
-/// What `g` has committed for the first partition of `t`.
+/// Returns the offset that group `g` has committed for partition 0 of `t`.
 fn committed(wire: &mut Wire, version: i16) -> i64 {
     if version < 8 {
         let topics = Some(vec![m!(OffsetFetchRequestTopic { name: s("t"), partition_indexes: vec![0] })]);
@@ -56,7 +56,7 @@ fn committed(wire: &mut Wire, version: i16) -> i64 {
     wire.ask(version, &m!(OffsetFetchRequestData { groups })).groups[0].topics[0].partitions[0].committed_offset
 }
 
-/// Becomes the only member of `g`. Returns its heartbeat.
+/// Joins group `g` as its only member and leader. Returns the member's heartbeat request.
 fn lead(wire: &mut Wire, version: i16) -> k::HeartbeatRequestData {
     let mut joined = wire.ask(version, &join("g"));
     if version >= 4 {
@@ -72,7 +72,7 @@ fn lead(wire: &mut Wire, version: i16) -> k::HeartbeatRequestData {
 }
 
 #[test]
-fn a_member_lives_its_life_in_every_version() {
+fn classic_join_commit_and_leave_work_in_every_api_version() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     for version in 0..=9 {
@@ -113,7 +113,7 @@ fn a_member_lives_its_life_in_every_version() {
 }
 
 #[test]
-fn each_partition_of_a_commit_has_its_own_outcome() {
+fn offset_commit_reports_errors_per_partition() {
     let server = serve(ServerConfig::new());
     let (mut wire, mut request) = (Wire::to(&server), commit("g", "t", 5));
     request.topics[0].partitions.extend([
@@ -134,7 +134,7 @@ fn each_partition_of_a_commit_has_its_own_outcome() {
 }
 
 #[test]
-fn a_member_stays_through_a_restart_of_the_server() {
+fn membership_survives_a_server_restart() {
     let (dir, mut beat) = (tempfile::tempdir().unwrap(), None);
     for _ in 0..2 {
         let broker = Broker::open(dir.path()).unwrap();
@@ -152,7 +152,7 @@ fn has_partitions(consumer: &mut Consumer, count: usize) -> bool {
 }
 
 #[test]
-fn a_local_member_shares_with_a_remote_one_and_takes_over_when_that_vanishes() {
+fn local_classic_member_takes_over_when_the_remote_member_disappears() {
     let settings = BrokerConfig::new().group_min_session_timeout(Duration::from_millis(1));
     let server = thalweg::testing::server_with(settings, ServerConfig::new()).unwrap();
     server.broker().create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -172,7 +172,7 @@ fn a_local_member_shares_with_a_remote_one_and_takes_over_when_that_vanishes() {
 }
 
 #[test]
-fn the_coordinator_shares_out_between_a_local_and_a_remote_member() {
+fn consumer_protocol_divides_partitions_between_local_and_remote_members() {
     let server = serve(ServerConfig::new());
     let config = ConsumerConfig::new().group_id("g").group_protocol(GroupProtocol::Consumer);
     let (mut local, mut wire) = (server.broker().consumer(config).unwrap(), Wire::to(&server));
@@ -201,7 +201,7 @@ fn the_coordinator_shares_out_between_a_local_and_a_remote_member() {
 }
 
 #[test]
-fn a_group_takes_neither_huge_members_nor_any_number() {
+fn group_limits_member_size_regex_size_and_member_count() {
     let server = serve(ServerConfig::new());
     let (mut wire, mut huge) = (Wire::to(&server), join("g"));
     huge.protocols[0].metadata = vec![0; 1 << 20].into();
@@ -218,7 +218,7 @@ fn a_group_takes_neither_huge_members_nor_any_number() {
 }
 
 #[test]
-fn members_of_all_groups_together_have_a_limit_that_leaves_room_for_small_ones() {
+fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     let join_with = |group, len| {
         let mut request = join(group);
@@ -232,7 +232,7 @@ fn members_of_all_groups_together_have_a_limit_that_leaves_room_for_small_ones()
 }
 
 #[test]
-fn a_negative_offset_has_its_place_in_the_one_write_of_its_commit() {
+fn negative_offset_is_applied_in_order_within_its_commit() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     for offsets in [[-1, 5], [6, -1]] {
@@ -251,7 +251,7 @@ fn a_negative_offset_has_its_place_in_the_one_write_of_its_commit() {
 }
 
 #[test]
-fn a_static_member_comes_back_to_its_assignment_and_fences_its_former_self() {
+fn static_member_rejoins_with_its_assignment_and_fences_its_old_id() {
     let server = serve(ServerConfig::new());
     let (mut wire, group_instance_id) = (Wire::to(&server), Some(s("one")));
     let request = k::JoinGroupRequestData { group_instance_id: group_instance_id.clone(), ..join("g") };

@@ -1,4 +1,4 @@
-//! A server starts, tells clients where it is, and ends.
+//! Listeners: startup, advertised addresses, version negotiation and shutdown.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use thalweg::server::{Server, ServerConfig};
 use crate::wire::*;
 
 #[test]
-fn a_newer_client_is_told_which_versions_it_can_ask_in() {
+fn unsupported_api_versions_request_gets_the_supported_range() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     wire.0.write_all(&sized(b"\0\x12\0\x05\0\0\0\x01 not read")).unwrap();
@@ -21,7 +21,7 @@ fn a_newer_client_is_told_which_versions_it_can_ask_in() {
 }
 
 #[test]
-fn clients_are_told_the_address_of_the_listener_that_they_came_by() {
+fn each_listener_advertises_its_own_address() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     let config = ServerConfig::new()
@@ -43,7 +43,7 @@ fn clients_are_told_the_address_of_the_listener_that_they_came_by() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_with_what_is_missing() {
+fn invalid_listener_settings_fail_with_a_hint() {
     let server = serve(ServerConfig::new());
     for (settings, hint) in [
         ("listeners=0.0.0.0:0", "open.to.everyone"),
@@ -65,7 +65,7 @@ fn settings_that_cannot_work_are_refused_with_what_is_missing() {
 }
 
 #[test]
-fn a_test_server_takes_its_connections_and_its_directory_with_it() {
+fn dropping_a_test_server_closes_connections_and_deletes_its_directory() {
     let server = thalweg::testing::server().unwrap();
     let (mut wire, path) = (Wire::to(&server), server.path().to_owned());
     assert_eq!(wire.ask(7, &crate::administration::create("t", 1, 3, "retention.ms")).topics[0].error_code, 0);

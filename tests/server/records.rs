@@ -1,4 +1,4 @@
-//! Producing and fetching.
+//! The `Produce`, `Fetch` and `ListOffsets` APIs.
 
 use std::io::Write;
 
@@ -21,9 +21,9 @@ pub(crate) fn list_offset(topic: &str, timestamp: i64) -> k::ListOffsetsRequestD
 }
 
 #[test]
-fn what_is_sent_in_any_version_comes_back_in_every_version_as_the_file_has_it() {
+fn fetch_returns_the_files_bytes_for_every_produce_and_fetch_version() {
     let (server, batch) = (serve(ServerConfig::new()), batch(&[7; 200_000]));
-    let mut wire = Wire::to(&server); // without ApiVersions, as kafkajs
+    let mut wire = Wire::to(&server); // skips ApiVersions, as kafkajs does
     for (offset, version) in (0..).zip(3..=12) {
         let answer = produced(wire.ask(version, &produce("t", &batch)));
         assert_eq!((answer.error_code, answer.base_offset, answer.log_append_time_ms), (0, offset, -1));
@@ -40,13 +40,13 @@ fn what_is_sent_in_any_version_comes_back_in_every_version_as_the_file_has_it() 
 }
 
 #[test]
-fn an_answer_stays_whole_when_other_files_get_the_names_of_its_segments() {
+fn fetch_response_stays_intact_when_its_segment_files_are_replaced() {
     let server = serve(ServerConfig::new());
     let fill = |byte| {
         server.broker().delete_topic("t").unwrap();
         server.broker().create_topic("t", 1, TopicConfig::new().segment_bytes(1 << 20)).unwrap();
         let (mut wire, batch) = (Wire::to(&server), batch(&vec![byte; 900_000]));
-        (0..16).for_each(|_| drop(wire.ask(9, &produce("t", &batch)))); // more than a socket holds
+        (0..16).for_each(|_| drop(wire.ask(9, &produce("t", &batch)))); // more than the socket buffers hold
         (wire, batch)
     };
     let (mut slow, first) = fill(1);
@@ -58,7 +58,7 @@ fn an_answer_stays_whole_when_other_files_get_the_names_of_its_segments() {
 }
 
 #[test]
-fn answers_keep_the_order_of_requests_wherever_the_stream_is_cut() {
+fn responses_keep_request_order_however_the_stream_is_split() {
     let (server, batches) = (serve(ServerConfig::new()), [batch(b"a"), batch(&[1; 50_000]), batch(&[2; 140_000])]);
     let mut wire = Wire::to(&server);
     let mut stream = Vec::new();
@@ -76,7 +76,7 @@ fn answers_keep_the_order_of_requests_wherever_the_stream_is_cut() {
 }
 
 #[test]
-fn what_a_client_sends_before_it_closes_is_stored() {
+fn records_sent_before_a_disconnect_are_appended() {
     let (server, batch) = (serve(ServerConfig::new()), batch(b"a"));
     let mut wire = Wire::to(&server);
     (0..100).for_each(|_| wire.send(9, &k::ProduceRequestData { acks: 0, ..produce("t", &batch) }));
@@ -86,7 +86,7 @@ fn what_a_client_sends_before_it_closes_is_stored() {
 }
 
 #[test]
-fn latest_is_behind_all_that_was_acknowledged() {
+fn latest_offset_includes_all_acknowledged_records() {
     let (server, batch) = (serve(ServerConfig::new()), batch(b"a"));
     let mut wire = Wire::to(&server);
     for version in 1..=8 {
@@ -106,7 +106,7 @@ fn latest_is_behind_all_that_was_acknowledged() {
 }
 
 #[test]
-fn a_repeated_batch_is_answered_as_the_first_time() {
+fn duplicate_batch_gets_the_original_response() {
     let (server, batch) = (serve(ServerConfig::new()), batch_by(ProducerConfig::new(), b"a"));
     let stamped = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
     server.broker().alter_topic("t", stamped).unwrap();
@@ -116,7 +116,7 @@ fn a_repeated_batch_is_answered_as_the_first_time() {
 }
 
 #[test]
-fn a_batch_that_cannot_be_taken_gets_kafkas_error() {
+fn invalid_batches_get_kafkas_error_codes() {
     let (server, good) = (serve(ServerConfig::new()), batch(&[1; 2000]));
     server.broker().create_topic("small", 1, TopicConfig::new().max_message_bytes(1000)).unwrap();
     let mut damaged = good.to_vec();
@@ -140,7 +140,7 @@ fn a_batch_that_cannot_be_taken_gets_kafkas_error() {
 }
 
 #[test]
-fn a_full_store_refuses_or_makes_room_as_its_policy_says() {
+fn full_directory_rejects_or_evicts_according_to_its_policy() {
     let request = produce("t", &batch(&[1; 200_000]));
     for (policy, code) in [("refuse", Code::KafkaStorageError), ("drop-oldest", Code::None)] {
         let config =
@@ -153,7 +153,7 @@ fn a_full_store_refuses_or_makes_room_as_its_policy_says() {
 }
 
 #[test]
-fn fetches_wait_without_a_thread_each_until_a_local_record_comes() {
+fn many_waiting_fetches_share_one_thread_and_wake_on_a_local_append() {
     let server = serve(ServerConfig::new().num_network_threads(1));
     let mut waiting: Vec<_> = (0..100).map(|_| Wire::to(&server)).collect();
     waiting.iter_mut().for_each(|wire| wire.send(12, &fetch("t", 0)));
@@ -167,7 +167,7 @@ fn fetches_wait_without_a_thread_each_until_a_local_record_comes() {
 }
 
 #[test]
-fn limits_cut_between_batches_and_the_first_batch_always_comes() {
+fn fetch_limits_apply_at_batch_boundaries_and_always_allow_the_first_batch() {
     let (server, batch) = (serve(ServerConfig::new()), batch(&[1; 1000]));
     let mut wire = Wire::to(&server);
     for index in [0, 0, 0, 1, 1] {
@@ -188,7 +188,7 @@ fn limits_cut_between_batches_and_the_first_batch_always_comes() {
 }
 
 #[test]
-fn a_fetch_that_cannot_be_served_does_not_wait() {
+fn failing_fetch_responds_without_waiting() {
     let server = serve(ServerConfig::new());
     let mut wire = Wire::to(&server);
     let (mut from_the_future, mut diverged) = (fetch("t", 0), fetch("t", 5));
@@ -213,7 +213,7 @@ fn a_fetch_that_cannot_be_served_does_not_wait() {
 }
 
 #[test]
-fn a_partition_that_list_offsets_names_twice_is_refused() {
+fn list_offsets_rejects_a_duplicate_partition() {
     let (server, mut request) = (serve(ServerConfig::new()), list_offset("t", -1));
     request.topics.push(request.topics[0].clone());
     request.topics[1].partitions.push(m!(ListOffsetsPartition { partition_index: 1, timestamp: -1 }));
@@ -223,7 +223,7 @@ fn a_partition_that_list_offsets_names_twice_is_refused() {
 }
 
 #[test]
-fn an_old_client_gets_no_batch_in_zstd() {
+fn old_fetch_versions_never_receive_zstd_batches() {
     let (server, plain) = (serve(ServerConfig::new()), batch(b"a"));
     let zstd = batch_by(ProducerConfig::new().compression_type(Compression::Zstd), &[1; 2000]);
     let mut wire = Wire::to(&server);
@@ -236,11 +236,11 @@ fn an_old_client_gets_no_batch_in_zstd() {
 }
 
 #[test]
-fn a_log_that_is_not_mapped_is_served_and_waited_for() {
+fn waiting_fetches_are_served_in_pread_mode() {
     let config = thalweg::BrokerConfig::new().read_mode(thalweg::ReadMode::Pread);
     let server = thalweg::testing::server_with(config, ServerConfig::new().num_network_threads(1)).unwrap();
     server.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
-    let mut waiting: Vec<_> = (0..40).map(|_| Wire::to(&server)).collect(); // more than read at a time
+    let mut waiting: Vec<_> = (0..40).map(|_| Wire::to(&server)).collect(); // more than the limit on concurrent reads
     waiting.iter_mut().for_each(|wire| wire.send(12, &fetch("t", 0)));
     let (mut wire, batch) = (Wire::to(&server), batch(&[7; 200_000]));
     let impatient = k::FetchRequestData { max_wait_ms: 20, ..fetch("t", 0) };
@@ -252,7 +252,7 @@ fn a_log_that_is_not_mapped_is_served_and_waited_for() {
 }
 
 #[test]
-fn a_refused_batch_names_the_records_at_fault() {
+fn rejected_batch_reports_the_offending_records() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact)).unwrap();
     let answer = produced(Wire::to(&server).ask(9, &produce("t", &batch(b"no key"))));
@@ -262,8 +262,8 @@ fn a_refused_batch_names_the_records_at_fault() {
 }
 
 #[test]
-fn a_client_with_an_older_leader_epoch_is_fenced() {
-    // Only a log that comes from Kafka has an epoch above 0.
+fn stale_leader_epoch_is_fenced() {
+    // Only a log imported from Kafka can have an epoch above 0.
     let (dir, mut batch) = (tempfile::tempdir().unwrap(), batch(b"a").to_vec());
     batch[12..16].copy_from_slice(&2_i32.to_be_bytes());
     thalweg::Broker::open(dir.path()).unwrap().close().unwrap();

@@ -1,4 +1,5 @@
-//! The server on directories that commit 3c85d3d wrote. `tests/fixtures/thalweg-3c85d3d/HOW.md` describes them.
+//! Compatibility of the server with directories written by commit 3c85d3d. `tests/fixtures/thalweg-3c85d3d/HOW.md`
+//! describes them.
 
 use std::fs;
 use std::path::Path;

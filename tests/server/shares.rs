@@ -1,4 +1,4 @@
-//! Remote members of the share group `g`, on the topic `t`.
+//! Share groups over the wire protocol. The tests use group `g` and topic `t`.
 
 use std::time::Duration;
 
@@ -25,15 +25,15 @@ const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const RENEW: i8 = 4;
 
-/// First offset, last offset, deliveries.
+/// Acquired ranges of records: first offset, last offset and delivery count.
 type Ranges = Vec<(i64, i64, i16)>;
 
-/// Works on partition 0.
+/// A remote member of group `g` that consumes partition 0 of `t`.
 struct Member {
     wire: Wire,
     id: KafkaString,
     topic_id: KafkaUuid,
-    /// Of its session's next request.
+    /// The share session epoch of the next request.
     epoch: i32,
 }
 
@@ -112,7 +112,7 @@ fn ranges(answer: &k::ShareFetchResponseData) -> Ranges {
     acquired.map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
 }
 
-/// The base offsets of the batches that were sent.
+/// Returns the base offset of each batch in the response.
 fn batches(answer: &k::ShareFetchResponseData) -> Vec<i64> {
     let (mut rest, mut bases) = (answer.responses[0].partitions[0].records.as_deref().unwrap(), Vec::new());
     while !rest.is_empty() {
@@ -122,7 +122,7 @@ fn batches(answer: &k::ShareFetchResponseData) -> Vec<i64> {
     bases
 }
 
-/// One batch, whose records have the same key.
+/// Appends one batch of `count` records that all have the same key.
 fn send(broker: &Broker, count: usize) {
     let producer = broker.producer(ProducerConfig::new().linger(PATIENCE)).unwrap();
     let sent = producer.send_all((0..count).map(|_| ProducerRecord::new("t", "job").key("k").partition(0))).unwrap();
@@ -142,7 +142,7 @@ fn local(broker: &Broker, config: ShareConsumerConfig) -> Deliveries {
     consumer.into_deliveries()
 }
 
-/// `None` takes the key back.
+/// Sets a configuration key of group `g`, or deletes it if `value` is `None`.
 fn set<'a>(wire: &mut Wire, key: &str, value: impl Into<Option<&'a str>>) -> Code {
     let value = value.into().map(s);
     let config_operation = value.is_none().into();
@@ -166,7 +166,7 @@ fn setting(wire: &mut Wire, key: &str) -> Result<String, Code> {
     found.configs.first().map(|entry| entry.value.as_ref().unwrap().to_string()).ok_or(found.error_code.into())
 }
 
-/// Start offset and lag.
+/// Returns the start offset and lag of group `g`.
 fn position(wire: &mut Wire) -> Result<(i64, i64), Code> {
     let topics = Some(vec![m!(DescribeShareGroupOffsetsRequestTopic { topic_name: s("t"), partitions: vec![0] })]);
     let groups = vec![m!(DescribeShareGroupOffsetsRequestGroup { group_id: s("g"), topics })];
@@ -193,7 +193,7 @@ fn describe(wire: &mut Wire) -> k::share_group_describe_response::DescribedGroup
 }
 
 #[test]
-fn local_and_remote_workers_do_each_record_once() {
+fn local_and_remote_workers_process_each_record_once() {
     let server = serve(ServerConfig::new());
     (0..10).for_each(|_| send(server.broker(), 50));
     let (jobs, all_have_some) = (local(server.broker(), ShareConsumerConfig::new()), &std::sync::Barrier::new(3));
@@ -229,7 +229,7 @@ fn local_and_remote_workers_do_each_record_once() {
 }
 
 #[test]
-fn a_fetch_has_each_batch_of_its_records_once_and_keeps_its_limits() {
+fn share_fetch_sends_each_batch_once_and_respects_its_limits() {
     let server = serve(ServerConfig::new());
     (0..6).for_each(|_| send(server.broker(), 5));
     let mut member = Member::join(&server, "a");
@@ -247,7 +247,7 @@ fn a_fetch_has_each_batch_of_its_records_once_and_keeps_its_limits() {
 }
 
 #[test]
-fn a_second_batch_comes_only_if_it_fits() {
+fn share_fetch_adds_a_second_batch_only_within_max_bytes() {
     let server = with_records(1);
     let len = server.broker().partition(&thalweg::TopicPartition::new("t", 0)).unwrap().size().unwrap() as i32;
     (0..4).for_each(|_| send(server.broker(), 1));
@@ -257,7 +257,7 @@ fn a_second_batch_comes_only_if_it_fits() {
 }
 
 #[test]
-fn a_fetch_waits_for_a_commit_and_has_nothing_that_was_aborted() {
+fn read_committed_share_fetch_waits_for_the_commit_and_skips_aborted_records() {
     let server = serve(ServerConfig::new());
     let mut member = Member::join(&server, "a");
     assert_eq!(set(&mut member.wire, "share.isolation.level", "read_committed"), Code::None);
@@ -275,7 +275,7 @@ fn a_fetch_waits_for_a_commit_and_has_nothing_that_was_aborted() {
 }
 
 #[test]
-fn what_was_read_ahead_is_not_handed_out_after_a_change_to_read_committed() {
+fn prefetched_aborted_records_are_dropped_after_switching_to_read_committed() {
     let server = serve(ServerConfig::new());
     let producer = server.broker().producer(ProducerConfig::new().transactional_id("x")).unwrap();
     producer.init_transactions().unwrap();
@@ -292,7 +292,7 @@ fn what_was_read_ahead_is_not_handed_out_after_a_change_to_read_committed() {
 }
 
 #[test]
-fn one_wrong_acknowledgement_keeps_the_others_from_counting() {
+fn one_invalid_acknowledgement_rejects_the_whole_request() {
     let server = with_records(9);
     let [mut a, mut b] = ["a", "b"].map(|id| Member::join(&server, id));
     assert_eq!((a.take(3), b.take(3)), (vec![(0, 2, 1)], vec![(3, 5, 1)]));
@@ -310,21 +310,25 @@ fn one_wrong_acknowledgement_keeps_the_others_from_counting() {
     ] {
         assert_eq!(a.say(&[(0, 0, one), wrong]), Code::InvalidRequest, "{wrong:?}");
     }
-    assert_eq!(a.say(&[(3, 5, &[GAP])]), Code::None, "and without effect: they are another's");
+    assert_eq!(
+        a.say(&[(3, 5, &[GAP])]),
+        Code::None,
+        "acknowledging another member's records as a gap should be accepted and ignored"
+    );
     assert_eq!(position(&mut a.wire), Ok((0, 9)));
     assert_eq!([a.say(&[(0, 2, one)]), a.say(&[(0, 2, &[RELEASE])])], [Code::None; 2]);
     assert_eq!(position(&mut a.wire), Ok((3, 6)));
 }
 
 #[test]
-fn records_come_again_when_a_session_a_connection_or_the_heartbeats_end() {
+fn records_are_redelivered_after_session_close_disconnect_or_heartbeat_timeout() {
     let server = with_records(2);
     let [mut a, mut b, mut c, mut d] = ["a", "b", "c", "d"].map(|id| Member::join(&server, id));
     assert_eq!(set(&mut a.wire, "share.record.lock.duration.ms", "600000"), Code::None);
     assert_eq!(a.take(2), [(0, 1, 1)]);
     a.epoch = -1;
     assert_eq!((a.beat(-1).member_epoch, a.say(&[(0, 0, &[ACCEPT])])), (-1, Code::None));
-    assert_eq!(a.take(2), [], "it has left");
+    assert_eq!(a.take(2), [], "a member that has left should acquire nothing");
     assert_eq!(b.take(2), [(1, 1, 2)]);
     let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, ..b.next_fetch(9) };
     b.wire.send(2, &waiting);
@@ -338,7 +342,7 @@ fn records_come_again_when_a_session_a_connection_or_the_heartbeats_end() {
 }
 
 #[test]
-fn a_lock_lasts_from_its_renewal() {
+fn renewal_restarts_the_acquisition_lock() {
     let server = with_records(2);
     let [mut a, mut b] = ["a", "b"].map(|id| Member::join(&server, id));
     assert_eq!(set(&mut a.wire, "share.retry.backoff.ms", "0"), Code::None);
@@ -352,7 +356,7 @@ fn a_lock_lasts_from_its_renewal() {
 }
 
 #[test]
-fn epochs_and_limits_are_checked() {
+fn member_epochs_session_epochs_and_size_limits_are_enforced() {
     let server = serve(ServerConfig::new().group_share_max_size(1));
     let _does_not_count = local(server.broker(), ShareConsumerConfig::new());
     let mut a = Member::join(&server, "a");
@@ -410,14 +414,14 @@ fn acknowledgements_and_settings_survive_a_restart() {
     let broker = Broker::open(dir.path()).unwrap();
     let (mut a, _server) = bind(&broker);
     assert_eq!([1, 0].map(|epoch| Code::from(a.beat(epoch).error_code)), [Code::UnknownMemberId, Code::None]);
-    assert_eq!(a.take(9), [(2, 2, 2), (4, 4, 1)], "the end of the server was no try");
+    assert_eq!(a.take(9), [(2, 2, 2), (4, 4, 1)], "a server shutdown should not count as a delivery attempt");
     assert_eq!(setting(&mut a.wire, "share.auto.offset.reset").unwrap(), "latest");
     assert_eq!(set(&mut a.wire, "share.auto.offset.reset", None), Code::None);
     assert_eq!(setting(&mut a.wire, "share.auto.offset.reset").unwrap(), "earliest");
 }
 
 #[test]
-fn the_settings_of_local_members_hold_for_remote_ones_that_came_first() {
+fn local_members_settings_apply_to_remote_members_that_joined_earlier() {
     let server = with_records(3);
     let mut a = Member::join(&server, "a");
     for (key, value) in [
@@ -438,7 +442,7 @@ fn the_settings_of_local_members_hold_for_remote_ones_that_came_first() {
 }
 
 #[test]
-fn the_settings_of_local_members_hold_for_a_remote_one_that_is_first_after_a_restart() {
+fn local_members_settings_apply_to_a_remote_member_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     for is_first_life in [true, false] {
         let broker = Broker::open(dir.path()).unwrap();
@@ -456,7 +460,7 @@ fn the_settings_of_local_members_hold_for_a_remote_one_that_is_first_after_a_res
 }
 
 #[test]
-fn offsets_are_changed_while_the_group_is_empty() {
+fn share_offsets_can_be_changed_only_while_the_group_is_empty() {
     let server = with_records(5);
     let wire = &mut Wire::to(&server);
     assert_eq!([forget(wire), describe(wire).error_code.into()], [Code::GroupIdNotFound; 2]);
@@ -470,7 +474,7 @@ fn offsets_are_changed_while_the_group_is_empty() {
 }
 
 #[test]
-fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
+fn acls_apply_to_every_share_api_and_to_open_sessions() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("rules");
     let allow = |rules: &[&str]| {
@@ -503,7 +507,7 @@ fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
     assert_eq!(calls(&mut a), [Code::TopicAuthorizationFailed; 5]);
     allow(&["read topic t", of_group]);
     eventually(|| position(&mut a.wire).is_ok());
-    assert_eq!(a.take(1), [(1, 1, 1)], "the partition is still in the session");
+    assert_eq!(a.take(1), [(1, 1, 1)], "the partition should still be in the session");
 
     let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, ..a.next_fetch(1) };
     a.wire.send(2, &waiting);
@@ -518,7 +522,7 @@ fn rules_hold_for_every_call_and_for_sessions_that_have_begun() {
 }
 
 #[test]
-fn a_refusal_that_was_told_does_not_end_a_wait() {
+fn already_reported_partition_error_does_not_end_a_waiting_fetch() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("rules");
     std::fs::write(&file, "allow ANONYMOUS read group g\nallow ANONYMOUS read topic t\n").unwrap();
@@ -529,7 +533,7 @@ fn a_refusal_that_was_told_does_not_end_a_wait() {
         topic_id: topic_id(server.broker(), "denied"),
         partitions: vec![Default::default()]
     });
-    // The refusals and the ranges of records.
+    // Counts the authorization errors and the acquired ranges in a response.
     let count = |answer: k::ShareFetchResponseData| {
         let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
         let refused = parts.clone().filter(|part| Code::from(part.error_code) == Code::TopicAuthorizationFailed);
@@ -543,7 +547,7 @@ fn a_refusal_that_was_told_does_not_end_a_wait() {
     for topics in [Vec::new(), vec![denied]] {
         let waiting = k::ShareFetchRequestData { max_wait_ms: 600_000, topics, ..a.next_fetch(1) };
         a.wire.send(2, &waiting);
-        std::thread::sleep(Duration::from_millis(100)); // for an answer that comes too early
+        std::thread::sleep(Duration::from_millis(100)); // gives a premature response time to arrive
         send(server.broker(), 1);
         assert_eq!(count(a.wire.receive::<k::ShareFetchRequestData>(2)), (1, 1));
     }
@@ -551,7 +555,7 @@ fn a_refusal_that_was_told_does_not_end_a_wait() {
 
 #[test]
 #[cfg(unix)]
-fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
+fn kafkas_share_consumer_and_admin_tool_work_alongside_a_local_worker() {
     if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
         return eprintln!("skip: Kafka's share consumers run with THALWEG_LONG=1");
     }
@@ -582,7 +586,7 @@ fn kafkas_share_consumer_and_tool_work_beside_a_local_worker() {
         "u Successful",
         "('many') was successful.",
     ] {
-        assert!(lines.any(|line| line.ends_with(expected)), "{expected:?} is not at its place in\n{said}");
+        assert!(lines.any(|line| line.ends_with(expected)), "{expected:?} is missing or out of order in\n{said}");
     }
     held.accept().wait().unwrap();
     let done = server.broker().share_group("g").unwrap().partitions.remove(0);

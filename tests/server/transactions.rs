@@ -1,4 +1,4 @@
-//! Transactions.
+//! Transactions over the wire protocol.
 
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, Compression, TopicConfig};
@@ -16,7 +16,7 @@ requests! {
     66 ListTransactionsRequestData => ListTransactionsResponseData;
 }
 
-/// A producer with a connection. All that it does is about partition 0.
+/// A transactional producer with its own connection. It uses only partition 0.
 struct Writer {
     wire: Wire,
     name: &'static str,
@@ -100,7 +100,7 @@ impl Writer {
         self.wire.ask(self.version, &request).error_code.into()
     }
 
-    /// A record in `t` and an offset of `g`.
+    /// Adds one record in `t` and one offset commit of `g` to the transaction.
     fn fill(&mut self, number: i32) {
         let codes = [self.add(&["t"])[0], self.send(number), self.add_group("g"), self.commit("g", number.into())];
         assert_eq!(codes, [Code::None; 4]);
@@ -114,7 +114,7 @@ fn committed(wire: &mut Wire, require_stable: bool) -> (Code, i64) {
     (answer.error_code.into(), answer.committed_offset)
 }
 
-/// The last stable offset, and where aborted transactions begin.
+/// Returns the last stable offset and the first offset of each aborted transaction.
 fn stable(wire: &mut Wire) -> (i64, Vec<i64>) {
     let answer = fetched(wire.ask(12, &k::FetchRequestData { isolation_level: 1, max_wait_ms: 0, ..fetch("t", 0) }));
     let listed = wire.ask(7, &k::ListOffsetsRequestData { isolation_level: 1, ..list_offset("t", -1) });
@@ -123,14 +123,14 @@ fn stable(wire: &mut Wire) -> (i64, Vec<i64>) {
 }
 
 #[test]
-fn records_and_offsets_wait_for_the_end_in_every_version_also_where_batches_are_compressed_anew() {
+fn records_and_offsets_stay_unstable_until_end_txn_in_every_version_with_recompression() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().compression_type(Compression::Lz4)).unwrap();
     let (mut writer, mut wire, mut offset) = (Writer::new(Wire::to(&server)), Wire::to(&server), -1);
     for (version, commits) in (0..).zip([true, false, true, false]) {
         writer.version = version;
         writer.fill(version.into());
-        assert_eq!(writer.send(version.into()), Code::None, "a repeat");
+        assert_eq!(writer.send(version.into()), Code::None, "a duplicate batch should be accepted");
         assert_eq!(stable(&mut wire).0, 2 * i64::from(version));
         assert_eq!(
             [true, false].map(|stable| committed(&mut wire, stable)),
@@ -147,7 +147,7 @@ fn records_and_offsets_wait_for_the_end_in_every_version_also_where_batches_are_
 }
 
 #[test]
-fn nothing_is_written_that_no_marker_would_end() {
+fn writes_outside_a_transaction_or_by_a_fenced_producer_are_rejected() {
     let server = serve(ServerConfig::new());
     let mut writer = Writer::new(Wire::to(&server));
     assert_eq!([0, -1, 900_001].map(|timeout| writer.init(timeout)), [Code::InvalidTransactionTimeout; 3]);
@@ -185,7 +185,7 @@ fn a_restored_backup_aborts_open_transactions_and_the_producer_continues() {
     drop(first);
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(root.path().join("backup"), &dir).unwrap();
-    drop(start()); // which the producer misses
+    drop(start()); // a restart that the producer does not notice
     let second = start();
     writer.wire = Wire::connect(second.0.local_addr());
     assert_eq!([writer.add_group("g"), writer.commit("g", 1)], [Code::None; 2]);
@@ -213,7 +213,7 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
         assert_eq!(produced(writer.wire.ask(9, &request)).error_code, 0);
         drop(first);
         if is_truncated {
-            // Without its checkpoints, the log itself shows no loss.
+            // Remove the checkpoints too, so that the log itself cannot detect the loss.
             let files = dir.path().join("t-0");
             let segment = std::fs::File::options().write(true).open(files.join("00000000000000000000.log")).unwrap();
             segment.set_len(batch.len() as u64).unwrap();
@@ -221,7 +221,7 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
                 std::fs::remove_file(files.join(name)).unwrap();
             }
         }
-        Broker::open(dir.path()).unwrap().close().unwrap(); // as a command does
+        Broker::open(dir.path()).unwrap().close().unwrap(); // as a CLI command would
         let second = start();
         writer.wire = Wire::connect(second.0.local_addr());
         if is_truncated {
@@ -253,7 +253,8 @@ fn transactional_records_are_durable_when_acknowledged_in_an_os_topic() {
 }
 
 #[test]
-fn records_whose_marker_may_be_damaged_are_not_sent_as_committed() {
+#[cfg(unix)]
+fn read_committed_fetch_fails_if_the_transaction_marker_may_be_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -275,7 +276,7 @@ fn records_whose_marker_may_be_damaged_are_not_sent_as_committed() {
 }
 
 #[test]
-fn tools_see_and_producers_do_what_the_rules_allow() {
+fn acls_apply_to_transactional_and_describe_apis() {
     let rules = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&rules, "allow * all topic t\nallow * all group g\nallow * write transactional-id id\n").unwrap();
     let server = serve(ServerConfig::new().acl_file(rules.path()));

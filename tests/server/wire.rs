@@ -1,4 +1,4 @@
-//! A client that sends exactly what it is told to.
+//! A minimal Kafka protocol client that sends exactly the requests it is given.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -12,10 +12,10 @@ use thalweg::server::ServerConfig;
 use thalweg::testing::TestServer;
 use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-/// Longer than anything takes that works.
+/// A timeout that no passing test reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A message with these fields, and defaults for the others.
+/// Builds a protocol message with these fields, and defaults for the others.
 macro_rules! m {
     ($($name:ident)::+ { $($field:ident $(: $value:expr)?),* $(,)? }) => {
         k::$($name)::+ { $($field $(: $value)?,)* ..Default::default() }
@@ -29,7 +29,7 @@ pub(crate) trait Request {
     fn response(bytes: &mut Bytes, version: i16) -> Self::Response;
 }
 
-/// Makes messages something to [`ask`](Wire::ask).
+/// Implements `Request` for message types, so that they can be passed to [`ask`](Wire::ask).
 macro_rules! requests {
     ($($key:literal $request:ident => $response:ident;)*) => {$(
         impl Request for k::$request {
@@ -108,27 +108,29 @@ impl<S: Read + Write> Wire<S> {
         self.receive::<R>(version)
     }
 
-    /// That the server has closed shows with the next read.
+    /// Sends a request and ignores write errors. A closed connection shows up on the next read.
     pub(crate) fn send<R: Request>(&mut self, version: i16, request: &R) {
         let _ = self.0.write_all(&frame(R::KEY, version, &request.body(version)));
     }
 
     pub(crate) fn receive<R: Request>(&mut self, version: i16) -> R::Response {
-        let frame = self.next().unwrap_or_else(|| panic!("closed instead of an answer to {} v{version}", R::KEY));
-        assert_eq!(frame[..4], i32::from(R::KEY).to_be_bytes(), "the correlation id");
+        let frame = self
+            .next()
+            .unwrap_or_else(|| panic!("connection closed instead of a response to API {} v{version}", R::KEY));
+        assert_eq!(frame[..4], i32::from(R::KEY).to_be_bytes(), "unexpected correlation id");
         let mut body = frame.slice(4 + response_header_version(R::KEY, version) as usize..);
         let response = R::response(&mut body, version);
         assert!(body.is_empty());
         response
     }
 
-    /// The next answer without its size; `None` if the server has closed.
+    /// Reads the next response without its size prefix, or returns `None` if the server has closed the connection.
     pub(crate) fn next(&mut self) -> Option<Bytes> {
         let mut read = |len: usize| {
             let mut bytes = vec![0; len];
             match self.0.read_exact(&mut bytes) {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                    panic!("no answer, and no end")
+                    panic!("timed out: the server neither responded nor closed the connection")
                 }
                 outcome => outcome.ok().map(|()| bytes),
             }
@@ -138,7 +140,7 @@ impl<S: Read + Write> Wire<S> {
     }
 }
 
-/// A request whose correlation id is its key.
+/// Encodes a request frame, using the API key as the correlation id.
 pub(crate) fn frame(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let tags: &[u8] = if request_header_version(key, version) == 2 { &[0] } else { &[] };
     sized(
@@ -155,7 +157,7 @@ pub(crate) fn s(text: &str) -> KafkaString {
     text.to_owned().into()
 }
 
-/// A server with the topic `t`, which has two partitions.
+/// Starts a server that has a topic `t` with two partitions.
 pub(crate) fn serve(config: ServerConfig) -> TestServer {
     let server = thalweg::testing::server_with(BrokerConfig::new(), config).unwrap();
     server.broker().create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -167,7 +169,7 @@ pub(crate) fn topic_id(broker: &Broker, topic: &str) -> KafkaUuid {
     KafkaUuid::from_parts((id >> 64) as u64, id as u64)
 }
 
-/// The first batch of a producer with these settings.
+/// Returns the first batch that a producer with these settings writes.
 pub(crate) fn batch_by(config: ProducerConfig, value: &[u8]) -> Bytes {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
@@ -181,7 +183,7 @@ pub(crate) fn batch(value: &[u8]) -> Bytes {
     batch_by(ProducerConfig::new().enable_idempotence(false), value)
 }
 
-/// To partition 0, with `acks=all`.
+/// Builds a `Produce` request for partition 0 with `acks=all`.
 pub(crate) fn produce(topic: &str, batch: &Bytes) -> k::ProduceRequestData {
     let partition_data = vec![m!(PartitionProduceData { records: Some(batch.clone()) })];
     m!(ProduceRequestData {
@@ -191,7 +193,7 @@ pub(crate) fn produce(topic: &str, batch: &Bytes) -> k::ProduceRequestData {
     })
 }
 
-/// From partition 0, waiting for the first byte for longer than any test does.
+/// Builds a `Fetch` request for partition 0 that waits for data longer than any test runs.
 pub(crate) fn fetch(topic: &str, fetch_offset: i64) -> k::FetchRequestData {
     let partitions = vec![m!(fetch_request::FetchPartition { fetch_offset, partition_max_bytes: i32::MAX })];
     let topics = vec![m!(fetch_request::FetchTopic { topic: s(topic), partitions })];
@@ -202,7 +204,7 @@ pub(crate) fn fetch(topic: &str, fetch_offset: i64) -> k::FetchRequestData {
 pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < end, "it does not come true");
+        assert!(Instant::now() < end, "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -17,24 +17,25 @@ use crate::stop::Stop;
 use crate::table::Table;
 use crate::units;
 
-/// Bytes of a record, and of what is written or read at a time without thalweg.
+/// The size of a record in bytes. The next constant is the size of each read and write of the plain file.
 const RECORD: usize = 1 << 10;
 const PIECE: usize = 1 << 20;
 
-/// How long records are sent one by one.
+/// Duration of each measurement of individually synced writes.
 const DURABLE_FOR: Duration = Duration::from_secs(2);
 
-/// Measure this disk: records of 1 KiB, and beside them the same bytes in a plain file
+/// Benchmark a disk with 1 KiB records, and compare the result with a plain file
 #[derive(Args, Debug)]
 pub(crate) struct Bench {
-    /// A directory on the disk, in which files are made and removed again; otherwise that of the data directory
+    /// A directory on the disk for temporary files [default: the parent of the data directory]
+    #[arg(value_name = "DIRECTORY")]
     place: Option<PathBuf>,
-    /// Bytes that are written and read
+    /// The amount of data to write and read
     #[arg(long, value_parser = units::bytes, default_value = "512MiB")]
     size: u64,
 }
 
-/// One line of the result.
+/// One row of the benchmark's result.
 struct Measured {
     what: &'static str,
     unit: &'static str,
@@ -46,7 +47,7 @@ impl Bench {
     pub(crate) fn run(&self, common: &Common) -> Result<()> {
         let parent = common.dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let place = self.place.as_deref().unwrap_or(parent);
-        let refused = |error| Failure::Failed(format!("nothing can be written in {}: {error}", place.display()));
+        let refused = |error| Failure::Failed(format!("cannot write to {}: {error}", place.display()));
         let dir = tempfile::Builder::new().prefix("thalweg-bench-").tempdir_in(place).map_err(refused)?;
         let stop = Stop::on_signals()?;
         let count = (self.size / RECORD as u64).max(1);
@@ -104,7 +105,7 @@ fn append(dir: &Path, count: u64, stop: &Stop) -> Result<Measured> {
         left -= len;
     }
     let plain = rate(count * RECORD as u64, began);
-    file.sync_all()?; // its write-back would be in the way of the next ones
+    file.sync_all()?; // so that write-back does not disturb later measurements
     Ok(Measured { what: "append, not synced", unit: "GB/s", thalweg, plain })
 }
 
@@ -149,7 +150,7 @@ fn durable(dir: &Path, stop: &Stop) -> Result<Measured> {
     producer.close()?;
     broker.close()?;
 
-    let mut file = File::options().write(true).open(dir.join("plain"))?; // it has its blocks already
+    let mut file = File::options().write(true).open(dir.join("plain"))?; // its blocks are already allocated
     file.rewind()?;
     let plain = each_second(stop, || {
         file.write_all(&value)?;
@@ -158,9 +159,9 @@ fn durable(dir: &Path, stop: &Stop) -> Result<Measured> {
     Ok(Measured { what: "durable, one by one", unit: "a second", thalweg, plain })
 }
 
-/// How often something can be done in a second.
+/// Calls `once` repeatedly and returns the number of calls per second.
 fn each_second(stop: &Stop, mut once: impl FnMut() -> Result<()>) -> Result<f64> {
-    once()?; // which makes files
+    once()?; // warm up: the first call creates files
     let (mut count, began) = (0_u32, Instant::now());
     while began.elapsed() < DURABLE_FOR {
         go_on(stop)?;

@@ -17,81 +17,82 @@ use crate::record_format::{Column, Format, RecordFormat};
 use crate::stop::Stop;
 use crate::units;
 
-/// Time between two looks at logs that have nothing new.
+/// How long `--follow` sleeps when no partition has new records.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Bytes that are fetched at a time.
+/// Maximum bytes per fetch.
 const FETCH: usize = 8 << 20;
 
-/// How long the members of a group wait for more before they are at the end.
+/// How long a group member waits for records before it concludes that it has reached the end.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg consume orders --from -10                    the last ten of each partition
-  thalweg consume orders --follow --show time,key      what comes, with its time and key
+  thalweg consume orders --from -10                    the last ten records of each partition
+  thalweg consume orders --follow --show time,key      new records, with timestamp and key
   thalweg consume orders --from yesterday --grep refused --count
   thalweg consume orders --json > orders.jsonl";
 
-/// Print records, from the first to the last
+/// Print the records of topics
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Consume {
-    /// The topics
+    /// The topics to read
     #[arg(value_name = "TOPIC", required_unless_present = "topic_flag")]
     topics: Vec<String>,
     #[arg(long = "topic", hide = true)]
     topic_flag: Option<String>,
-    /// Only this partition
+    /// Read only this partition
     #[arg(short, long, value_name = "NUMBER")]
     partition: Option<i32>,
-    /// Where to begin in each partition: an offset, -10 for its last ten, beginning, end, or a time such as "15m ago". Without it at
-    /// the beginning, and with --follow at the end
+    /// Where to start in each partition: an offset, -10 for the last ten records, beginning, end, or a time such as
+    /// "15m ago" [default: beginning, or end with --follow]
     #[arg(long, alias = "offset", value_name = "WHERE", value_parser = Start::read, allow_hyphen_values = true)]
     from: Option<Start>,
     #[arg(long, hide = true)]
     from_beginning: bool,
-    /// Go on with records that are yet to come
+    /// Keep running and print new records as they arrive
     #[arg(short, long)]
     follow: bool,
-    /// End after so many records
+    /// Stop after this many records
     #[arg(short = 'n', long = "max-messages", value_name = "COUNT")]
     count_max: Option<u64>,
-    /// Read as a member of this group, from where it was, and commit what was printed. No other process may have the directory open
+    /// Read as a member of this consumer group, starting at its committed offsets, and commit what was printed. No
+    /// other process may have the directory open
     #[arg(short, long)]
     group: Option<String>,
-    /// How records are printed
+    /// The output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
-    /// What stands before each value, such as key,time
+    /// Columns to print before each value, such as key,time
     #[arg(long, value_enum, value_delimiter = ',', value_name = "COLUMNS")]
     show: Vec<Column>,
-    /// Only records with this key
+    /// Print only records with this key
     #[arg(short, long, value_name = "TEXT")]
     key: Option<String>,
-    /// Only records with this text in their value
+    /// Print only records whose value contains this text
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
-    /// Print how many records there are, and not the records
+    /// Print the number of records instead of the records
     #[arg(long)]
     count: bool,
-    /// Kafka's: print.key=true and its like
+    /// Properties of Kafka's console consumer, such as print.key=true
     #[arg(long, hide = true, value_name = "KEY=VALUE")]
     property: Vec<String>,
 }
 
-/// Where reading begins.
+/// The position at which reading starts in each partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Start {
     Beginning,
     End,
-    /// A negative one counts from the end.
+    /// An offset. A negative value counts back from the end.
     At(Offset),
     Time(i64),
 }
 
 impl Start {
-    /// Offsets have at most 12 digits, and milliseconds since 1970 more.
+    /// Parses `--from`. A number of up to 12 characters is an offset; a longer one is a timestamp in milliseconds.
     fn read(text: &str) -> Result<Self, String> {
         match text.trim().to_ascii_lowercase().as_str() {
             "beginning" | "earliest" => Ok(Start::Beginning),
@@ -100,7 +101,8 @@ impl Start {
             text => match units::moment(text) {
                 Ok(millis) => Ok(Start::Time(millis)),
                 Err(_) => {
-                    Err("no offset, beginning, end or time; examples are 1200, yesterday and \"15m ago\"".to_owned())
+                    Err("expected an offset, beginning, end or a time, such as 1200, yesterday or \"15m ago\""
+                        .to_owned())
                 }
             },
         }
@@ -118,7 +120,7 @@ impl Start {
     }
 }
 
-/// Prints what passes, and counts it.
+/// Prints and counts the records that match the filters.
 struct Printer<'a> {
     format: RecordFormat,
     key: Option<&'a [u8]>,
@@ -130,7 +132,7 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// False if it was the last one.
+    /// Prints and counts the record if it matches. Returns `false` once the record limit is reached.
     fn take(&mut self, partition: &TopicPartition, record: &Record<'_>) -> io::Result<bool> {
         if self.left == 0 {
             return Ok(false);
@@ -153,7 +155,7 @@ impl Printer<'_> {
 
 fn unknown_property(property: &str) -> Failure {
     let known = "print.key, print.timestamp, print.offset, print.partition, print.headers and key.separator";
-    Failure::Usage(format!("--property {property}: those that are known are {known}"))
+    Failure::Usage(format!("unknown --property {property}: the supported properties are {known}"))
 }
 
 impl Consume {
@@ -213,7 +215,7 @@ impl Consume {
         self.from.unwrap_or(default)
     }
 
-    /// Reads all partitions, one after the other, and then what comes, if it is to follow.
+    /// Reads each partition to its end in turn. With `--follow`, it then keeps polling for new records.
     fn read(&self, broker: &ReadOnlyBroker, printer: &mut Printer<'_>, stop: &Stop) -> Result<()> {
         let mut places: Vec<(Arc<Partition>, Offset)> = Vec::new();
         for name in self.names() {
@@ -222,7 +224,7 @@ impl Consume {
                 if self.partition.is_none_or(|wanted| wanted == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
                     let offset = self.start().offset(&partition)?;
-                    // Corrupt data that hides the end would make this start wrong, or unreachable.
+                    // If corruption hides the end of the log, this start offset could be wrong or unreachable.
                     if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
                         partition.check_end()?;
                     }
@@ -233,7 +235,7 @@ impl Consume {
                 return Err(Failure::Failed(format!("{name} has partitions 0 to {}", count - 1)));
             }
         }
-        // An offset that one partition has may be ahead of others, which have nothing behind it yet.
+        // An offset that is valid in one partition may be past the end of others. Clamp it there.
         let ends =
             places.iter().map(|(partition, _)| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
         if places.iter().zip(&ends).any(|((_, offset), end)| offset <= end) {
@@ -283,7 +285,9 @@ impl Consume {
             if self.follow && !self.from_beginning { AutoOffsetReset::Latest } else { AutoOffsetReset::Earliest };
         let config = ConsumerConfig::new().group_id(group).auto_offset_reset(reset).enable_auto_commit(false);
         if self.from.is_some() || self.partition.is_some() {
-            return Err(Failure::Usage("a group begins where it was: leave --from and --partition out".to_owned()));
+            return Err(Failure::Usage(
+                "--from and --partition cannot be used with --group, which resumes at its committed offsets".to_owned(),
+            ));
         }
         let broker = common.write()?;
         let mut consumer = broker.consumer(config)?;

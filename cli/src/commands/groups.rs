@@ -14,11 +14,11 @@ use crate::units::{self, counted};
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg groups                                       all groups
-  thalweg groups describe billing                      how far it is behind
+  thalweg groups                                       list all groups
+  thalweg groups describe billing                      show its offsets and lag
   thalweg groups reset-offsets billing --to \"2026-12-21 14:00\" --execute";
 
-/// List and describe consumer groups, and move where they go on
+/// List, describe and delete consumer groups, and reset their offsets
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Groups {
@@ -28,44 +28,44 @@ pub(crate) struct Groups {
 
 #[derive(Debug, Subcommand)]
 enum GroupsCommand {
-    /// Print all groups (what is done without a command)
+    /// List all groups (the default)
     #[command(long_flag = "list")]
     List,
-    /// Print what a group has committed, and how far that is from the end
+    /// Print a group's committed offsets and lag
     #[command(long_flag = "describe")]
     Describe(Name),
-    /// Print where a group would go on, or with --execute have it go on there. It must have no members
+    /// Preview new committed offsets for a group, or apply them with --execute. The group must have no members
     #[command(long_flag = "reset-offsets")]
     ResetOffsets {
         #[command(flatten)]
         name: Name,
-        /// Only this topic; otherwise all for which the group has committed something
+        /// Reset only this topic [default: all topics in which the group has committed offsets]
         #[arg(long)]
         topic: Option<String>,
-        /// Where to: beginning, end, an offset, +10 or -10 from where it is, or a time such as yesterday
+        /// The new position: beginning, end, an offset, a shift such as +10 or -10, or a time such as yesterday
         #[arg(long, value_name = "WHERE", value_parser = read_reset, allow_hyphen_values = true)]
         #[arg(aliases = ["to-offset", "to-datetime", "shift-by"])]
         to: OffsetReset,
-        /// Do it
+        /// Apply the change instead of previewing it
         #[arg(long)]
         execute: bool,
     },
-    /// Print what a group would lose, or with --execute delete it with all it has committed
+    /// Preview the deletion of a group and its committed offsets, or delete it with --execute
     #[command(long_flag = "delete")]
     Delete {
         #[command(flatten)]
         name: Name,
-        /// Do it
+        /// Apply the change instead of previewing it
         #[arg(long)]
         execute: bool,
     },
 }
 
-/// A group, as an argument or in Kafka's way.
+/// A group name, given as a positional argument or with `--group` as in Kafka's tools.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct Name {
-    /// The group
+    /// The name of the group
     #[arg(value_name = "GROUP")]
     argument: Option<String>,
     #[arg(long = "group", hide = true)]
@@ -78,7 +78,7 @@ impl Name {
     }
 }
 
-/// Offsets have at most 12 digits, and milliseconds since 1970 more.
+/// Parses `--to`. A number of up to 12 characters is an offset or a shift; a longer one is a timestamp in milliseconds.
 fn read_reset(text: &str) -> Result<OffsetReset, String> {
     let text = text.trim();
     match text.to_ascii_lowercase().as_str() {
@@ -90,7 +90,7 @@ fn read_reset(text: &str) -> Result<OffsetReset, String> {
             Ok(if text.starts_with(['+', '-']) { OffsetReset::ShiftBy(number) } else { OffsetReset::To(number) })
         }
         _ => units::moment(text).map(OffsetReset::ToTime).map_err(|_| {
-            "no offset, beginning, end or time; examples are 1200, -10, yesterday and \"15m ago\"".to_owned()
+            "expected an offset, beginning, end or a time, such as 1200, -10, yesterday or \"15m ago\"".to_owned()
         }),
     }
 }
@@ -183,7 +183,7 @@ fn partitions(topic: &str, count: i32) -> Vec<TopicPartition> {
 
 fn check_some(group: &str, partitions: &[TopicPartition]) -> Result<()> {
     if partitions.is_empty() {
-        return failed(format!("{group} has committed nothing: name a topic with --topic"));
+        return failed(format!("group {group} has no committed offsets: name a topic with --topic"));
     }
     Ok(())
 }
@@ -221,7 +221,7 @@ fn describe(common: &Common, name: &str, out: &mut dyn Write) -> Result<()> {
     if !common.json {
         table.print(out)?;
     }
-    // An end is missing if its topic was deleted, or if corrupt data hides it.
+    // An end offset is missing if the topic was deleted, or if corruption hides it. Report the latter.
     let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
     for partition in without_end.filter_map(|offset| broker.partition(&offset.partition).ok()) {
         partition.check_end()?;

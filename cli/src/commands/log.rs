@@ -14,11 +14,11 @@ use crate::units::bytes_text;
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg log verify                                   looks for damage
-  thalweg log repair                                   what could be done about it
-  thalweg log checkpoint /backup/monday                a copy that opens";
+  thalweg log verify                                   check for corruption
+  thalweg log repair                                   preview a repair
+  thalweg log checkpoint /backup/monday                write a consistent backup";
 
-/// Check, repair, compact and copy the files
+/// Verify, repair, compact and back up the log files
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Log {
@@ -28,18 +28,19 @@ pub(crate) struct Log {
 
 #[derive(Debug, Subcommand)]
 enum LogCommand {
-    /// Print the batches of a file: a log, an index, a checkpoint
+    /// Print the contents of a log segment, an index or a checkpoint file
     Dump {
         file: PathBuf,
-        /// With the records of each batch
+        /// Also print the records of each batch
         #[arg(long)]
         records: bool,
     },
-    /// Read everything and look for damage; while an application has the directory open, what is finished
+    /// Read all data and report corruption. While an application has the directory open, only completed writes are
+    /// checked
     Verify,
-    /// Print what could be done about damage
+    /// Preview the repair of corrupt data, or repair it with --execute
     Repair {
-        /// Do it
+        /// Apply the repair instead of previewing it
         #[arg(long)]
         execute: bool,
         /// Drop unreadable batches and keep all others at their offsets (the default without --cut-damage)
@@ -48,23 +49,24 @@ enum LogCommand {
         /// Leave unreadable batches in place
         #[arg(long, conflicts_with_all = ["drop_damaged", "cut_damage"])]
         keep_damaged: bool,
-        /// Cut logs at the first damage, with all that follows
+        /// Truncate each log at its first corrupt batch, dropping everything after it
         #[arg(long)]
         cut_damage: bool,
-        /// Go on with logs of which a part is gone
+        /// Accept that part of a log is missing, and make the log writable again
         #[arg(long)]
         accept_loss: bool,
-        /// Write the files of topics anew that cannot be read, with the default settings
+        /// Recreate unreadable topic files with the default settings
         #[arg(long)]
         rebuild_topics: bool,
     },
-    /// Remove the records of compacted topics that have a later one with their key
+    /// Compact the compacted topics now: remove records that have a later record with the same key
     Compact,
-    /// Write a copy of the directory
+    /// Write a consistent backup of the data directory
     Checkpoint { target: PathBuf },
 }
 
-/// Whether an application has it, or this user cannot lock it because it cannot be written.
+/// Returns whether the directory could not be locked, because an application has it open or because this user cannot
+/// write to it.
 fn is_in_use(error: &thalweg::Error) -> bool {
     let system = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
@@ -118,7 +120,7 @@ impl Log {
                 if !execute {
                     writeln!(out, "nothing was changed: --execute does it")?;
                 }
-                // A preview still reports the damage that it would drop.
+                // A preview still exits with the damage code if it would drop data.
                 if !report.left.is_empty() || (drops && !execute && !report.lost.is_empty()) {
                     out.flush()?;
                     return Err(Failure::Damage(None));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressStyle};
-use thalweg::kafka::{Mirror as Mirroring, MirrorConfig, MirrorStats};
+use thalweg::kafka::{Mirror as LibraryMirror, MirrorConfig, MirrorStats};
 use thalweg::{Broker, TopicDescription};
 
 use crate::cli::Common;
@@ -14,49 +14,50 @@ use crate::properties;
 use crate::stop::Stop;
 use crate::units::{self, counted};
 
-/// Time between two looks at signals and progress.
+/// Interval at which signals are checked and the progress line is updated.
 const STEP: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg mirror --to kafka:9092 --topics 'app-.*'     until Ctrl-C
-  thalweg mirror --to kafka:9092 --once --groups       moves a directory to a cluster
-  thalweg mirror --from kafka:9092 --once              copies a cluster's topics";
+  thalweg mirror --to kafka:9092 --topics 'app-.*'     replicate until Ctrl-C
+  thalweg mirror --to kafka:9092 --once --groups       migrate a directory to a cluster
+  thalweg mirror --from kafka:9092 --once              copy a cluster's topics";
 
-/// Hand the records of topics over to a Kafka cluster, or copy those of a cluster, each once
+/// Replicate topics to or from a Kafka cluster, exactly once
 ///
-/// No application may have the directory open: one that has calls Broker::mirror instead.
+/// No application may have the directory open. A running application calls Broker::mirror instead.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("cluster").args(["to", "from"]).required(true))]
 pub(crate) struct Mirror {
-    /// The cluster that gets the records. Here they are removed after that, once all groups have read them; see --keep
+    /// The cluster to replicate to. Replicated records are deleted locally once all groups have read them; see --keep
     #[arg(long, value_name = "HOST:PORT", alias = "bootstrap-server")]
     to: Option<String>,
-    /// The cluster whose topics are copied into the directory
+    /// The cluster to copy topics from
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["to", "keep"])]
     from: Option<String>,
-    /// Only topics whose whole name matches this regular expression
+    /// Replicate only topics whose whole name matches this regular expression
     #[arg(long, default_value = ".*", value_name = "PATTERN")]
     topics: String,
-    /// End when everything is handed over; the exit code is 1 if records were put aside
+    /// Exit when all existing records are replicated. The exit code is 1 if any were rejected and dead-lettered
     #[arg(long)]
     once: bool,
-    /// With --once: consumer groups go on, on the other side, where they are here
+    /// With --once: also translate the committed offsets of consumer groups to the target
     #[arg(long, requires = "once")]
     groups: bool,
-    /// What stands before the names of the topics on the other side
+    /// A prefix for the topic names on the target
     #[arg(long, default_value = "", value_name = "TEXT")]
     prefix: String,
-    /// Leave topics and their retention alone: what is handed over stays here, and what is deleted before is lost
+    /// Leave the topics' retention unchanged: replicated records stay, and records that expire before they are
+    /// replicated are lost
     #[arg(long)]
     keep: bool,
-    /// By what the cluster knows this mirror; with another one everything is handed over once more
+    /// The id under which the cluster stores this mirror's progress. With a new id, all records are replicated again
     #[arg(long)]
     id: Option<String>,
-    /// A setting of librdkafka, such as security.protocol=SASL_PLAINTEXT; repeat it for more
+    /// A librdkafka setting, such as security.protocol=SASL_PLAINTEXT; can be repeated
     #[arg(short = 'X', long, value_name = "KEY=VALUE")]
     property: Vec<String>,
-    /// How long --once tries to reach the cluster
+    /// How long --once keeps retrying without progress before it fails
     #[arg(long, value_parser = units::millis, default_value = "30s", value_name = "TIME")]
     patience: i64,
 }
@@ -68,8 +69,8 @@ impl Mirror {
             (Some(address), _) => MirrorConfig::from_cluster(address),
             (None, address) => MirrorConfig::new(address.as_deref().unwrap_or_default()),
         };
-        config = config.topics(&self.topics).holds_records(!self.keep).groups(self.groups);
-        config = config.patience(Duration::from_millis(self.patience.unsigned_abs()));
+        config = config.topics(&self.topics).retain_until_mirrored(!self.keep).groups(self.groups);
+        config = config.retry_timeout(Duration::from_millis(self.patience.unsigned_abs()));
         if !prefix.is_empty() {
             config = config.rename(move |topic| format!("{prefix}{topic}"));
         }
@@ -97,7 +98,7 @@ impl Mirror {
         }
         if self.once && self.to.is_some() && stats.topics == 0 {
             before.restore(&broker)?;
-            outcome = outcome.map_err(|failure| failure.and("; topics and groups here are as they were"));
+            outcome = outcome.map_err(|failure| failure.and("; local topics and groups are unchanged"));
         } else {
             notes.tell(&stats);
         }
@@ -105,14 +106,14 @@ impl Mirror {
         self.summarize(&stats, is_done);
         let printed = if common.json { print_json(&stats) } else { Ok(()) };
         outcome?;
-        if self.once && 0 < stats.put_aside {
-            return failed("not every record was handed over");
+        if self.once && 0 < stats.records_dead_lettered() {
+            return failed("not every record was replicated");
         }
         Ok(printed?)
     }
 
-    /// Runs the mirror, and shows how it goes.
-    fn watch(&self, mirror: &Mirroring, stop: &Stop, notes: &mut Notes<'_>) -> thalweg::Result<()> {
+    /// Runs the mirror on a second thread, while this one shows its progress and handles signals.
+    fn watch(&self, mirror: &LibraryMirror, stop: &Stop, notes: &mut Notes<'_>) -> thalweg::Result<()> {
         std::thread::scope(|scope| {
             let running = scope.spawn(|| if self.once { mirror.run_once() } else { mirror.run() });
             let (progress, mut told) = (progress(), None);
@@ -122,14 +123,14 @@ impl Mirror {
                 }
                 let stats = mirror.stats();
                 let failure = stats.failure.as_ref().map(ToString::to_string);
-                // By then the settings are changed, and stay so.
+                // By now the mirror has changed the retention settings, and they will not be restored.
                 if (0 < stats.topics || failure.is_some() && !self.once) && notes.has_news(&stats) {
                     progress.suspend(|| notes.tell(&stats));
                 }
-                // What --once does not try again is its last word.
+                // An error that ends a `--once` run is printed at the end, not here.
                 let is_tried_again = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
                 if progress.is_hidden() && is_tried_again && failure != told {
-                    eprintln!("thalweg: it goes on trying: {}", failure.as_deref().unwrap_or_default());
+                    eprintln!("thalweg: retrying: {}", failure.as_deref().unwrap_or_default());
                     told = failure;
                 }
                 progress.set_message(self.state(mirror));
@@ -141,13 +142,14 @@ impl Mirror {
         })
     }
 
-    /// Records that did not arrive are told after a failure, too: the next run does not know of them.
+    /// Prints the run's totals. Rejected and lost records are reported after a failure too, because the next run does
+    /// not know of them.
     fn summarize(&self, stats: &MirrorStats, is_done: bool) {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
-            eprintln!("{done} {}", counted(stats.handed_over, "record"));
-            if self.from.is_none() && !self.keep && !self.groups && 0 < stats.handed_over {
-                eprintln!("they are removed here once all groups have read them; --keep leaves them");
+            eprintln!("{done} {}", counted(stats.records_mirrored(), "record"));
+            if self.from.is_none() && !self.keep && !self.groups && 0 < stats.records_mirrored() {
+                eprintln!("they are deleted locally once all groups have read them; use --keep to retain them");
             }
             if self.groups {
                 eprintln!("moved the offsets of {}", counted(stats.groups, "group"));
@@ -155,28 +157,32 @@ impl Mirror {
         }
         for group in &stats.groups_ahead {
             let side = if self.from.is_some() { "here" } else { "on the cluster" };
-            eprintln!("left group {} alone: it has gone on {side}", group.escape_debug());
+            eprintln!("left group {} unchanged: it is already further ahead {side}", group.escape_debug());
         }
-        if 0 < stats.put_aside {
-            eprintln!("put aside {}: `thalweg queue dead-letters mirror` says why", counted(stats.put_aside, "record"));
+        if 0 < stats.records_dead_lettered() {
+            eprintln!(
+                "put aside {}: run `thalweg queue dead-letters mirror` for the reasons",
+                counted(stats.records_dead_lettered(), "record")
+            );
         }
         if 0 < stats.lost {
-            eprintln!("lost {}, deleted before the mirror came to them", counted(stats.lost, "record"));
+            eprintln!("lost {}, deleted before the mirror could replicate them", counted(stats.lost, "record"));
         }
     }
 
-    fn state(&self, mirror: &Mirroring) -> String {
+    fn state(&self, mirror: &LibraryMirror) -> String {
         let stats = mirror.stats();
         match stats.failure {
-            Some(error) => format!("tries again: {error}"),
-            None if self.from.is_some() => format!("{} copied", stats.handed_over),
-            None if stats.topics == 0 => "connects".to_owned(),
-            None => format!("{} handed over, {} to go", stats.handed_over, stats.backlog),
+            Some(error) => format!("retrying: {error}"),
+            None if self.from.is_some() => format!("{} copied", stats.records_mirrored()),
+            None if stats.topics == 0 => "connecting".to_owned(),
+            None => format!("{} replicated, {} remaining", stats.records_mirrored(), stats.backlog),
         }
     }
 }
 
-/// The topics and groups of the directory before the mirror, which is its only writer.
+/// The directory's topics and groups before the mirror started. The mirror is the only writer, so any later difference
+/// is its work.
 struct Before {
     topics: Vec<TopicDescription>,
     groups: Vec<String>,
@@ -187,7 +193,7 @@ impl Before {
         Before { topics: broker.topics(), groups: broker.groups().into_iter().map(|listing| listing.group).collect() }
     }
 
-    /// The topics that have other settings now, each with a text that names them.
+    /// Returns the topics whose settings have changed, each with a description of the changes.
     fn changed(&self, broker: &Broker) -> Vec<(&TopicDescription, String)> {
         let changes = |topic: &TopicDescription| {
             let now = broker.topic(topic.name()).ok()?.config().to_properties();
@@ -200,7 +206,8 @@ impl Before {
         self.topics.iter().filter_map(|topic| Some((topic, changes(topic)?))).collect()
     }
 
-    /// Takes back what a mirror has done to hold records, so that a wrong address leaves nothing behind.
+    /// Restores the retention settings and deletes the mirror's group, so that a run with a wrong address has no
+    /// lasting effect.
     fn restore(&self, broker: &Broker) -> Result<()> {
         for (topic, _) in self.changed(broker) {
             broker.alter_topic(topic.name(), topic.config().clone())?;
@@ -212,42 +219,46 @@ impl Before {
     }
 }
 
-/// Says once what the mirror does to the directory's space.
+/// Prints each retention change and each group that blocks deletion, once.
 struct Notes<'a> {
     broker: &'a Broker,
-    /// Until the changed settings are told.
+    /// `None` once the changed settings have been reported.
     before: Option<&'a Before>,
     held_by: Vec<String>,
 }
 
 impl Notes<'_> {
     fn has_news(&self, stats: &MirrorStats) -> bool {
-        self.before.is_some() || self.held_by != stats.held_by
+        self.before.is_some() || self.held_by != stats.blocking_groups()
     }
 
     fn tell(&mut self, stats: &MirrorStats) {
         for (topic, changes) in self.before.take().map(|before| before.changed(self.broker)).unwrap_or_default() {
-            eprintln!("topic {}: changed {changes}, so that records stay until they are handed over", topic.name());
-        }
-        for group in stats.held_by.iter().filter(|group| !self.held_by.contains(group)) {
-            let group = group.escape_debug();
             eprintln!(
-                "records stay here until group {group} has read them; if it never will, see `thalweg groups delete`"
+                "topic {}: changed {changes}, so that records are retained until they are replicated",
+                topic.name()
             );
         }
-        self.held_by.clone_from(&stats.held_by);
+        for group in stats.blocking_groups().iter().filter(|group| !self.held_by.contains(group)) {
+            let group = group.escape_debug();
+            eprintln!(
+                "records are retained until group {group} has read them; if it never will, see `thalweg groups \
+                 delete`"
+            );
+        }
+        self.held_by = stats.blocking_groups().to_vec();
     }
 }
 
 fn print_json(stats: &MirrorStats) -> io::Result<()> {
     let object = serde_json::json!({
-        "records": stats.handed_over,
-        "put_aside": stats.put_aside,
+        "records": stats.records_mirrored(),
+        "put_aside": stats.records_dead_lettered(),
         "lost": stats.lost,
         "topics": stats.topics,
         "groups": stats.groups,
         "groups_ahead": stats.groups_ahead,
-        "held_by": stats.held_by,
+        "held_by": stats.blocking_groups(),
     });
     writeln!(io::stdout(), "{object}")
 }

@@ -1,4 +1,4 @@
-//! One file for each command.
+//! The subcommands, one per file.
 
 pub(crate) mod bench;
 pub(crate) mod consume;
@@ -41,7 +41,7 @@ pub(crate) fn run(cli: &Cli) -> Result<()> {
         }
         Command::Man { directory } => match clap_mangen::generate_to(Cli::command(), directory) {
             Ok(()) => Ok(()),
-            Err(error) => failed(format!("the manual pages cannot be written to {}: {error}", directory.display())),
+            Err(error) => failed(format!("cannot write the man pages to {}: {error}", directory.display())),
         },
     }
 }

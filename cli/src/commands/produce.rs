@@ -17,38 +17,38 @@ Examples:
   thalweg produce orders -k : orders.txt               key:value in each line
   thalweg produce audit --compression zstd --rate 1000 old/*.log";
 
-/// Send lines, from files or from what is piped in
+/// Send lines from files or standard input as records
 ///
-/// Each line is a record, without its end, be it that of Unix or of Windows.
+/// Each line becomes one record, without its line ending (LF or CRLF).
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Produce {
-    /// The topic, which is made if it is not there
+    /// The topic, which is created if it does not exist
     #[arg(value_name = "TOPIC", required_unless_present = "topic_flag")]
     topic: Option<String>,
     #[arg(long = "topic", hide = true)]
     topic_flag: Option<String>,
-    /// Files with a record a line; the standard input if there are none, or for -
+    /// Files with one record per line; - or no file means standard input
     files: Vec<PathBuf>,
-    /// What stands between key and value in a line; without it there are no keys
+    /// The separator between key and value in each line. Without it, records have no key
     #[arg(short, long, value_name = "TEXT")]
     key_separator: Option<String>,
-    /// A header of every record; repeat it for more
+    /// A header to add to every record; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     header: Vec<String>,
-    /// The time of all records, such as "2026-12-21 14:00" or yesterday
+    /// The timestamp of all records, such as "2026-12-21 14:00" or yesterday
     #[arg(long, value_parser = units::moment, value_name = "TIME")]
     timestamp: Option<Timestamp>,
-    /// gzip, snappy, lz4, zstd or none
+    /// The compression codec: gzip, snappy, lz4, zstd or none
     #[arg(long, alias = "compression-codec", value_name = "CODEC")]
     compression: Option<String>,
-    /// Most records a second
+    /// The maximum number of records per second
     #[arg(long, value_name = "RECORDS")]
     rate: Option<u32>,
-    /// Partitions of a topic that is made
+    /// The number of partitions, if the topic is created
     #[arg(long, default_value_t = 1)]
     partitions: i32,
-    /// Kafka's: parse.key=true, key.separator=:
+    /// Properties of Kafka's console producer: parse.key=true, key.separator=:
     #[arg(long, hide = true, value_name = "KEY=VALUE")]
     property: Vec<String>,
 }
@@ -59,8 +59,9 @@ impl Produce {
         let mut config = sending_config();
         if let Some(name) = &self.compression {
             let codec = Compression::from_name(&name.to_ascii_lowercase());
-            let codec =
-                codec.ok_or_else(|| Failure::Usage(format!("{name} is none of gzip, snappy, lz4, zstd and none")))?;
+            let codec = codec.ok_or_else(|| {
+                Failure::Usage(format!("unknown compression codec {name}: expected gzip, snappy, lz4, zstd or none"))
+            })?;
             config = config.compression_type(codec);
         }
         let stop = Stop::on_signals()?;
@@ -80,10 +81,12 @@ impl Produce {
         let has_key = self.key_separator.is_some() || property("parse.key") == Some("true");
         let separator = self.key_separator.as_deref().or(property("key.separator")).unwrap_or("\t");
         if has_key && separator.is_empty() {
-            return Err(Failure::Usage("the separator between key and value is empty".to_owned()));
+            return Err(Failure::Usage("the key separator must not be empty".to_owned()));
         }
         let headers = self.header.iter().map(|header| {
-            header.split_once('=').ok_or_else(|| Failure::Usage(format!("--header {header}: a header is NAME=VALUE")))
+            header
+                .split_once('=')
+                .ok_or_else(|| Failure::Usage(format!("invalid --header {header}: expected NAME=VALUE")))
         });
         Ok(Shape {
             topic: self.topic.as_deref().or(self.topic_flag.as_deref()).unwrap_or_default(),

@@ -17,20 +17,20 @@ use crate::stop::Stop;
 use crate::table::Table;
 use crate::units::{self, counted};
 
-/// Characters of a job that a table shows.
+/// Maximum number of characters of a job that a table shows.
 const VALUE_SHOWN: usize = 60;
 
-/// Dead letters that are in memory at a time.
+/// Number of dead letters that are loaded into memory at a time.
 const LETTERS_PER_PAGE: usize = 1000;
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg queue                                        what is to be done
-  thalweg queue peek mails -n 3                        the next three jobs
-  thalweg queue dead-letters mails                     what was given up, and why
+  thalweg queue                                        list the queues and their backlog
+  thalweg queue peek mails -n 3                        print the next three jobs
+  thalweg queue dead-letters mails                     print the failed jobs and the reasons
   thalweg queue redrive mails --reason timeout --execute";
 
-/// See what job queues have to do, add jobs, and deal with those that were given up
+/// Inspect job queues, add jobs, and list or redrive dead letters
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Queue {
@@ -40,41 +40,41 @@ pub(crate) struct Queue {
 
 #[derive(Debug, Subcommand)]
 enum QueueCommand {
-    /// Print all queues with what is to be done (what is done without a command)
+    /// List all queues with their backlog (the default)
     List,
-    /// Print the next jobs without taking them
+    /// Print the next jobs without acquiring them
     Peek {
         queue: String,
-        /// The most jobs that are printed
+        /// The maximum number of jobs to print
         #[arg(short = 'n', long, default_value_t = 10, value_name = "COUNT")]
         count: usize,
-        /// How jobs are printed
+        /// The output format
         #[arg(long, value_enum, default_value_t)]
         format: Format,
     },
-    /// Add jobs: the arguments, or the lines of files or of what is piped in
+    /// Add jobs from the arguments, or from the lines of files or standard input
     Push {
         queue: String,
         jobs: Vec<String>,
-        /// A file with a job a line; repeat it for more
+        /// A file with one job per line; can be repeated
         #[arg(short, long, value_name = "FILE")]
         file: Vec<PathBuf>,
-        /// How long they wait before workers get them, such as 10m
+        /// How long to delay the jobs before workers receive them, such as 10m
         #[arg(long, value_parser = units::millis, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
         delay: Option<i64>,
     },
-    /// Print the jobs that were given up, and why
+    /// Print the dead-lettered jobs and the reason for each
     DeadLetters { queue: String },
-    /// Print how many dead letters would be sent again, or with --execute do it
+    /// Count the dead letters that would be sent again, or send them with --execute
     Redrive {
         queue: String,
-        /// Only those whose reason has this text
+        /// Select only dead letters whose reason contains this text
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// To another topic than the one they came from
+        /// Send to this topic instead of the original one
         #[arg(long, value_name = "TOPIC")]
         to: Option<String>,
-        /// Do it
+        /// Send the jobs instead of counting them
         #[arg(long)]
         execute: bool,
     },
@@ -125,7 +125,7 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
     for group in broker.describe_share_groups()? {
         let queue = &group.listing.group;
         if queue.starts_with("redrive.") {
-            continue; // who deals with dead letters is a group, too
+            continue; // an internal group that tracks redriven dead letters
         }
         for share in &group.partitions {
             let (topic, backlog) = (share.partition.topic(), share.backlog);
@@ -167,7 +167,7 @@ fn peek(common: &Common, queue: &str, count: usize, format: Format, out: &mut dy
 fn push(broker: &Broker, name: &str, jobs: &[String], files: &[PathBuf], delay: Option<i64>) -> Result<u64> {
     let queue = broker.queue(name)?;
     if let Some(delay) = delay {
-        let delay = u64::try_from(delay).map_err(|_| Failure::Usage("a delay is not negative".to_owned()))?;
+        let delay = u64::try_from(delay).map_err(|_| Failure::Usage("--delay must not be negative".to_owned()))?;
         for job in jobs {
             queue.push_after(Duration::from_millis(delay), job)?.wait()?;
         }
@@ -188,9 +188,9 @@ fn for_each_letter(common: &Common, queue: &str, mut visit: impl FnMut(&DeadLett
     let broker = common.read()?;
     let mut letters = broker.dead_letters_page(queue, None, LETTERS_PER_PAGE)?;
     let is_unknown = |error: &thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
-    let is_mirror = queue == "mirror"; // which puts records aside, and is no group
+    let is_mirror = queue == "mirror"; // has dead letters, but is not a share group
     if letters.is_empty() && !is_mirror && broker.share_group(queue).is_err_and(|error| is_unknown(&error)) {
-        return failed(format!("there is no queue {queue}: `thalweg queue` lists them"));
+        return failed(format!("there is no queue {queue}: `thalweg queue` lists the queues"));
     }
     loop {
         letters.iter().try_for_each(&mut visit)?;

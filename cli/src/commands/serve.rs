@@ -15,65 +15,65 @@ use crate::failure::{Failure, Result, failed};
 use crate::properties;
 use crate::stop::Stop;
 
-/// Time between two looks at signals.
+/// Interval at which the main thread checks for a stop signal.
 const STEP: Duration = Duration::from_millis(50);
 
-/// How long `--check` waits for one address.
+/// Connect timeout of `--check` for each address.
 const CHECK_MAX: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg serve                                    for this machine, at 127.0.0.1:9092
-  thalweg serve --temporary --listen 127.0.0.1:0   for a test: a free port, and nothing stays
+  thalweg serve                                    local clients only, on 127.0.0.1:9092
+  thalweg serve --temporary --listen 127.0.0.1:0   for tests: a free port and a temporary directory
   thalweg serve -X num.partitions=4 -X topic.retention.ms=3600000
   thalweg serve --listen 0.0.0.0:9093 --advertise edge.example.org:9093 \\
       --certificate edge.pem --key edge.key --credentials users --acl rules
 
-When clients can connect, it prints a line `listening on HOST:PORT` for each listener.";
+Once clients can connect, the server prints `listening on HOST:PORT` for each listener.";
 
-/// Let Kafka's clients connect, until Ctrl-C
+/// Serve the directory to Kafka clients until Ctrl-C
 ///
-/// No application may have the directory open: one that has calls Server::bind instead.
+/// No application may have the directory open. A running application calls Server::bind instead.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Serve {
-    /// Where to listen; port 0 is any that is free [default: 127.0.0.1:9092]
+    /// The address to listen on; port 0 selects a free port [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// Where clients reach this server, if that is another address; with several listeners NAME://HOST:PORT
+    /// The address advertised to clients, if it differs; use NAME://HOST:PORT with several listeners
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// The server's certificate for TLS, as PEM
+    /// The server's TLS certificate, in PEM format
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<String>,
-    /// Its private key, as PEM
+    /// The certificate's private key, in PEM format
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<String>,
-    /// Clients need a certificate that one of these authorities has signed
+    /// Require client certificates signed by a certificate authority in this file
     #[arg(long, value_name = "FILE")]
     client_ca: Option<String>,
-    /// Clients need a password of this file, which `thalweg users` writes
+    /// Require SASL logins, checked against this file, which `thalweg users` writes
     #[arg(long, value_name = "FILE")]
     credentials: Option<String>,
-    /// Rules for who may do what, in lines like: allow alice read,write topic orders-*
+    /// An ACL file, with lines like: allow alice read,write topic orders-*
     #[arg(long, value_name = "FILE")]
     acl: Option<String>,
-    /// Let other machines in without TLS or without authentication
+    /// Accept connections from other machines even without TLS or authentication
     #[arg(long)]
     open_to_everyone: bool,
-    /// Serve a new directory instead of DIR, and remove it at the end
+    /// Serve a temporary directory instead of DIR, and delete it on exit
     #[arg(long)]
     temporary: bool,
-    /// A file with settings of the server and the broker
+    /// A properties file with server and broker settings
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// One such setting; repeat it for more
+    /// A server or broker setting; can be repeated
     #[arg(short = 'X', long, value_name = "KEY=VALUE")]
     property: Vec<String>,
-    /// Start, connect to the addresses that clients are told, and end; certificates are not judged
+    /// Start, test a TCP connection to each advertised address, and exit. Certificates are not verified
     #[arg(long)]
     check: bool,
-    /// What is written to standard error: off, error, warn, info or debug
+    /// The level of log messages on standard error: off, error, warn, info or debug
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     log_level: LevelFilter,
 }
@@ -83,7 +83,7 @@ impl Serve {
         let log = tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).log_internal_errors(false);
         log.with_ansi(false).with_max_level(self.log_level).init();
         let (server_config, broker_config) = self.configs()?;
-        let _ = rlimit::increase_nofile_limit(u64::MAX); // each connection takes a handle; fewer work, too
+        let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
         let stop = Stop::on_signals()?;
         if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
             eprintln!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display());
@@ -103,7 +103,7 @@ impl Serve {
         Ok(broker.close()?)
     }
 
-    /// Flags win over `-X`, and that over the file.
+    /// Builds the configurations. Flags override `-X`, which overrides the configuration file.
     fn configs(&self) -> Result<(ServerConfig, BrokerConfig)> {
         let file = self.config.as_deref().map(properties::read).transpose()?.unwrap_or_default();
         let mut all = Vec::new();
@@ -131,20 +131,21 @@ impl Serve {
         }
         let (server, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| ServerConfig::is_key(key.trim()));
         if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
-            return failed(format!("{key} has no effect here: remove it, and name the directory with -d"));
+            return failed(format!("{key} is not supported: remove it, and name the directory with -d"));
         }
         Ok((ServerConfig::from_properties(server)?, BrokerConfig::from_properties(broker).map_err(with_hint)?))
     }
 }
 
-/// The error of a setting that was taken for one of the broker.
+/// Adds a hint to the error for a setting that was parsed as a broker setting but may have been meant for topics or the
+/// server.
 fn with_hint(error: thalweg::Error) -> Failure {
     let text = error.to_string();
     match error.kind() {
         _ if text.contains("TopicConfig") => {
-            Failure::from(error).and("; defaults of topics are written like topic.retention.ms")
+            Failure::from(error).and("; topic defaults take the prefix topic., as in topic.retention.ms")
         }
-        // No key of the broker is like it, and one of the server may be.
+        // No broker key is similar, so let the server's parser suggest one of its keys.
         ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
             ServerConfig::from_properties([(key.as_str(), "")]).err().unwrap_or(error).into()
         }
@@ -169,8 +170,8 @@ fn check(address: &str, as_json: bool) -> Result<()> {
     match connected {
         Ok(_) if as_json => Ok(writeln!(io::stdout(), "{}", serde_json::json!({"reached": address}))?),
         Ok(_) => Ok(writeln!(io::stdout(), "{address} can be reached")?),
-        Err(error) => {
-            failed(format!("clients are told {address}, which cannot be reached from here: {error}; see --advertise"))
-        }
+        Err(error) => failed(format!(
+            "the advertised address {address} is not reachable from this machine: {error}; see --advertise"
+        )),
     }
 }

@@ -10,9 +10,9 @@ use crate::failure::Result;
 use crate::numbers::Numbers;
 use crate::table::Table;
 
-/// Print the numbers of the directory, under the names that monitoring systems know
+/// Print the directory's metrics under their Prometheus names
 ///
-/// Times of syncs, and whatever else only the application knows, are there if it sets metrics.file=true.
+/// Metrics that only the running application has, such as sync latency, are included if it sets metrics.file=true.
 #[derive(Args, Debug)]
 pub(crate) struct Stats {}
 

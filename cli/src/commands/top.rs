@@ -12,33 +12,33 @@ use crate::numbers::Numbers;
 use crate::stop::Stop;
 use crate::top_view::View;
 
-/// Longest time without a look at keys and signals.
+/// Maximum time between checks for key presses and signals.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Watch topics, groups and queues: a full screen that goes on until q is pressed
+/// Monitor topics, groups and queues in a full-screen view; press q to quit
 #[derive(Args, Debug)]
 pub(crate) struct Top {
-    /// Time between two looks, such as 500ms
+    /// The refresh interval, such as 500ms
     #[arg(long, value_parser = interval, default_value = "1s", value_name = "TIME")]
     interval: Duration,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
     let millis = u64::try_from(crate::units::millis(text)?).unwrap_or(0);
-    if millis < 100 { Err("the shortest is 100 ms".to_owned()) } else { Ok(Duration::from_millis(millis)) }
+    if millis < 100 { Err("the minimum interval is 100 ms".to_owned()) } else { Ok(Duration::from_millis(millis)) }
 }
 
 impl Top {
     pub(crate) fn run(&self, common: &Common) -> Result<()> {
         if common.json {
-            return Err(Failure::Usage("`thalweg stats --json` prints the numbers".to_owned()));
+            return Err(Failure::Usage("top does not support --json: use `thalweg stats --json`".to_owned()));
         }
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-            return failed("top needs a terminal; `thalweg stats` prints the same numbers");
+            return failed("top needs a terminal; `thalweg stats` prints the same metrics");
         }
         let mut view = match Numbers::read(common) {
             Ok(numbers) => View::new(common, numbers),
-            // An application may open it in a moment.
+            // Keep running: an application may be about to initialize the directory.
             Err(Failure::Failed(text)) if common.dir.is_dir() => {
                 let mut view = View::new(common, Numbers::default());
                 view.fail(text);
@@ -70,7 +70,7 @@ impl Top {
                     Err(Failure::Failed(text)) => view.fail(text),
                     Err(error) => return Err(error),
                 }
-                // Where the logs have to be gone through, that takes at most a tenth of the time.
+                // If the metrics come from scanning the logs, spend at most a tenth of the time on that.
                 next = now + self.interval.max(10 * now.elapsed());
                 continue;
             }

@@ -17,8 +17,8 @@ use crate::{properties, units};
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg topics                                       all topics with their size
-  thalweg topics describe orders                       partitions and settings
+  thalweg topics                                       list all topics with their sizes
+  thalweg topics describe orders                       show its partitions and settings
   thalweg topics create orders --partitions 4 -c retention.ms=30d
   thalweg topics alter orders -c segment.bytes=64MiB";
 
@@ -32,20 +32,21 @@ pub(crate) struct Topics {
 
 #[derive(Debug, Subcommand)]
 enum TopicsCommand {
-    /// Print all topics with their size (what is done without a command)
+    /// List all topics with their sizes (the default)
     #[command(long_flag = "list")]
     List,
-    /// Print the partitions of a topic, and the settings that are not the defaults
+    /// Print a topic's partitions and its non-default settings
     #[command(long_flag = "describe")]
     Describe(Name),
-    /// Make a topic
+    /// Create a topic
     #[command(long_flag = "create")]
     Create {
         #[command(flatten)]
         name: Name,
+        /// The number of partitions
         #[arg(long, default_value_t = 1)]
         partitions: i32,
-        /// Do nothing if it is there already
+        /// Succeed without changes if the topic already exists
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
@@ -67,11 +68,11 @@ enum TopicsCommand {
     Delete(Name),
 }
 
-/// A topic, as an argument or in Kafka's way.
+/// A topic name, given as a positional argument or with `--topic` as in Kafka's tools.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct Name {
-    /// The topic
+    /// The name of the topic
     #[arg(value_name = "TOPIC")]
     argument: Option<String>,
     #[arg(long = "topic", hide = true)]
@@ -86,21 +87,21 @@ impl Name {
 
 #[derive(Args, Debug)]
 struct Settings {
-    /// A setting, such as retention.ms=7d or segment.bytes=64MiB; repeat it for more
+    /// A setting, such as retention.ms=7d or segment.bytes=64MiB; can be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     config: Vec<String>,
-    /// A file with settings
+    /// A properties file with settings
     #[arg(long, value_name = "FILE")]
     config_file: Option<PathBuf>,
 }
 
 impl Settings {
-    /// Those of the file, and then those of the arguments.
+    /// Returns the settings from the file, followed by those from the arguments.
     fn read(&self) -> Result<Vec<(String, String)>> {
         let mut all = self.config_file.as_deref().map_or(Ok(Vec::new()), properties::read)?;
         for setting in &self.config {
             let Some((key, value)) = setting.split_once('=') else {
-                return Err(Failure::Usage(format!("--config {setting}: a setting is KEY=VALUE")));
+                return Err(Failure::Usage(format!("invalid --config {setting}: expected KEY=VALUE")));
             };
             all.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
@@ -109,7 +110,8 @@ impl Settings {
     }
 }
 
-/// Sizes and times as people type them become the numbers that the key takes. What is none stays, for the library to refuse.
+/// Converts a value such as `7d` or `64MiB` to the unit of its key. An unparsable value is left for the library to
+/// reject.
 fn in_keys_unit(key: &str, value: &mut String) {
     let read = if key.ends_with(".ms") {
         units::millis(value).ok().map(|millis| millis.to_string())
@@ -152,7 +154,9 @@ impl Topics {
             TopicsCommand::Alter { name, partitions, settings } => {
                 let changed = settings.read()?;
                 if changed.is_empty() && partitions.is_none() {
-                    return Err(Failure::Usage("nothing to change: name settings or partitions".to_owned()));
+                    return Err(Failure::Usage(
+                        "nothing to change: pass --config, --config-file or --partitions".to_owned(),
+                    ));
                 }
                 let broker = common.write()?;
                 let alter = || -> Result<()> {
@@ -185,7 +189,7 @@ impl Topics {
     }
 }
 
-/// What the partitions of a topic hold.
+/// The totals over all partitions of a topic.
 struct Held {
     records: i64,
     bytes: u64,
@@ -220,7 +224,7 @@ fn list(common: &Common, out: &mut dyn Write) -> Result<()> {
         let (held, topic) = match listed {
             Ok(listed) => listed,
             Err(error) => {
-                failure = failure.or(Some(error)); // the others are there all the same
+                failure = failure.or(Some(error)); // still list the other topics
                 continue;
             }
         };

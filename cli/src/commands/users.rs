@@ -8,16 +8,16 @@ use thalweg::server::{remove_user, set_password};
 
 use crate::failure::{Result, failed};
 
-/// More than any password has.
+/// Maximum number of bytes to read for a piped password, which exceeds any valid password.
 const LINE_MAX: u64 = 4096;
 
 const EXAMPLES: &str = "\
 Examples:
-  thalweg users add alice --credentials users            asks for the password
-  thalweg users add sensor --credentials users < secret  takes the first line
+  thalweg users add alice --credentials users            prompt for the password
+  thalweg users add sensor --credentials users < secret  read it from the first line
   thalweg users remove alice --credentials users";
 
-/// Change who may connect to `thalweg serve`, also while it runs
+/// Manage the users of `thalweg serve`, even while it is running
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Users {
@@ -27,7 +27,7 @@ pub(crate) struct Users {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Add a user, or change the password
+    /// Add a user, or change a user's password
     Add(User),
     /// Remove a user
     Remove(User),
@@ -36,7 +36,7 @@ enum Action {
 #[derive(Args, Debug)]
 struct User {
     name: String,
-    /// The file of users
+    /// The credentials file
     #[arg(long, value_name = "FILE")]
     credentials: PathBuf,
 }
@@ -56,9 +56,13 @@ impl Users {
 fn password() -> Result<String> {
     if !io::stdin().is_terminal() {
         let line = io::stdin().lock().take(LINE_MAX).lines().next().transpose();
-        let line = line.or_else(|error| failed(format!("the password cannot be read: {error}")))?.unwrap_or_default();
+        let line = line.or_else(|error| failed(format!("cannot read the password: {error}")))?.unwrap_or_default();
         return Ok(line.trim_start_matches('\u{feff}').to_owned());
     }
     let password = rpassword::prompt_password("Password: ")?;
-    if password == rpassword::prompt_password("Again: ")? { Ok(password) } else { failed("the two passwords differ") }
+    if password == rpassword::prompt_password("Repeat password: ")? {
+        Ok(password)
+    } else {
+        failed("the two passwords differ")
+    }
 }

@@ -220,7 +220,9 @@ impl Connection {
                 _ => client.set(*name, value),
             };
         }
-        self.properties.iter().for_each(|(key, value)| _ = client.set(key, value));
+        for (key, value) in &self.properties {
+            client.set(key, value);
+        }
         client
     }
 }

@@ -30,9 +30,9 @@ pub struct MirrorConfig {
     pub(super) topics: String,
     pub(super) rename: Option<Arc<Rename>>,
     pub(super) id: Option<String>,
-    pub(super) tries: u32,
-    pub(super) holds: bool,
-    pub(super) patience: Duration,
+    pub(super) max_attempts: u32,
+    pub(super) retain_until_mirrored: bool,
+    pub(super) retry_timeout: Duration,
     pub(super) groups: bool,
 }
 
@@ -45,9 +45,9 @@ impl MirrorConfig {
             topics: ".*".to_owned(),
             rename: None,
             id: None,
-            tries: 3,
-            holds: true,
-            patience: Duration::from_secs(30),
+            max_attempts: 3,
+            retain_until_mirrored: true,
+            retry_timeout: Duration::from_secs(30),
             groups: false,
         }
     }
@@ -93,9 +93,14 @@ impl MirrorConfig {
 
     /// Sets how many times a record that the cluster rejects is sent before it is moved to the local dead-letter topic
     /// `dlq.mirror`. The default is 3, and the minimum is 1.
-    pub fn tries(mut self, count: u32) -> Self {
-        self.tries = count.max(1);
+    pub fn max_attempts(mut self, count: u32) -> Self {
+        self.max_attempts = count.max(1);
         self
+    }
+
+    /// Same as [`max_attempts`](MirrorConfig::max_attempts).
+    pub fn tries(self, count: u32) -> Self {
+        self.max_attempts(count)
     }
 
     /// Sets whether local topics retain every record until it is replicated. The default is `true`: the mirror sets
@@ -105,9 +110,14 @@ impl MirrorConfig {
     ///
     /// With `false`, the topics' settings are unchanged. Records that retention deletes before they are replicated are
     /// lost, and are counted in [`MirrorStats::lost`](super::MirrorStats::lost).
-    pub fn holds_records(mut self, holds: bool) -> Self {
-        self.holds = holds;
+    pub fn retain_until_mirrored(mut self, retain: bool) -> Self {
+        self.retain_until_mirrored = retain;
         self
+    }
+
+    /// Same as [`retain_until_mirrored`](MirrorConfig::retain_until_mirrored).
+    pub fn holds_records(self, holds: bool) -> Self {
+        self.retain_until_mirrored(holds)
     }
 
     /// Sets whether [`run_once`](super::Mirror::run_once) also translates committed offsets, so that each consumer
@@ -124,9 +134,14 @@ impl MirrorConfig {
 
     /// Sets how long [`run_once`](super::Mirror::run_once) keeps retrying without progress before it fails. The default
     /// is 30 seconds.
-    pub fn patience(mut self, time: Duration) -> Self {
-        self.patience = time;
+    pub fn retry_timeout(mut self, timeout: Duration) -> Self {
+        self.retry_timeout = timeout;
         self
+    }
+
+    /// Same as [`retry_timeout`](MirrorConfig::retry_timeout).
+    pub fn patience(self, time: Duration) -> Self {
+        self.retry_timeout(time)
     }
 
     pub(super) fn address(&self) -> &str {

@@ -71,7 +71,7 @@ impl Refusals {
             return None;
         }
         let (count, why) = self.tried.get(&(partition.clone(), offset))?;
-        (config.tries <= *count).then_some((*count, why))
+        (config.max_attempts <= *count).then_some((*count, why))
     }
 
     /// Returns whether the record has already been written to the dead-letter topic.
@@ -108,7 +108,8 @@ pub(super) fn put_aside(
     engine: &Engine,
     partition: &TopicPartition,
     record: &Record<'_>,
-    (count, why): (u32, &str),
+    attempts: u32,
+    reason: &str,
 ) -> Result<()> {
     let topic = format!("dlq.{GROUP}");
     match engine.topics.create(&topic, 1, TopicConfig::new().retention(None).max_message_bytes(i32::MAX as usize)) {
@@ -120,8 +121,8 @@ pub(super) fn put_aside(
         ("partition", partition.partition().to_string()),
         ("offset", record.offset().to_string()),
         ("group", GROUP.to_owned()),
-        ("delivery.count", count.to_string()),
-        ("message", why.to_owned()),
+        ("delivery.count", attempts.to_string()),
+        ("message", reason.to_owned()),
         ("timestamp", record.timestamp().to_string()),
     ];
     let own = own.map(|(name, value)| (format!("{DEAD_LETTER_PREFIX}errors.{name}"), value));
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn bisection_isolates_the_rejected_record() {
-        let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").tries(2));
+        let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").max_attempts(2));
         let (mut refusals, mut next, mut transactions) = (Refusals::default(), 0, 0);
         while next < 1000 {
             transactions += 1;

@@ -88,6 +88,24 @@ pub struct MirrorStats {
     pub failure: Option<Error>,
 }
 
+impl MirrorStats {
+    /// Returns the number of records that this [`Mirror`] has replicated, in either direction.
+    pub fn records_mirrored(&self) -> u64 {
+        self.handed_over
+    }
+
+    /// Returns the number of records that the cluster rejected and that were moved to the local topic `dlq.mirror`.
+    pub fn records_dead_lettered(&self) -> u64 {
+        self.put_aside
+    }
+
+    /// Returns the local groups that keep replicated records from being deleted because they have not read them yet,
+    /// as of the mirror's last attempt to delete records.
+    pub fn blocking_groups(&self) -> &[String] {
+        &self.held_by
+    }
+}
+
 /// Whether a run returns once it has caught up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
@@ -273,7 +291,7 @@ impl Mirror {
 
     /// Returns whether a `run_once` has made no progress for longer than the retry timeout.
     fn is_out_of_patience(&self, end: End) -> bool {
-        end == End::Done && self.config.patience <= self.now().duration_since(*self.succeeded.lock())
+        end == End::Done && self.config.retry_timeout <= self.now().duration_since(*self.succeeded.lock())
     }
 
     fn note_success(&self) {
@@ -327,7 +345,7 @@ impl Mirror {
     }
 
     fn holds(&self) -> bool {
-        self.config.holds && !self.config.groups
+        self.config.retain_until_mirrored && !self.config.groups
     }
 
     /// Picks up new local topics and protects their records from retention and from other mirrors. This needs no
@@ -385,11 +403,11 @@ impl Mirror {
     }
 
     fn note_backlog(&self) {
-        let measured = self.backlog.lock().measure();
-        self.note_measured(measured);
+        let (count, oldest) = self.backlog.lock().measure();
+        self.note_measured(count, oldest);
     }
 
-    fn note_measured(&self, (count, oldest): (u64, Option<Timestamp>)) {
+    fn note_measured(&self, count: u64, oldest: Option<Timestamp>) {
         let age_ms = oldest.map_or(0, |time| self.engine.clock.now().saturating_sub(time).max(0));
         self.note(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
@@ -420,9 +438,9 @@ impl Mirror {
                 }
                 let is_refresh = next_refresh <= self.now();
                 copying.write_places(is_refresh).map_err(Failure::Passing)?;
-                let measured = copying.measure()?;
-                self.note_measured(measured);
-                if measured.0 == 0 || was_blocked {
+                let (backlog, oldest) = copying.measure()?;
+                self.note_measured(backlog, oldest);
+                if backlog == 0 || was_blocked {
                     self.note(|stats| stats.failure = copying.blocked());
                 }
                 next_refresh = if is_refresh { self.now() + REFRESH } else { next_refresh };
@@ -430,7 +448,7 @@ impl Mirror {
             }
             if end == End::Done {
                 if copying.copy_to_end(stored)? && copying.blocked().is_none() {
-                    self.note_measured((0, None));
+                    self.note_measured(0, None);
                 }
                 break;
             }
@@ -563,9 +581,9 @@ impl Mirror {
     /// Dead-letters a record that has used up its attempts, unless that was done before. Returns `true` if the record
     /// must be skipped.
     fn set_aside(&self, refusals: &mut Refusals, name: &TopicPartition, record: &Record<'_>) -> Result<bool> {
-        let Some(tried) = refusals.given_up(&self.config, name, record.offset()) else { return Ok(false) };
+        let Some((attempts, reason)) = refusals.given_up(&self.config, name, record.offset()) else { return Ok(false) };
         if !refusals.is_aside(name, record.offset()) {
-            put_aside(&self.engine, name, record, tried)?;
+            put_aside(&self.engine, name, record, attempts, reason)?;
             refusals.note_aside(name, record.offset());
             self.note(|stats| stats.put_aside += 1);
         }

@@ -83,7 +83,9 @@ impl Link {
         }
         let mut client = ClientConfig::new();
         client.set("message.max.bytes", RECORD_MAX).set("compression.type", "lz4").set("linger.ms", "20");
-        config.properties.iter().for_each(|(key, value)| _ = client.set(key, value));
+        for (key, value) in &config.properties {
+            client.set(key, value);
+        }
         client.set("transactional.id", &name).set("batch.size", batch_bytes.to_string());
         let producer = client.create_with_context(Reports::default()).map_err(wrong)?;
         let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());
@@ -92,7 +94,11 @@ impl Link {
         link.producer.init_transactions(ANSWER_MAX).map_err(|error| {
             let what = "initialize transactions, which need at least transaction.state.log.replication.factor brokers";
             link.failed(
-                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) { what } else { "begin" },
+                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut) {
+                    what
+                } else {
+                    "initialize transactions"
+                },
                 &error,
             )
         })?;
@@ -162,7 +168,7 @@ impl Link {
         (self.sent, self.began) = (0, Some(SystemClock.uptime()));
         self.producer.context().refused.lock().clear();
         *self.producer.context().said.lock() = None;
-        self.producer.begin_transaction().map_err(|error| self.failed("begin", &error))
+        self.producer.begin_transaction().map_err(|error| self.failed("begin a transaction", &error))
     }
 
     /// Commits a group's offsets in a transaction. A thalweg server syncs such a commit regardless of its

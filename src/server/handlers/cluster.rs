@@ -5,9 +5,11 @@ use std::collections::{HashMap, HashSet};
 use super::Request;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Answer, Api, Call, Closing, ErrorCode, KafkaString, Refused, check_count, text, wire};
+use crate::server::protocol::{
+    Answer, Api, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, text, wire,
+};
 
-pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Closing> {
+pub(super) fn api_versions(request: &Request<'_>) -> Result<Answer, Disconnect> {
     let answer = |call: &Call, code: ErrorCode, apis: &[Api]| {
         let offer = |api: &Api| {
             let (min_version, max_version) = api.offered().into_inner();
@@ -44,7 +46,7 @@ pub(super) fn describe_cluster(
     client: &Client,
     _: &Call,
     request: wire::DescribeClusterRequestData,
-) -> Result<wire::DescribeClusterResponseData, Closing> {
+) -> Result<wire::DescribeClusterResponseData, Disconnect> {
     const BROKERS: i8 = 1;
     if request.endpoint_type != BROKERS {
         let Refused { error_code, error_message } =
@@ -66,7 +68,7 @@ pub(super) fn find_coordinator(
     client: &Client,
     call: &Call,
     request: wire::FindCoordinatorRequestData,
-) -> Result<wire::FindCoordinatorResponseData, Closing> {
+) -> Result<wire::FindCoordinatorResponseData, Disconnect> {
     check_count([request.coordinator_keys.len()])?;
     let find = |key: KafkaString| {
         let allowed = match request.key_type {
@@ -96,7 +98,7 @@ pub(super) fn describe_log_dirs(
     client: &Client,
     _: &Call,
     request: wire::DescribeLogDirsRequestData,
-) -> Result<wire::DescribeLogDirsResponseData, Closing> {
+) -> Result<wire::DescribeLogDirsResponseData, Disconnect> {
     if let Err(Refused { error_code, .. }) = client.check(Operation::Describe, Resource::Cluster) {
         return Ok(wire::DescribeLogDirsResponseData { error_code, ..Default::default() });
     }
@@ -132,7 +134,7 @@ pub(super) fn list_partition_reassignments(
     client: &Client,
     _: &Call,
     _: wire::ListPartitionReassignmentsRequestData,
-) -> Result<wire::ListPartitionReassignmentsResponseData, Closing> {
+) -> Result<wire::ListPartitionReassignmentsResponseData, Disconnect> {
     let error_code = Refused::of(client.check(Operation::Describe, Resource::Cluster)).error_code;
     Ok(wire::ListPartitionReassignmentsResponseData { error_code, ..Default::default() })
 }

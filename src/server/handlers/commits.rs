@@ -11,7 +11,7 @@ use crate::error::ErrorKind;
 use crate::group::Refusal;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -30,7 +30,7 @@ pub(super) fn offset_commit(
     client: &Client,
     call: &Call,
     request: wire::OffsetCommitRequestData,
-) -> Result<wire::OffsetCommitResponseData, Closing> {
+) -> Result<wire::OffsetCommitResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let allowed = client.check(Operation::Read, Resource::Group(request.group_id.as_str()));
     let mut offsets = Vec::new();
@@ -99,7 +99,7 @@ fn commit(
 }
 
 /// Handles `OffsetFetch`. A request whose response may be large runs in the queue for large responses.
-pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) fn offset_fetch(request: Request<'_>) -> Result<Underway, Disconnect> {
     let is_usual = request.body.len() <= LARGE && {
         let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
         named_partitions(&request.call, &request.decode()?)
@@ -123,7 +123,7 @@ fn fetch_offsets(
     client: &Client,
     call: &Call,
     mut request: wire::OffsetFetchRequestData,
-) -> Result<wire::OffsetFetchResponseData, Closing> {
+) -> Result<wire::OffsetFetchResponseData, Disconnect> {
     if call.version < MANY_GROUPS {
         let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| wire::OffsetFetchRequestTopics {
             name,
@@ -226,7 +226,7 @@ pub(super) fn offset_delete(
     client: &Client,
     _: &Call,
     request: wire::OffsetDeleteRequestData,
-) -> Result<wire::OffsetDeleteResponseData, Closing> {
+) -> Result<wire::OffsetDeleteResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let group = request.group_id.as_str();
     let deleted = client.check(Operation::Delete, Resource::Group(group)).and_then(|()| {

@@ -11,7 +11,7 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
 
 // Kafka's `ConfigResource.Type`.
 const TOPIC: i8 = 2;
@@ -35,7 +35,7 @@ pub(super) fn describe_configs(
     client: &Client,
     _: &Call,
     request: wire::DescribeConfigsRequestData,
-) -> Result<wire::DescribeConfigsResponseData, Closing> {
+) -> Result<wire::DescribeConfigsResponseData, Disconnect> {
     let resources = distinct(request.resources, |asked| (asked.resource_type, asked.resource_name.clone()))?;
     let results = resources.into_iter().map(|asked| {
         let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = asked;
@@ -130,7 +130,7 @@ pub(super) fn alter_configs(
     client: &Client,
     _: &Call,
     request: wire::AlterConfigsRequestData,
-) -> Result<wire::AlterConfigsResponseData, Closing> {
+) -> Result<wire::AlterConfigsResponseData, Disconnect> {
     use wire::alter_configs_response::AlterConfigsResourceResponse as Response;
     check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
     let responses = request.resources.into_iter().map(|asked| {
@@ -148,7 +148,7 @@ pub(super) fn incremental_alter_configs(
     client: &Client,
     _: &Call,
     request: wire::IncrementalAlterConfigsRequestData,
-) -> Result<wire::IncrementalAlterConfigsResponseData, Closing> {
+) -> Result<wire::IncrementalAlterConfigsResponseData, Disconnect> {
     use wire::incremental_alter_configs_response::AlterConfigsResourceResponse as Response;
     check_count(request.resources.iter().map(|asked| asked.configs.len()))?;
     let responses = request.resources.into_iter().map(|asked| {
@@ -240,7 +240,7 @@ pub(super) fn list_config_resources(
     client: &Client,
     call: &Call,
     request: wire::ListConfigResourcesRequestData,
-) -> Result<wire::ListConfigResourcesResponseData, Closing> {
+) -> Result<wire::ListConfigResourcesResponseData, Disconnect> {
     let allowed = client.check(Operation::DescribeConfigs, Resource::Cluster);
     let kinds = &request.resource_types;
     // Version 0 lists only client metrics subscriptions, and this server has none.

@@ -16,7 +16,7 @@ use crate::server::protocol::wire::{
     consumer_group_describe_response as described, consumer_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    Call, Closing, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
+    Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
 };
 use crate::topic::id_text;
 
@@ -29,7 +29,11 @@ const WILL_RETURN: i32 = -2;
 /// exhausted.
 const SILENT_MAX: usize = 1024;
 
-pub(super) fn consumer_group_heartbeat(client: &Client, call: &Call, request: Heartbeat) -> Result<Response, Closing> {
+pub(super) fn consumer_group_heartbeat(
+    client: &Client,
+    call: &Call,
+    request: Heartbeat,
+) -> Result<Response, Disconnect> {
     check_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
     check_count(request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()))?;
     let refused = |Refused { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
@@ -118,7 +122,7 @@ pub(super) fn consumer_group_describe(
     client: &Client,
     _: &Call,
     request: wire::ConsumerGroupDescribeRequestData,
-) -> Result<wire::ConsumerGroupDescribeResponseData, Closing> {
+) -> Result<wire::ConsumerGroupDescribeResponseData, Disconnect> {
     let groups = distinct(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
             described::DescribedGroup { error_code, error_message, ..Default::default() }

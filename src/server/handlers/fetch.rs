@@ -18,7 +18,7 @@ use crate::record::{Batches, Compression};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
-use crate::server::protocol::{Answer, Call, Closing, ErrorCode, Refused, Writing, check_count, wire};
+use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, Refused, Writing, check_count, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Fetcher, Partition};
@@ -65,11 +65,11 @@ impl Wanted {
     }
 }
 
-pub(super) async fn fetch(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn fetch(request: Request<'_>) -> Result<Underway, Disconnect> {
     request.apart(begin).await
 }
 
-fn begin(request: &Request<'_>) -> Result<Underway, Closing> {
+fn begin(request: &Request<'_>) -> Result<Underway, Disconnect> {
     let asked: FetchRequestData = request.decode()?;
     let (client, call) = (Arc::clone(&request.client), request.call.clone());
     check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
@@ -151,7 +151,7 @@ fn size(bytes: i32) -> usize {
 
 /// Loads the fetched batches into the page cache on a blocking thread, so that sending them does not block a task on
 /// the disk.
-async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Closing> {
+async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Disconnect> {
     let found = found.iter().flatten().filter(|fetched| !fetched.is_empty());
     if found.clone().map(Fetched::len).sum::<usize>() < MAY_BE_COLD {
         return Ok(());
@@ -206,7 +206,7 @@ fn write(
     topics: &[Wanted],
     found: Vec<Result<Fetched, Error>>,
     level: IsolationLevel,
-) -> Result<Answer, Closing> {
+) -> Result<Answer, Disconnect> {
     let (mut writing, mut found) = (Writing::new(call), found.into_iter());
     let mut fields = writing.fields();
     fields.i32(0); // throttle_time_ms
@@ -255,7 +255,7 @@ fn write_batches(
     call: &Call,
     found: Option<&(Fetched, usize)>,
     level: IsolationLevel,
-) -> Result<(), Closing> {
+) -> Result<(), Disconnect> {
     let (fetched, len) = found.map_or((None, 0), |(fetched, len)| (Some(fetched), *len));
     let mut fields = writing.fields();
     fields.optional_i64(fetched.map(Fetched::high_watermark));
@@ -280,6 +280,8 @@ fn write_batches(
         fields.i32(-1); // preferred_read_replica: none
     }
     fields.array_count(len)?;
-    fetched.into_iter().for_each(|fetched| writing.add_fetched(fetched, len));
+    if let Some(fetched) = fetched {
+        writing.add_fetched(fetched, len);
+    }
     Ok(())
 }

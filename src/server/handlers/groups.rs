@@ -5,13 +5,13 @@ use crate::group::wire::{GroupMetadata, Members};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
 
 pub(super) fn list_groups(
     client: &Client,
     _: &Call,
     request: wire::ListGroupsRequestData,
-) -> Result<wire::ListGroupsResponseData, Closing> {
+) -> Result<wire::ListGroupsResponseData, Disconnect> {
     check_count([request.states_filter.len(), request.types_filter.len()])?;
     let passes = |filter: &[KafkaString], value: &str| {
         filter.is_empty() || filter.iter().any(|wanted| wanted.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
@@ -38,7 +38,7 @@ pub(super) fn describe_groups(
     client: &Client,
     call: &Call,
     request: wire::DescribeGroupsRequestData,
-) -> Result<wire::DescribeGroupsResponseData, Closing> {
+) -> Result<wire::DescribeGroupsResponseData, Disconnect> {
     let groups = distinct(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
         let group =
             describe(client, call, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
@@ -93,7 +93,7 @@ pub(super) fn delete_groups(
     client: &Client,
     _: &Call,
     request: wire::DeleteGroupsRequestData,
-) -> Result<wire::DeleteGroupsResponseData, Closing> {
+) -> Result<wire::DeleteGroupsResponseData, Disconnect> {
     let results = distinct(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
         let allowed = client.check(Operation::Delete, Resource::Group(group_id.as_str()));
         let deleted =

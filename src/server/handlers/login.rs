@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 use crate::server::access::{Chain, Exchange, Step};
 use crate::server::client::Client;
-use crate::server::protocol::{Answer, Api, Call, Closing, ErrorCode, Refused, text, wire};
+use crate::server::protocol::{Answer, Api, Call, Disconnect, ErrorCode, Refused, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 
@@ -26,7 +26,7 @@ enum Phase {
 }
 
 /// A response, and an error if the connection must be closed after sending it.
-type Outcome = (Answer, Result<(), Closing>);
+type Outcome = (Answer, Result<(), Disconnect>);
 
 impl Login {
     pub(in crate::server) fn not_needed() -> Self {
@@ -48,7 +48,7 @@ impl Login {
     }
 
     /// Fails if the client may not send a request of this type in its current authentication phase.
-    pub(in crate::server) fn admit(&self, client: &Client, api: Api) -> Result<(), Closing> {
+    pub(in crate::server) fn admit(&self, client: &Client, api: Api) -> Result<(), Disconnect> {
         let reason = match (&self.phase, api) {
             (Phase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => return Ok(()),
             (Phase::Outside(..), _) => "the client has not authenticated with SASL",
@@ -57,24 +57,24 @@ impl Login {
             }
             (Phase::Inside(..), _) => return self.check_password(client),
         };
-        Err(Closing::because(reason))
+        Err(Disconnect::because(reason))
     }
 
     /// Fails if the client's certificate or password is no longer valid after a reload.
-    pub(in crate::server) fn check_again(&self, client: &Client) -> Result<(), Closing> {
+    pub(in crate::server) fn check_again(&self, client: &Client) -> Result<(), Disconnect> {
         match self.chain.as_ref().zip(client.node.access.tls()) {
             Some((chain, tls)) if !chain.is_accepted_by(&tls) => {
-                Err(Closing::because("the client's certificate is no longer trusted"))
+                Err(Disconnect::because("the client's certificate is no longer trusted"))
             }
             _ => self.check_password(client),
         }
     }
 
-    fn check_password(&self, client: &Client) -> Result<(), Closing> {
+    fn check_password(&self, client: &Client) -> Result<(), Disconnect> {
         let Phase::Inside(_, proved) = &self.phase else { return Ok(()) };
         match client.principal().is_some_and(|user| client.node.access.users().fingerprint(user) == Some(proved)) {
             true => Ok(()),
-            false => Err(Closing::because("the user was removed, or the password was changed")),
+            false => Err(Disconnect::because("the user was removed, or the password was changed")),
         }
     }
 
@@ -84,7 +84,7 @@ impl Login {
         client: &Arc<Client>,
         call: &Call,
         body: Bytes,
-    ) -> Result<Outcome, Closing> {
+    ) -> Result<Outcome, Disconnect> {
         if call.api == Api::SaslHandshake {
             let request: wire::SaslHandshakeRequestData = call.decode(body)?;
             let Refused { error_code, error_message } = Refused::of(self.handshake(client, request.mechanism.as_str()));
@@ -92,7 +92,7 @@ impl Login {
             let response = wire::SaslHandshakeResponseData { error_code, mechanisms, ..Default::default() };
             return Ok((
                 Answer::to(call, &response)?,
-                error_message.map_or(Ok(()), |reason| Err(Closing::because(reason))),
+                error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason))),
             ));
         }
         let message = call.decode::<wire::SaslAuthenticateRequestData>(body)?.auth_bytes;
@@ -102,7 +102,7 @@ impl Login {
             });
         Ok((
             Answer::to(call, &response)?,
-            response.error_message.map_or(Ok(()), |reason| Err(Closing::because(reason))),
+            response.error_message.map_or(Ok(()), |reason| Err(Disconnect::because(reason))),
         ))
     }
 

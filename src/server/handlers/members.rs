@@ -7,7 +7,7 @@ use crate::group::wire::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, Coordinator, Joined, Protocol, Refusal};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::{Client, ID_LEN_MAX};
-use crate::server::protocol::{Answer, Call, Closing, ErrorCode, KafkaString, Refused, check_count, text, wire};
+use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::wait::Waiter;
@@ -15,7 +15,7 @@ use crate::wait::Waiter;
 /// Maximum size in bytes of a member's ids, subscription and other metadata together.
 pub(super) const MEMBER_LEN_MAX: usize = 1 << 20;
 
-pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Disconnect> {
     let (asked, Request { client, call, body }) = (request.apart(read_join).await?, request);
     let (group, join) = match asked {
         Ok(asked) => asked,
@@ -44,7 +44,7 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<Underway, Closing
 
 /// Decodes and validates a `JoinGroup` request. Returns the group id and the join, or the error response if it is
 /// rejected.
-fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer>, Closing> {
+fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer>, Disconnect> {
     let (asked, Request { client, call, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
     check_count([asked.protocols.len()])?;
     let names = [&asked.member_id, &asked.protocol_type].into_iter().chain(&asked.group_instance_id);
@@ -55,7 +55,7 @@ fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Answer
     }
 }
 
-fn refuse_join(call: &Call, Refused { error_code, .. }: Refused, member_id: KafkaString) -> Result<Answer, Closing> {
+fn refuse_join(call: &Call, Refused { error_code, .. }: Refused, member_id: KafkaString) -> Result<Answer, Disconnect> {
     Answer::to(call, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
 }
 
@@ -120,7 +120,7 @@ fn joined_response(joined: Joined, protocol_type: String) -> wire::JoinGroupResp
     }
 }
 
-pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Disconnect> {
     let ((group, sync), Request { client, call, body }) = (request.apart(read_sync).await?, request);
     // Echo the protocol type and name. The coordinator checks them against the group's before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
@@ -141,7 +141,7 @@ pub(super) async fn sync_group(request: Request<'_>) -> Result<Underway, Closing
     }))
 }
 
-fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Closing> {
+fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Disconnect> {
     let asked: wire::SyncGroupRequestData = request.decode()?;
     check_count([asked.assignments.len()])?;
     let sync = SyncGroup {
@@ -163,7 +163,7 @@ async fn ask(
     group: &str,
     len: usize,
     ask: impl FnOnce(&Coordinator, &str, &Arc<Waiter>) -> Result<Arc<group::Call>, Refusal> + Send + 'static,
-) -> Result<Asked, Closing> {
+) -> Result<Asked, Disconnect> {
     let group = group.to_owned();
     let asked = client.wait_for(Lane::Members, move |client| {
         let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
@@ -192,7 +192,7 @@ pub(super) fn heartbeat(
     client: &Client,
     _: &Call,
     request: wire::HeartbeatRequestData,
-) -> Result<wire::HeartbeatResponseData, Closing> {
+) -> Result<wire::HeartbeatResponseData, Disconnect> {
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
     let member = identity(&request.member_id, &request.group_instance_id, request.generation_id);
     let outcome =
@@ -204,7 +204,7 @@ pub(super) fn leave_group(
     client: &Client,
     call: &Call,
     request: wire::LeaveGroupRequestData,
-) -> Result<wire::LeaveGroupResponseData, Closing> {
+) -> Result<wire::LeaveGroupResponseData, Disconnect> {
     check_count([request.members.len()])?;
     let (coordinator, group) = (&client.engine().coordinator, request.group_id.as_str());
     let mut response = wire::LeaveGroupResponseData::default();

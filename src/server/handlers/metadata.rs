@@ -6,7 +6,7 @@ use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_topic_partitions_response::Cursor;
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{Partition, Topic, check_topic_name, is_internal};
@@ -47,7 +47,7 @@ pub(super) fn latest_epoch(partition: &Partition) -> i32 {
 
 /// Handles `Metadata`. A request that auto-creates topics runs in the queue for administrative changes, so that it does
 /// not delay queries.
-pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) fn metadata(request: Request<'_>) -> Result<Underway, Disconnect> {
     let creates = request.body.len() <= LARGE && {
         let asked: wire::MetadataRequestData = request.decode()?;
         let mut names = asked.topics.iter().flatten().filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
@@ -63,7 +63,7 @@ fn answer(
     client: &Client,
     call: &Call,
     request: wire::MetadataRequestData,
-) -> Result<wire::MetadataResponseData, Closing> {
+) -> Result<wire::MetadataResponseData, Disconnect> {
     let describe = |topic: Arc<Topic>| describe(client, &topic, request.include_topic_authorized_operations);
     let mut creations = request.allow_auto_topic_creation.then_some(0..CREATED_MAX);
     let find = |wire::MetadataRequestTopic { name, topic_id, .. }| {
@@ -147,7 +147,7 @@ pub(super) fn describe_topic_partitions(
     client: &Client,
     _: &Call,
     request: wire::DescribeTopicPartitionsRequestData,
-) -> Result<wire::DescribeTopicPartitionsResponseData, Closing> {
+) -> Result<wire::DescribeTopicPartitionsResponseData, Disconnect> {
     check_count([request.topics.len()])?;
     let mut names: std::collections::BTreeSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
     if names.is_empty() {

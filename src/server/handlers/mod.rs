@@ -31,19 +31,19 @@ use bytes::Bytes;
 pub(super) use login::Login;
 
 use super::client::Client;
-use super::protocol::{Answer, Api, Call, Closing, KafkaString, RequestBody, ResponseBody};
+use super::protocol::{Answer, Api, Call, Disconnect, KafkaString, RequestBody, ResponseBody};
 use super::threads::Lane::{self, Changes, Members, Questions, Reports};
 use crate::sync::Arc;
 
 /// A response that is being computed. The future is dropped if the client disconnects.
-pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Closing>> + Send>>;
+pub(super) type Underway = Pin<Box<dyn Future<Output = Result<Answer, Disconnect>> + Send>>;
 
 /// Requests larger than this many bytes are decoded one at a time.
 const LARGE: usize = 64 << 10;
 
 /// Dispatches a request to its handler. For `Produce`, the records have been appended to the log when this returns.
-pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> Result<Underway, Closing> {
-    client.engine().check_open().map_err(Closing::because)?;
+pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> Result<Underway, Disconnect> {
+    client.engine().check_open().map_err(Disconnect::because)?;
     let request = Request { client: Arc::clone(client), call, body };
     match request.call.api {
         Api::Produce => produce::produce(request).await,
@@ -67,7 +67,7 @@ pub(super) async fn begin(client: &Arc<Client>, call: Call, body: &mut [u8]) -> 
         Api::DescribeLogDirs => request.on(Questions, cluster::describe_log_dirs),
         Api::ListPartitionReassignments => request.on(Questions, cluster::list_partition_reassignments),
         Api::SaslHandshake | Api::SaslAuthenticate => {
-            Err(Closing::because("SASL requests must be handled by the connection"))
+            Err(Disconnect::because("SASL requests must be handled by the connection"))
         }
 
         Api::Metadata => metadata::metadata(request),
@@ -116,7 +116,7 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn decode<T: RequestBody>(&self) -> Result<T, Closing> {
+    fn decode<T: RequestBody>(&self) -> Result<T, Disconnect> {
         self.call.decode(Bytes::copy_from_slice(self.body))
     }
 
@@ -133,8 +133,8 @@ impl Request<'_> {
     fn on<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         lane: Lane,
-        answer: fn(&Client, &Call, Q) -> Result<A, Closing>,
-    ) -> Result<Underway, Closing> {
+        answer: fn(&Client, &Call, Q) -> Result<A, Disconnect>,
+    ) -> Result<Underway, Disconnect> {
         let (call, body) = (self.call, Bytes::copy_from_slice(self.body));
         let lane = if LARGE < body.len() && !matches!(lane, Changes) { Lane::Large } else { lane };
         let work = move |client: &Client| Answer::to(&call, &answer(client, &call, call.decode(body)?)?);
@@ -142,7 +142,7 @@ impl Request<'_> {
     }
 }
 
-type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Closing> + Send>;
+type Work = Box<dyn FnOnce(&Client) -> Result<Answer, Disconnect> + Send>;
 
 /// Returns a future that runs `work` on a blocking thread. It is not generic, so that the task machinery is compiled
 /// only once.

@@ -10,7 +10,7 @@ use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
-use crate::server::protocol::{Answer, Call, Closing, ErrorCode, Refused, check_count, text, wire};
+use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, Refused, check_count, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
@@ -21,7 +21,7 @@ type Wanted = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec), Refused>)>
 
 /// Handles `ListOffsets`. It first waits, without occupying a thread, until records that were acknowledged with
 /// `acks=1` are visible to readers.
-pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Disconnect> {
     let ((topics, level), Request { client, call, .. }) = (request.apart(plan).await?, request);
     let wanted = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, wanted)| wanted.as_ref().ok());
     let at_end = wanted.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
@@ -36,7 +36,7 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<Underway, Closi
     }))
 }
 
-fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Closing> {
+fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Disconnect> {
     let asked: wire::ListOffsetsRequestData = request.decode()?;
     check_count(asked.topics.iter().map(|topic| topic.partitions.len()))?;
     let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
@@ -71,7 +71,7 @@ fn offset_spec(timestamp: i64, version: i16) -> Result<OffsetSpec, Refused> {
     })
 }
 
-fn answer(call: &Call, level: IsolationLevel, topics: Vec<Wanted>) -> Result<Answer, Closing> {
+fn answer(call: &Call, level: IsolationLevel, topics: Vec<Wanted>) -> Result<Answer, Disconnect> {
     let topics = topics.into_iter().map(|(name, parts)| {
         let partitions = parts.into_iter().map(|(partition_index, wanted)| {
             let mut response = wire::ListOffsetsPartitionResponse { partition_index, ..Default::default() };
@@ -112,7 +112,7 @@ pub(super) fn offset_for_leader_epoch(
     client: &Client,
     _: &Call,
     request: wire::OffsetForLeaderEpochRequestData,
-) -> Result<wire::OffsetForLeaderEpochResponseData, Closing> {
+) -> Result<wire::OffsetForLeaderEpochResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let topics = request.topics.into_iter().map(|asked| {
         let topic = find_topic(client, Operation::Describe, asked.topic.as_str());
@@ -132,7 +132,7 @@ pub(super) fn delete_records(
     client: &Client,
     _: &Call,
     request: wire::DeleteRecordsRequestData,
-) -> Result<wire::DeleteRecordsResponseData, Closing> {
+) -> Result<wire::DeleteRecordsResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let topics = request.topics.into_iter().map(|asked| {
         let topic = find_topic(client, Operation::Delete, asked.name.as_str());

@@ -10,7 +10,7 @@ use crate::record::{BatchHeader, Compression, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
-use crate::server::protocol::{Answer, Call, Closing, ErrorCode, ProduceRequest, Refused, text, wire};
+use crate::server::protocol::{Answer, Call, Disconnect, ErrorCode, ProduceRequest, Refused, text, wire};
 use crate::server::threads::Lane;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition, PendingWrite};
@@ -67,21 +67,21 @@ type Taken = Result<PendingBatch, Failure>;
 
 /// Appends the batches of a request. The returned future responds once they are as durable as `acks` and their topics
 /// require.
-pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Result<Underway, Disconnect> {
     let mut request = ProduceRequest::read(&call, body)?;
     let mut taken = Vec::new();
     for topic in &request.topics {
         let found = writable_topic(&client, &request, &topic.name);
         for (number, at) in &topic.batches {
-            taken.push(take(&client, &call, &request, (&found, *number), &mut body[at.clone()]).await);
+            taken.push(take(&client, &call, &request, &found, *number, &mut body[at.clone()]).await);
         }
     }
     if request.acks == 0 {
-        // With acks=0 there is no response to carry an error. Closing the connection makes the client refresh its
+        // With acks=0 there is no response to carry an error. Disconnect the connection makes the client refresh its
         // metadata.
         if let Some(failure) = taken.into_iter().find_map(Result::err) {
             let code = ErrorCode::from(failed(failure).error_code);
-            return Err(Closing::because(format_args!("records sent with acks=0 were rejected: {code:?}")));
+            return Err(Disconnect::because(format_args!("records sent with acks=0 were rejected: {code:?}")));
         }
         return Ok(Box::pin(async { Ok(Answer::default()) }));
     }
@@ -112,7 +112,8 @@ async fn take(
     client: &Client,
     call: &Call,
     request: &ProduceRequest,
-    (topic, number): (&FoundTopic, i32),
+    topic: &FoundTopic,
+    number: i32,
     batch: &mut [u8],
 ) -> Taken {
     let codec = BatchHeader::of_whole(batch).and_then(|header| header.compression().ok()).unwrap_or(Compression::None);

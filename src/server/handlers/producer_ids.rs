@@ -3,13 +3,13 @@
 use super::transactions;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Call, Closing, ErrorCode, Refused, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, Refused, wire};
 
 pub(super) fn init_producer_id(
     client: &Client,
     call: &Call,
     request: wire::InitProducerIdRequestData,
-) -> Result<wire::InitProducerIdResponseData, Closing> {
+) -> Result<wire::InitProducerIdResponseData, Disconnect> {
     let given = if let Some(id) = &request.transactional_id {
         transactions::init(client, call, id, &request).map(|producer| (producer.id, producer.epoch))
     } else if client.may(Operation::Write, Resource::AnyTopic) {

@@ -19,7 +19,7 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::share_acknowledge_response as acknowledged;
 use crate::server::protocol::{
-    Answer, Api, Call, Closing, ErrorCode, KafkaString, KafkaUuid, Refused, Writing, check_count, wire,
+    Answer, Api, Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, Writing, check_count, wire,
 };
 use crate::server::threads::Lane;
 use crate::share::ShareAck;
@@ -44,7 +44,7 @@ const BYTES_MAX: usize = 4 << 20;
 const COUNT_MAX: usize = 10_000;
 
 /// The fields of a `ShareFetch` or `ShareAcknowledge` request.
-struct Asked {
+struct ShareRequest {
     group: Option<KafkaString>,
     member: Option<KafkaString>,
     epoch: i32,
@@ -72,13 +72,13 @@ struct Part {
 }
 
 /// Handles `ShareFetch` and `ShareAcknowledge`, which is the same request without the fetch.
-pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> {
+pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Disconnect> {
     let (body, Request { client, call, .. }) = (bytes::Bytes::copy_from_slice(request.body), request);
     let (lane, same) = (if LARGE < body.len() { Lane::Large } else { Lane::Members }, call.clone());
     let is_fetch = call.api == Api::ShareFetch;
     let begun = client.wait_for(lane, move |client| {
-        let asked = if is_fetch { of_fetch(same.decode(body)?) } else { of_acknowledge(same.decode(body)?) };
-        asked.map(|asked| begin(client, asked))
+        let request = if is_fetch { of_fetch(same.decode(body)?) } else { of_acknowledge(same.decode(body)?) };
+        request.map(|request| begin(client, request))
     });
     let begun = begun.await??;
     let write = if is_fetch { write_fetched } else { write_acknowledged };
@@ -96,30 +96,38 @@ pub(super) async fn exchange(request: Request<'_>) -> Result<Underway, Closing> 
 }
 
 /// Extracts the fields that the two request types have in common.
-macro_rules! asked {
+macro_rules! share_request {
     ($request:ident) => {{
         check_count($request.topics.iter().map(|topic| topic.partitions.len()))?;
         let mut named = BTreeMap::<_, Vec<_>>::new();
         for topic in $request.topics {
             for partition in topic.partitions {
-                let said = partition.acknowledgement_batches.into_iter().map(|batch| Acknowledgement {
+                let acknowledgements = partition.acknowledgement_batches.into_iter().map(|batch| Acknowledgement {
                     first: batch.first_offset,
                     last: batch.last_offset,
                     types: batch.acknowledge_types,
                 });
-                named.entry((*topic.topic_id.inner(), partition.partition_index)).or_default().extend(said);
+                named.entry((*topic.topic_id.inner(), partition.partition_index)).or_default().extend(acknowledgements);
             }
         }
         let (group, member, epoch) = ($request.group_id, $request.member_id, $request.share_session_epoch);
-        Asked { group, member, epoch, may_renew: $request.is_renew_ack, named, forgotten: Vec::new(), fetch: None }
+        ShareRequest {
+            group,
+            member,
+            epoch,
+            may_renew: $request.is_renew_ack,
+            named,
+            forgotten: Vec::new(),
+            fetch: None,
+        }
     }};
 }
 
-fn of_acknowledge(request: wire::ShareAcknowledgeRequestData) -> Result<Asked, Closing> {
-    Ok(asked!(request))
+fn of_acknowledge(request: wire::ShareAcknowledgeRequestData) -> Result<ShareRequest, Disconnect> {
+    Ok(share_request!(request))
 }
 
-fn of_fetch(request: wire::ShareFetchRequestData) -> Result<Asked, Closing> {
+fn of_fetch(request: wire::ShareFetchRequestData) -> Result<ShareRequest, Disconnect> {
     let forgotten = request.forgotten_topics_data.iter();
     check_count(forgotten.clone().map(|topic| topic.partitions.len()))?;
     let forgotten =
@@ -129,17 +137,21 @@ fn of_fetch(request: wire::ShareFetchRequestData) -> Result<Asked, Closing> {
         bytes: usize::try_from(request.max_bytes).unwrap_or(0).min(BYTES_MAX),
         is_whole: request.share_acquire_mode == BATCH_OPTIMIZED,
     };
-    Ok(Asked { forgotten: forgotten.collect(), fetch: Some((demand, millis(request.max_wait_ms))), ..asked!(request) })
+    Ok(ShareRequest {
+        forgotten: forgotten.collect(),
+        fetch: Some((demand, millis(request.max_wait_ms))),
+        ..share_request!(request)
+    })
 }
 
-fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
-    let session = find_session(client, &asked)?;
+fn begin(client: &Client, request: ShareRequest) -> Result<Begun, Refused> {
+    let session = find_session(client, &request)?;
     let (mut parts, mut acks) = (BTreeMap::<_, Part>::new(), Vec::new());
-    for (key, said) in asked.named {
+    for (key, acknowledgements) in request.named {
         let part = parts.entry(key).or_default();
         // Add the partition to the session even if the ACLs currently deny it, because the member will not name it
         // again.
-        if asked.fetch.is_some()
+        if request.fetch.is_some()
             && let Some(topic) = client.engine().topics.find_by_id(key.0)
             && let Ok(partition) = topic.partition(key.1)
         {
@@ -147,41 +159,46 @@ fn begin(client: &Client, asked: Asked) -> Result<Begun, Refused> {
         }
         match find_partition(client, key) {
             Ok(partition) => {
-                acks.extend((!said.is_empty()).then(|| (key, session.acknowledge(&partition, &said, asked.may_renew))));
+                acks.extend(
+                    (!acknowledgements.is_empty())
+                        .then(|| (key, session.acknowledge(&partition, &acknowledgements, request.may_renew))),
+                );
             }
-            Err(refused) if said.is_empty() && asked.fetch.is_some() => part.fetched = refused,
+            Err(refused) if acknowledgements.is_empty() && request.fetch.is_some() => part.fetched = refused,
             Err(refused) => (part.fetched, part.acknowledged) = (refused.clone(), refused),
         }
     }
-    asked.forgotten.into_iter().for_each(|key| session.forget(key));
-    if asked.epoch == CLOSES {
+    for key in request.forgotten {
+        session.forget(key);
+    }
+    if request.epoch == CLOSES {
         session.close();
     }
     // A member that renews locks is busy and needs the result immediately, so do not fetch.
-    let fetch = asked.fetch.filter(|(demand, _)| 0 < demand.count && !asked.may_renew);
+    let fetch = request.fetch.filter(|(demand, _)| 0 < demand.count && !request.may_renew);
     Ok(Begun { session, parts, acks, fetch })
 }
 
 /// Finds or opens the request's share session, following Kafka's `SharePartitionManager.newContext` and
 /// `acknowledgeSessionUpdate`.
-fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused> {
-    let [group, member] = [&asked.group, &asked.member].map(|id| id.as_ref().map_or("", KafkaString::as_str));
+fn find_session(client: &Client, request: &ShareRequest) -> Result<Arc<Session>, Refused> {
+    let [group, member] = [&request.group, &request.member].map(|id| id.as_ref().map_or("", KafkaString::as_str));
     let (members, name) = (&client.node.share_members, member_name(client, group, member)?);
-    if asked.epoch != OPENS {
-        return members.session(&name, (asked.epoch != CLOSES).then_some(asked.epoch)).map_err(
-            |refusal| match refusal {
+    if request.epoch != OPENS {
+        return members.session(&name, (request.epoch != CLOSES).then_some(request.epoch)).map_err(|refusal| {
+            match refusal {
                 SessionRefusal::NotFound => ErrorCode::ShareSessionNotFound.into(),
                 SessionRefusal::InvalidEpoch => ErrorCode::InvalidShareSessionEpoch.into(),
-            },
-        );
+            }
+        });
     }
-    if asked.fetch.is_none() {
+    if request.fetch.is_none() {
         return Err(Refused::new(
             ErrorCode::InvalidShareSessionEpoch,
             "a share session must be opened with ShareFetch",
         ));
     }
-    if asked.named.values().any(|said| !said.is_empty()) {
+    if request.named.values().any(|acknowledgements| !acknowledgements.is_empty()) {
         return Err(Refused::new(ErrorCode::InvalidRequest, "a new share session has no records to acknowledge"));
     }
     let (session, mut own) = (members.open_session(name), client.share_sessions.lock());
@@ -194,8 +211,8 @@ fn find_session(client: &Client, asked: &Asked) -> Result<Arc<Session>, Refused>
     Ok(session)
 }
 
-fn find_partition(client: &Client, (id, number): Key) -> Result<Arc<Partition>, Refused> {
-    Ok(Arc::clone(find_topic_by_id(client, Operation::Read, KafkaUuid::from_uuid(id))?.partition(number)?))
+fn find_partition(client: &Client, key: Key) -> Result<Arc<Partition>, Refused> {
+    Ok(Arc::clone(find_topic_by_id(client, Operation::Read, KafkaUuid::from_uuid(key.0))?.partition(key.1)?))
 }
 
 impl Begun {
@@ -214,7 +231,7 @@ impl Begun {
 
     /// Acquires records, waiting for some unless there is a new error to report. The ACLs are checked on every attempt,
     /// because they can change.
-    async fn take(&mut self, client: &Arc<Client>) -> Result<Result<(), Refused>, Closing> {
+    async fn take(&mut self, client: &Arc<Client>) -> Result<Result<(), Refused>, Disconnect> {
         let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
         // A persistent error is repeated in every response. If it ended every wait, the member would poll in a busy
@@ -257,7 +274,12 @@ fn by_topic(parts: &[(Key, Part)]) -> impl Iterator<Item = (Uuid, &[(Key, Part)]
     topics.filter_map(|parts| parts.first().map(|((id, _), _)| (*id, parts)))
 }
 
-fn write_acknowledged(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Closing> {
+fn write_acknowledged(
+    call: &Call,
+    refused: Refused,
+    lock_ms: i32,
+    parts: &[(Key, Part)],
+) -> Result<Answer, Disconnect> {
     let partition = |((_, number), part): &(Key, Part)| {
         let Refused { error_code, error_message } = part.acknowledged.clone();
         let current_leader = acknowledged::LeaderIdAndEpoch { leader_id: -1, leader_epoch: -1, ..Default::default() };
@@ -285,7 +307,7 @@ fn write_acknowledged(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key
 }
 
 /// Encodes a `ShareFetch` response by hand, because the protocol crate would copy the batches.
-fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Closing> {
+fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Part)]) -> Result<Answer, Disconnect> {
     let mut writing = Writing::new(call);
     writing.fields().i32(0); // throttle_time_ms
     write_error(&mut writing, &refused)?;
@@ -302,7 +324,7 @@ fn write_fetched(call: &Call, refused: Refused, lock_ms: i32, parts: &[(Key, Par
     writing.finish()
 }
 
-fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Closing> {
+fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Disconnect> {
     writing.fields().i32(number);
     write_error(writing, &part.fetched)?;
     write_error(writing, &part.acknowledged)?;
@@ -323,7 +345,7 @@ fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Clo
     Ok(fields.end_of_struct(&[])?)
 }
 
-fn write_error(writing: &mut Writing, refused: &Refused) -> Result<(), Closing> {
+fn write_error(writing: &mut Writing, refused: &Refused) -> Result<(), Disconnect> {
     writing.fields().i16(refused.error_code);
     Ok(writing.fields().nullable_string(refused.error_message.as_ref().map(KafkaString::as_str))?)
 }

@@ -7,24 +7,28 @@ use super::owned;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::{
-    ShareGroupHeartbeatRequestData as Asked, ShareGroupHeartbeatResponseData as Response,
+    ShareGroupHeartbeatRequestData as HeartbeatRequest, ShareGroupHeartbeatResponseData as Response,
     share_group_describe_response as described, share_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    Call, Closing, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
+    Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
 };
 use crate::share::remote::{DescribedMember, Heartbeat, MemberName};
 
 /// Maximum length of a member id in bytes. Kafka's clients use 22.
 const MEMBER_ID_LEN_MAX: usize = 255;
 
-pub(super) fn share_group_heartbeat(client: &Client, call: &Call, request: Asked) -> Result<Response, Closing> {
+pub(super) fn share_group_heartbeat(
+    client: &Client,
+    call: &Call,
+    request: HeartbeatRequest,
+) -> Result<Response, Disconnect> {
     check_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
     let refused = |Refused { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
     Ok(heartbeat(client, call, request).unwrap_or_else(refused))
 }
 
-fn heartbeat(client: &Client, call: &Call, asked: Asked) -> Result<Response, Refused> {
+fn heartbeat(client: &Client, call: &Call, asked: HeartbeatRequest) -> Result<Response, Refused> {
     let name = member_name(client, asked.group_id.as_str(), asked.member_id.as_str())?;
     let topics = asked.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
     topics.iter().flatten().try_for_each(|topic| client.check(Operation::Describe, Resource::Topic(topic)))?;
@@ -73,7 +77,7 @@ pub(super) fn share_group_describe(
     client: &Client,
     _: &Call,
     request: wire::ShareGroupDescribeRequestData,
-) -> Result<wire::ShareGroupDescribeResponseData, Closing> {
+) -> Result<wire::ShareGroupDescribeResponseData, Disconnect> {
     let groups = distinct(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|Refused { error_code, error_message }| {
             described::DescribedGroup { error_code, error_message, ..Default::default() }

@@ -6,7 +6,7 @@ use super::metadata::{find_topic, latest_epoch};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaUuid, Refused, check_count, distinct, text, wire};
 use crate::share::SharePartitionDescription;
 use crate::sync::Arc;
 use crate::topic::Topic;
@@ -16,7 +16,7 @@ pub(super) fn describe_share_group_offsets(
     client: &Client,
     call: &Call,
     request: wire::DescribeShareGroupOffsetsRequestData,
-) -> Result<wire::DescribeShareGroupOffsetsResponseData, Closing> {
+) -> Result<wire::DescribeShareGroupOffsetsResponseData, Disconnect> {
     check_count(
         request.groups.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partitions.len()),
     )?;
@@ -93,7 +93,7 @@ pub(super) fn alter_share_group_offsets(
     client: &Client,
     _: &Call,
     request: wire::AlterShareGroupOffsetsRequestData,
-) -> Result<wire::AlterShareGroupOffsetsResponseData, Closing> {
+) -> Result<wire::AlterShareGroupOffsetsResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let (responses, Refused { error_code, error_message }) = split(alter(client, request));
     Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
@@ -141,7 +141,7 @@ pub(super) fn delete_share_group_offsets(
     client: &Client,
     _: &Call,
     request: wire::DeleteShareGroupOffsetsRequestData,
-) -> Result<wire::DeleteShareGroupOffsetsResponseData, Closing> {
+) -> Result<wire::DeleteShareGroupOffsetsResponseData, Disconnect> {
     let (group, topics) = (request.group_id.as_str(), distinct(request.topics, |topic| topic.topic_name.clone())?);
     let deleted = topics.into_iter().map(|wire::DeleteShareGroupOffsetsRequestTopic { topic_name, .. }| {
         let topic = find_topic(client, Operation::Read, topic_name.as_str());

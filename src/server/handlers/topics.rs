@@ -7,7 +7,7 @@ use super::metadata::{find_topic, find_topic_by_id};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    Call, Closing, ErrorCode, KafkaString, KafkaUuid, Refused, THINGS_MAX, distinct, text, wire,
+    Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, THINGS_MAX, distinct, text, wire,
 };
 use crate::topic::MAX_PARTITIONS;
 
@@ -43,7 +43,7 @@ pub(super) fn create_topics(
     client: &Client,
     _: &Call,
     request: wire::CreateTopicsRequestData,
-) -> Result<wire::CreateTopicsResponseData, Closing> {
+) -> Result<wire::CreateTopicsResponseData, Disconnect> {
     let mut allowance = Allowance::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
     let topics = distinct(request.topics, |topic| topic.name.clone())?.into_iter().map(|asked| {
         let result = create(client, &asked, &mut allowance).unwrap_or_else(|Refused { error_code, error_message }| {
@@ -116,7 +116,7 @@ pub(super) fn create_partitions(
     client: &Client,
     _: &Call,
     request: wire::CreatePartitionsRequestData,
-) -> Result<wire::CreatePartitionsResponseData, Closing> {
+) -> Result<wire::CreatePartitionsResponseData, Disconnect> {
     let mut allowance = Allowance::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
     let results = distinct(request.topics, |topic| topic.name.clone())?.into_iter().map(|asked| {
         let Refused { error_code, error_message } = Refused::of(grow(client, &asked, &mut allowance));
@@ -151,7 +151,7 @@ pub(super) fn delete_topics(
     client: &Client,
     _: &Call,
     request: wire::DeleteTopicsRequestData,
-) -> Result<wire::DeleteTopicsResponseData, Closing> {
+) -> Result<wire::DeleteTopicsResponseData, Disconnect> {
     let by_name =
         distinct(request.topic_names, KafkaString::clone)?.into_iter().map(|name| (Some(name), KafkaUuid::default()));
     let by_either = distinct(request.topics, |topic| (topic.name.clone(), topic.topic_id))?;

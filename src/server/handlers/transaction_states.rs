@@ -11,7 +11,7 @@ use crate::server::protocol::wire::{
     describe_producers_response as producers, describe_transactions_response as described,
     list_transactions_response as listed,
 };
-use crate::server::protocol::{Call, Closing, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
+use crate::server::protocol::{Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, distinct, text, wire};
 use crate::topic::Partition;
 use crate::transaction::TransactionState;
 
@@ -19,7 +19,7 @@ pub(super) fn describe_producers(
     client: &Client,
     _: &Call,
     request: wire::DescribeProducersRequestData,
-) -> Result<wire::DescribeProducersResponseData, Closing> {
+) -> Result<wire::DescribeProducersResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
     let mut topics = Vec::new();
     for asked in distinct(request.topics, |topic| topic.name.clone())? {
@@ -63,7 +63,7 @@ pub(super) fn describe_transactions(
     client: &Client,
     _: &Call,
     request: wire::DescribeTransactionsRequestData,
-) -> Result<wire::DescribeTransactionsResponseData, Closing> {
+) -> Result<wire::DescribeTransactionsResponseData, Disconnect> {
     let states =
         distinct(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
             match describe(client, transactional_id.as_str()) {
@@ -98,7 +98,7 @@ pub(super) fn list_transactions(
     client: &Client,
     _: &Call,
     request: wire::ListTransactionsRequestData,
-) -> Result<wire::ListTransactionsResponseData, Closing> {
+) -> Result<wire::ListTransactionsResponseData, Disconnect> {
     check_count([request.state_filters.len(), request.producer_id_filters.len()])?;
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let compile = |text: &str| (text.len() <= ID_LEN_MAX).then(|| TopicPattern::new(text).ok()).flatten().ok_or(());

@@ -19,7 +19,7 @@ use crate::log::Appended;
 use crate::record::{BatchHeader, ProducerEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
-use crate::server::protocol::{Api, Call, Closing, ErrorCode, KafkaString, Refused, check_count, wire};
+use crate::server::protocol::{Api, Call, Disconnect, ErrorCode, KafkaString, Refused, check_count, wire};
 use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
@@ -49,7 +49,7 @@ pub(super) fn add_partitions_to_txn(
     client: &Client,
     call: &Call,
     request: wire::AddPartitionsToTxnRequestData,
-) -> Result<wire::AddPartitionsToTxnResponseData, Closing> {
+) -> Result<wire::AddPartitionsToTxnResponseData, Disconnect> {
     check_count(request.v3_and_below_topics.iter().map(|topic| topic.partitions.len()))?;
     let id = allowed(client, &request.v3_and_below_transactional_id);
     let mut names = Vec::new();
@@ -88,7 +88,7 @@ pub(super) fn add_offsets_to_txn(
     client: &Client,
     call: &Call,
     request: wire::AddOffsetsToTxnRequestData,
-) -> Result<wire::AddOffsetsToTxnResponseData, Closing> {
+) -> Result<wire::AddOffsetsToTxnResponseData, Disconnect> {
     let (engine, group) = (client.engine(), request.group_id.as_str());
     let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let added = allowed(client, &request.transactional_id).and_then(|id| {
@@ -106,7 +106,7 @@ pub(super) fn txn_offset_commit(
     client: &Client,
     call: &Call,
     request: wire::TxnOffsetCommitRequestData,
-) -> Result<wire::TxnOffsetCommitResponseData, Closing> {
+) -> Result<wire::TxnOffsetCommitResponseData, Disconnect> {
     check_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let allowed = allowed(client, &request.transactional_id)
         .and_then(|_| client.check(Operation::Read, Resource::Group(request.group_id.as_str())));
@@ -174,7 +174,7 @@ pub(super) fn end_txn(
     client: &Client,
     call: &Call,
     request: wire::EndTxnRequestData,
-) -> Result<wire::EndTxnResponseData, Closing> {
+) -> Result<wire::EndTxnResponseData, Disconnect> {
     let (engine, producer) =
         (client.engine(), ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch });
     let ended = allowed(client, &request.transactional_id).and_then(|id| {

@@ -18,7 +18,7 @@ use super::memory::{FREE, Memory, Portion};
 use super::socket::{self, Socket};
 use crate::server::client::Client;
 use crate::server::handlers::{self, Login, Underway};
-use crate::server::protocol::{Answer, Api, Call, Closing};
+use crate::server::protocol::{Answer, Api, Call, Disconnect};
 use crate::sync::Arc;
 
 /// Maximum number of `Produce` requests per connection that wait for a sync at the same time.
@@ -45,7 +45,7 @@ impl<'m, S: Socket> Connection<'m, S> {
     /// Serves the client until it disconnects, violates the protocol or a limit, or `shutdown` becomes `true`. On
     /// shutdown or end of input, requests already received are completed and answered, except those that wait for other
     /// clients.
-    pub(super) async fn serve(mut self, mut ending: watch::Receiver<bool>) -> Result<(), Closing> {
+    pub(super) async fn serve(mut self, mut ending: watch::Receiver<bool>) -> Result<(), Disconnect> {
         let mut ending = pin!(async move { drop(ending.wait_for(|ending| *ending).await) });
         let (mut is_over, mut since) = (false, Instant::now());
         let mut timer = pin!(sleep_until(since));
@@ -60,7 +60,9 @@ impl<'m, S: Socket> Connection<'m, S> {
             let (reads, was_within_request) = (self.reads(), self.frames.is_within_request());
             let grows_since = self.frames.is_full().then(Instant::now);
             let deadline = self.deadline(since);
-            deadline.into_iter().for_each(|(at, _)| timer.as_mut().reset(at));
+            if let Some((instant, _)) = deadline {
+                timer.as_mut().reset(instant);
+            }
             tokio::select! {
                 biased;
                 changes = &mut access_change => {
@@ -73,7 +75,7 @@ impl<'m, S: Socket> Connection<'m, S> {
                 }
                 () = &mut ending, if !is_over => is_over = true,
                 () = &mut timer, if deadline.is_some() => {
-                    return deadline.and_then(|(_, reason)| reason).map_or(Ok(()), |reason| Err(Closing::because(reason)));
+                    return deadline.and_then(|(_, reason)| reason).map_or(Ok(()), |reason| Err(Disconnect::because(reason)));
                 }
                 // Keep reading while a response is pending, to notice a client that has disconnected.
                 read = self.frames.read(&mut self.stream), if !is_over && reads => {
@@ -112,7 +114,7 @@ impl<'m, S: Socket> Connection<'m, S> {
     }
 
     /// Starts the next request if it is complete and need not wait for earlier ones. Returns whether it started one.
-    async fn begin_next(&mut self) -> Result<bool, Closing> {
+    async fn begin_next(&mut self) -> Result<bool, Disconnect> {
         let config = &self.client.node.config;
         // Unauthenticated clients may not use the shared memory pool.
         let size_max = if self.client.principal().is_some() { config.get_socket_request_max_bytes() } else { FREE / 2 };
@@ -126,7 +128,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         self.login.admit(&self.client, call.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = call.api {
             if FREE / 2 < frame.len() {
-                return Err(Closing::because(format_args!("a SASL request exceeds {} bytes", FREE / 2)));
+                return Err(Disconnect::because(format_args!("a SASL request exceeds {} bytes", FREE / 2)));
             }
             let body = Bytes::copy_from_slice(&frame[at..]);
             self.frames.pop();
@@ -140,7 +142,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         Ok(true)
     }
 
-    async fn log_in(&mut self, call: &Call, body: Bytes) -> Result<(), Closing> {
+    async fn log_in(&mut self, call: &Call, body: Bytes) -> Result<(), Disconnect> {
         let (answer, outcome) = self.login.step(&self.client, call, body).await?;
         if outcome.is_err() {
             sleep(self.client.node.config.get_connection_failed_authentication_delay()).await;
@@ -148,7 +150,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         self.send(answer).await.and(outcome)
     }
 
-    async fn send(&mut self, answer: Answer) -> Result<(), Closing> {
+    async fn send(&mut self, answer: Answer) -> Result<(), Disconnect> {
         let node = &self.client.node;
         let covered = self.memory.try_cover_answer(answer.memory(node.engine.topics.reads_from_maps()));
         let limits = [
@@ -157,7 +159,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         ];
         let patience = limits.into_iter().flatten().fold(node.config.get_socket_transfer_timeout(), Duration::min);
         let sent = timeout(patience, socket::send(&mut self.stream, answer));
-        Ok(sent.await.map_err(|_| Closing::because("the client did not read its responses in time"))??)
+        Ok(sent.await.map_err(|_| Disconnect::because("the client did not read its responses in time"))??)
     }
 }
 
@@ -170,7 +172,7 @@ async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
 fn poll_answers(
     underway: &mut VecDeque<(Underway, Portion<'_>)>,
     context: &mut Context<'_>,
-) -> Poll<Result<Answer, Closing>> {
+) -> Poll<Result<Answer, Disconnect>> {
     let mut answers: Option<Answer> = None;
     while let Some(Poll::Ready(answer)) = underway.front_mut().map(|(first, _)| first.as_mut().poll(context)) {
         underway.pop_front();

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::memory::{FREE, Memory, Portion};
-use crate::server::protocol::{Api, Closing};
+use crate::server::protocol::{Api, Disconnect};
 
 /// Length in bytes of the size prefix of a request.
 const SIZE_LEN: usize = 4;
@@ -45,7 +45,7 @@ impl<'m> Frames<'m> {
     }
 
     /// Returns the first request without its size prefix, or `None` if it is incomplete.
-    pub(super) fn first(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Closing> {
+    pub(super) fn first(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Disconnect> {
         let Some(size) = self.size() else { return Ok(None) };
         let rest = &mut self.bytes[self.start + SIZE_LEN..];
         let is_decoded = rest.first_chunk().is_some_and(|key| i16::from_be_bytes(*key) != Api::Produce as i16);
@@ -53,7 +53,7 @@ impl<'m> Frames<'m> {
         if size <= size_max {
             return Ok(rest.get_mut(..size));
         }
-        Err(Closing::because(match size >> 16 {
+        Err(Disconnect::because(match size >> 16 {
             0x1603 => "the client is using TLS, but this listener is not".to_owned(),
             _ => format!("a request of {size} bytes exceeds the limit of {size_max} bytes"),
         }))
@@ -82,7 +82,7 @@ impl<'m> Frames<'m> {
     /// the connection.
     ///
     /// [`first`](Frames::first) must have accepted the request's size before. This method is cancel safe.
-    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Closing> {
+    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Disconnect> {
         self.bytes.drain(..std::mem::take(&mut self.start));
         if let Some(size) = self.size().filter(|_| self.is_full()) {
             let capacity = (SIZE_LEN + size).min(8 * self.bytes.len());
@@ -104,7 +104,7 @@ impl<'m> Frames<'m> {
             match timeout_at(due.1, self.fill(stream)).await {
                 Ok(is_open) => return Ok(is_open),
                 Err(_) if self.memory.is_short() => {
-                    return Err(Closing::because(
+                    return Err(Disconnect::because(
                         "a large request has stalled while other connections need its memory",
                     ));
                 }

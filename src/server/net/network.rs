@@ -17,7 +17,7 @@ use crate::server::access::{ANONYMOUS, Chain, explain, principal_of};
 use crate::server::client::{Address, Client, Node};
 use crate::server::handlers::Login;
 use crate::server::log_rate_limiter::Seldom;
-use crate::server::protocol::Closing;
+use crate::server::protocol::Disconnect;
 use crate::sync::Arc;
 
 /// Delay before accepting again after `accept` has failed.
@@ -85,7 +85,7 @@ impl Network {
             let login = login(&client, ANONYMOUS, security, deadline);
             Connection::new(stream, client, login, &self.memory).serve(self.ending.clone()).await
         };
-        if let Err(Closing::Because(reason)) = served {
+        if let Err(Disconnect::Because(reason)) = served {
             static CLOSINGS: Seldom = Seldom::new();
             if CLOSINGS.is_due() {
                 tracing::info!(%peer, "connection closed: {reason}");
@@ -101,9 +101,9 @@ impl Network {
         client: Arc<Client>,
         security: Security,
         deadline: Instant,
-    ) -> Result<(), Closing> {
+    ) -> Result<(), Disconnect> {
         let failed =
-            |reason: &dyn std::fmt::Display| Closing::because(format_args!("the TLS handshake failed: {reason}"));
+            |reason: &dyn std::fmt::Display| Disconnect::because(format_args!("the TLS handshake failed: {reason}"));
         let tls = self.node.access.tls().ok_or_else(|| failed(&"no server certificate is configured"))?;
         let mut ending = self.ending.clone();
         let accepted = tokio::select! {
@@ -112,7 +112,7 @@ impl Network {
         };
         let stream = accepted.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(cause) => failed(&explain(cause)),
-            None => Closing::Gone,
+            None => Disconnect::Gone,
         })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;

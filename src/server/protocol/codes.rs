@@ -13,35 +13,35 @@ const MESSAGE_MAX: usize = 1000;
 
 /// The reason for closing a connection. Kafka's protocol has no error response for a request that cannot be parsed.
 #[derive(Debug)]
-pub(in crate::server) enum Closing {
+pub(in crate::server) enum Disconnect {
     /// The client disconnected, which is not logged.
     Gone,
     Because(String),
 }
 
-impl Closing {
+impl Disconnect {
     pub(in crate::server) fn because(reason: impl fmt::Display) -> Self {
-        Closing::Because(reason.to_string())
+        Disconnect::Because(reason.to_string())
     }
 }
 
-impl From<Malformed> for Closing {
+impl From<Malformed> for Disconnect {
     fn from(error: Malformed) -> Self {
-        Closing::because(format_args!("malformed request: {error}"))
+        Disconnect::because(format_args!("malformed request: {error}"))
     }
 }
 
-impl From<TooLong> for Closing {
+impl From<TooLong> for Disconnect {
     fn from(error: TooLong) -> Self {
-        Closing::because(error)
+        Disconnect::because(error)
     }
 }
 
-impl From<io::Error> for Closing {
+impl From<io::Error> for Disconnect {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Closing::Gone,
-            _ => Closing::because(error),
+            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Disconnect::Gone,
+            _ => Disconnect::because(error),
         }
     }
 }

@@ -6,16 +6,16 @@ use bytes::{Bytes, BytesMut};
 pub(in crate::server) use kacrab_protocol::generated::{self as wire, ErrorCode};
 pub(in crate::server) use kacrab_protocol::{KafkaString, KafkaUuid};
 
-use super::codes::Closing;
+use super::codes::Disconnect;
 
 /// The body of a request.
 pub(in crate::server) trait RequestBody: Sized {
-    fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing>;
+    fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Disconnect>;
 }
 
 /// The body of a response.
 pub(in crate::server) trait ResponseBody {
-    fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Closing>;
+    fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Disconnect>;
 }
 
 macro_rules! apis {
@@ -45,7 +45,7 @@ macro_rules! apis {
             }
 
             #[cfg(feature = "_fuzzing")]
-            pub(super) fn decode(self, mut body: Bytes, version: i16) -> Result<(), Closing> {
+            pub(super) fn decode(self, mut body: Bytes, version: i16) -> Result<(), Disconnect> {
                 match self {
                     $(Api::$api => wire::$request::read_from(&mut body, version).map(drop),)*
                 }
@@ -54,14 +54,14 @@ macro_rules! apis {
 
         $(
             impl RequestBody for wire::$request {
-                fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Closing> {
+                fn read_from(bytes: &mut Bytes, version: i16) -> Result<Self, Disconnect> {
                     Self::read(bytes, version).map_err(|error| malformed(Api::$api, version, &error))
                 }
             }
 
             impl ResponseBody for wire::$response {
-                fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Closing> {
-                    self.write(bytes, version).map_err(Closing::because)
+                fn write_to(&self, bytes: &mut BytesMut, version: i16) -> Result<(), Disconnect> {
+                    self.write(bytes, version).map_err(Disconnect::because)
                 }
             }
         )*
@@ -135,8 +135,8 @@ impl Api {
     }
 }
 
-fn malformed(api: Api, version: i16, error: &dyn std::error::Error) -> Closing {
-    Closing::because(format_args!(
+fn malformed(api: Api, version: i16, error: &dyn std::error::Error) -> Disconnect {
+    Disconnect::because(format_args!(
         "malformed {api:?} request of version {version}: {}",
         error.source().unwrap_or(error)
     ))

@@ -7,7 +7,7 @@ mod produce_request;
 mod request_header;
 mod response;
 
-pub(super) use codes::{Closing, Refused};
+pub(super) use codes::{Disconnect, Refused};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
 pub(super) use produce_request::ProduceRequest;
 pub(super) use request_header::{Call, THINGS_MAX, check_count, distinct};

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::codes::Closing;
+use super::codes::Disconnect;
 use super::request_header::{Call, check_count};
 use crate::primitive::Reader;
 
@@ -23,7 +23,7 @@ pub(in crate::server) struct ProduceTopic {
 }
 
 impl ProduceRequest {
-    pub(in crate::server) fn read(call: &Call, body: &[u8]) -> Result<Self, Closing> {
+    pub(in crate::server) fn read(call: &Call, body: &[u8]) -> Result<Self, Disconnect> {
         let mut reader = Reader::new(body);
         reader.set_encoding(call.encoding());
         let transactional_id = reader.nullable_string()?.map(str::to_owned);

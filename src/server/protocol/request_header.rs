@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use bytes::Bytes;
 
-use super::codes::Closing;
+use super::codes::Disconnect;
 use super::messages::{Api, RequestBody};
 use crate::primitive::{Encoding, Reader};
 
@@ -24,10 +24,10 @@ pub(in crate::server) struct Call {
 
 impl Call {
     /// Parses the header at the start of a frame. Returns it with the position at which the body starts.
-    pub(in crate::server) fn read(frame: &[u8]) -> Result<(Self, usize), Closing> {
+    pub(in crate::server) fn read(frame: &[u8]) -> Result<(Self, usize), Disconnect> {
         let mut reader = Reader::new(frame);
         let (key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
-        let api = Api::of(key).ok_or_else(|| Closing::because(format_args!("unsupported API key {key}")))?;
+        let api = Api::of(key).ok_or_else(|| Disconnect::because(format_args!("unsupported API key {key}")))?;
         let mut call = Call { api, version, correlation_id, client_id: String::new() };
         if api.versions().contains(&version) {
             call.client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
@@ -35,7 +35,7 @@ impl Call {
             reader.end_of_struct(|_, _| Ok(()))?;
         } else if api != Api::ApiVersions {
             let served = api.versions();
-            return Err(Closing::because(format_args!(
+            return Err(Disconnect::because(format_args!(
                 "unsupported version {version} of {api:?}: the supported versions are {served:?}"
             )));
         }
@@ -44,7 +44,7 @@ impl Call {
 
     /// Decodes the request body. Trailing bytes are ignored, as in Kafka: librdkafka sends three when it requests the
     /// metadata of all topics.
-    pub(in crate::server) fn decode<T: RequestBody>(&self, mut bytes: Bytes) -> Result<T, Closing> {
+    pub(in crate::server) fn decode<T: RequestBody>(&self, mut bytes: Bytes) -> Result<T, Disconnect> {
         T::read_from(&mut bytes, self.version)
     }
 
@@ -55,10 +55,10 @@ impl Call {
 
 /// Rejects a request whose lists, with the lengths `lens`, have more than [`THINGS_MAX`] items in total. An empty list
 /// counts as one item.
-pub(in crate::server) fn check_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Closing> {
+pub(in crate::server) fn check_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
     match lens.into_iter().map(|len| len.max(1)).sum() {
         0..=THINGS_MAX => Ok(()),
-        count => Err(Closing::because(format_args!(
+        count => Err(Disconnect::because(format_args!(
             "a request names {count} items, which exceeds the limit of {THINGS_MAX}"
         ))),
     }
@@ -68,7 +68,7 @@ pub(in crate::server) fn check_count(lens: impl IntoIterator<Item = usize>) -> R
 pub(in crate::server) fn distinct<T, K: Hash + Eq>(
     mut things: Vec<T>,
     key: impl Fn(&T) -> K,
-) -> Result<Vec<T>, Closing> {
+) -> Result<Vec<T>, Disconnect> {
     check_count([things.len()])?;
     let mut seen = HashSet::new();
     things.retain(|thing| seen.insert(key(thing)));

@@ -5,7 +5,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::codes::Closing;
+use super::codes::Disconnect;
 use super::messages::{Api, ResponseBody};
 use super::request_header::Call;
 use crate::log::{Fetched, InFile};
@@ -31,7 +31,7 @@ pub(in crate::server) struct Answer {
 
 impl Answer {
     /// Encodes `body` as the response to the request with this header.
-    pub(in crate::server) fn to(call: &Call, body: &impl ResponseBody) -> Result<Self, Closing> {
+    pub(in crate::server) fn to(call: &Call, body: &impl ResponseBody) -> Result<Self, Disconnect> {
         let mut bytes = BytesMut::with_capacity(128);
         body.write_to(&mut bytes, call.version)?;
         let mut writing = Writing::new(call);
@@ -138,11 +138,11 @@ impl Writing {
         }
     }
 
-    pub(in crate::server) fn finish(mut self) -> Result<Answer, Closing> {
+    pub(in crate::server) fn finish(mut self) -> Result<Answer, Disconnect> {
         let borrowed: usize = self.slices.iter().map(|(_, (slice, _))| slice.len()).sum();
         let len = self.own.len() + borrowed;
         let size = i32::try_from(len - 4)
-            .map_err(|_| Closing::because(format_args!("a response of {len} bytes is too large to send")))?;
+            .map_err(|_| Disconnect::because(format_args!("a response of {len} bytes is too large to send")))?;
         self.own[..4].copy_from_slice(&size.to_be_bytes());
         let (mut own, mut taken, mut pieces) = (Bytes::from(self.own), 0, VecDeque::new());
         for (at, slice) in self.slices {
