@@ -1,7 +1,7 @@
-"""A broker of its own for each test.
+"""A pytest fixture that starts a separate broker for each test.
 
 Run it with `pip install pytest confluent-kafka` and `pytest test_with_python.py`.
-The command `thalweg` has to be on the PATH, or named by THALWEG.
+The command `thalweg` must be on the PATH, or named by the variable THALWEG.
 """
 
 import os
@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, Producer
 
 @pytest.fixture
 def broker() -> Iterator[str]:
-    """Gives the address of an empty broker, which goes away after the test."""
+    """Yields the address of an empty broker, which is stopped and deleted after the test."""
     thalweg = os.environ.get("THALWEG", "thalweg")
     command = [thalweg, "serve", "--temporary", "--listen", "127.0.0.1:0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:

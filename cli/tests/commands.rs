@@ -1,6 +1,6 @@
-//! The command as people and scripts call it.
+//! End-to-end tests of the `thalweg` command.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod released;
 
@@ -31,7 +31,7 @@ impl Directory {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let _ = child.stdin.take().unwrap().write_all(input); // it may have ended
+        let _ = child.stdin.take().unwrap().write_all(input); // the command may have exited
         child.wait_with_output().unwrap()
     }
 
@@ -42,7 +42,7 @@ impl Directory {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// The one line with which it fails, and the exit code.
+    /// Runs a command that is expected to fail, and returns its exit code and standard error.
     #[track_caller]
     fn complaint(&self, arguments: &[&str]) -> (i32, String) {
         let output = self.run_with(arguments, b"");
@@ -53,9 +53,9 @@ impl Directory {
 }
 
 #[test]
-fn what_is_produced_is_consumed() {
+fn produced_lines_are_consumed_unchanged() {
     let dir = Directory::new();
-    let long = "x".repeat(900_000); // with the next one it is more than is read at a time
+    let long = "x".repeat(900_000); // two of these exceed one read
     let lines = format!("one\n\ntwo\r\n{long}\n{long}\nlast without an end");
     dir.text(&["produce", "t"], lines.as_bytes());
     assert_eq!(dir.text(&["consume", "t"], b""), lines.replace('\r', "") + "\n");
@@ -66,7 +66,7 @@ fn what_is_produced_is_consumed() {
 }
 
 #[test]
-fn kafkas_flags_are_understood() {
+fn flags_of_kafkas_tools_are_accepted() {
     let dir = Directory::new();
     dir.text(&["topics", "--create", "--topic", "t", "--partitions", "2"], b"");
     let properties = ["--property", "parse.key=true", "--property", "key.separator=:"];
@@ -84,7 +84,7 @@ fn kafkas_flags_are_understood() {
 }
 
 #[test]
-fn members_of_a_group_go_on_where_they_were() {
+fn group_resumes_at_its_offsets_and_can_be_reset_and_deleted() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], b"1\n2\n3\n4\n");
     assert_eq!(dir.text(&["consume", "t", "--group", "g", "-n", "2"], b""), "1\n2\n");
@@ -102,7 +102,7 @@ fn members_of_a_group_go_on_where_they_were() {
 }
 
 #[test]
-fn whatever_bytes_there_are_json_is_valid() {
+fn json_output_is_valid_for_arbitrary_bytes() {
     let dir = Directory::new();
     dir.text(&["produce", "t", "--header", "h=\u{1b}"], b"\xff\x00\x1b[31m\n\"quoted\"\n");
     let shown = dir.text(&["consume", "t", "--json"], b"");
@@ -114,7 +114,7 @@ fn whatever_bytes_there_are_json_is_valid() {
 }
 
 #[test]
-fn settings_are_typed_and_read_from_files() {
+fn topic_settings_accept_units_and_properties_files() {
     let dir = Directory::new();
     let file = dir.path().join("topic.properties");
     std::fs::write(&file, "\u{feff}Segment.Bytes = 64MiB\r\n# a comment\r\n").unwrap();
@@ -128,11 +128,14 @@ fn settings_are_typed_and_read_from_files() {
 }
 
 #[test]
-fn what_goes_wrong_is_one_line_that_helps() {
+fn errors_are_one_helpful_line_with_the_right_exit_code() {
     let dir = Directory::new();
     for arguments in [&["topics"][..], &["consume", "t"], &["log", "compact"], &["topics", "delete", "t"]] {
         let (code, text) = dir.complaint(arguments);
-        assert!(code == 1 && text.lines().count() == 1 && text.contains("name one with -d"), "{arguments:?}: {text}");
+        assert!(
+            code == 1 && text.lines().count() == 1 && text.contains("specify one with -d"),
+            "{arguments:?}: {text}"
+        );
     }
     dir.text(&["produce", "t"], b"1\n");
     for pace in [&["produce", "t"][..], &["produce", "t", "--rate", "1000"]] {
@@ -157,7 +160,7 @@ fn what_goes_wrong_is_one_line_that_helps() {
 }
 
 #[test]
-fn damage_has_its_place_and_an_exit_code() {
+fn corruption_exits_with_3_and_names_the_file() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], &b"a record\n".repeat(1000));
     let log = dir.path().join("data/t-0/00000000000000000000.log");
@@ -170,7 +173,7 @@ fn damage_has_its_place_and_an_exit_code() {
     assert_eq!(output.status.code(), Some(3));
     assert!(shown.contains("00000000000000000000.log"), "{shown}");
     let output = dir.run_with(&["consume", "t"], b"");
-    assert_eq!(output.status.code(), Some(3), "what is behind it is not hidden");
+    assert_eq!(output.status.code(), Some(3), "consume should report the corruption instead of stopping silently");
     assert!(String::from_utf8(output.stderr).unwrap().contains("00000000000000000000.log"));
 }
 
@@ -200,10 +203,10 @@ fn damaged_batch_fails_the_backup_until_the_default_repair_drops_it() {
     assert_eq!(dir.text(&["consume", "t"], b""), "one\nsix\n");
     dir.text(&back_up, b"");
     std::fs::write(&log, b"").unwrap();
-    assert_eq!(dir.complaint(&["topics"]).0, 3, "the end is unknown");
+    assert_eq!(dir.complaint(&["topics"]).0, 3, "an unknown log end should be reported as corruption");
 }
 
-/// As an application has it.
+/// Opens the directory as a running application would, with the metrics file enabled.
 fn open(dir: &Directory) -> thalweg::Broker {
     let config =
         thalweg::BrokerConfig::new().metrics_file(true).metrics_interval(std::time::Duration::from_millis(100));
@@ -211,7 +214,7 @@ fn open(dir: &Directory) -> thalweg::Broker {
 }
 
 #[test]
-fn queues_are_seen_while_an_application_works_on_them() {
+fn queue_commands_read_while_an_application_has_the_directory_open() {
     let dir = Directory::new();
     dir.text(&["queue", "push", "mails", "to: ann", "to: bob"], b"");
     dir.text(&["queue", "push", "mails"], b"to: \xff\nto: dan\n");
@@ -237,7 +240,7 @@ fn queues_are_seen_while_an_application_works_on_them() {
 }
 
 #[test]
-fn numbers_come_from_the_application_or_else_from_the_logs() {
+fn stats_come_from_the_metrics_file_or_else_from_the_logs() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], b"1\n2\n");
     dir.text(&["consume", "t", "--group", "g", "-n", "1"], b"");
@@ -260,19 +263,19 @@ fn numbers_come_from_the_application_or_else_from_the_logs() {
 }
 
 #[test]
-fn a_disk_is_measured_beside_a_plain_file() {
+fn bench_reports_three_results_and_cleans_up() {
     let dir = Directory::new();
     let place = dir.path().to_str().unwrap();
     let shown = dir.text(&["bench", place, "--size", "2MB", "--json"], b"");
     let lines: Vec<serde_json::Value> = shown.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(lines.len() == 3 && lines.iter().all(|line| 0.0 < line["thalweg"].as_f64().unwrap()), "{shown}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "bench should remove its temporary files");
     let (code, text) = dir.complaint(&["bench", "/nope"]);
     assert!(code == 1 && text.contains("/nope"), "{text}");
 }
 
 #[test]
-fn a_failure_says_what_was_sent() {
+fn produce_failure_reports_how_many_records_were_sent() {
     let dir = Directory::new();
     let file = dir.path().join("lines");
     std::fs::write(&file, "1\n2\n").unwrap();
@@ -286,7 +289,7 @@ fn a_failure_says_what_was_sent() {
 
 #[cfg(unix)]
 #[test]
-fn an_interrupt_ends_it_in_order() {
+fn sigint_stops_produce_with_a_clean_shutdown() {
     let dir = Directory::new();
     let data = dir.path().join("data");
     let mut child = Command::new(env!("CARGO_BIN_EXE_thalweg"))
@@ -302,13 +305,13 @@ fn an_interrupt_ends_it_in_order() {
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), &*text), (Some(1), "thalweg: interrupted; 2 records before that were sent\n"));
-    drop(stdin); // which was open all the time
+    drop(stdin); // kept open so that only the signal ends the command
     assert!(dir.text(&["log", "verify"], b"").starts_with("closed in order"));
     assert_eq!(dir.text(&["consume", "t"], b""), "1\n2\n");
 }
 
 #[test]
-fn the_commands_check_connects_to_the_address_that_clients_are_told() {
+fn serve_check_connects_to_the_advertised_address() {
     let check = |advertised: &str| {
         let arguments = ["serve", "--temporary", "--check", "--listen", "127.0.0.1:0", "--advertise", advertised];
         let output = Command::new(env!("CARGO_BIN_EXE_thalweg")).args(arguments).output().unwrap();
@@ -316,7 +319,7 @@ fn the_commands_check_connects_to_the_address_that_clients_are_told() {
     };
     let (succeeds, text) = check("127.0.0.1:0");
     assert!(succeeds && text.contains("can be reached"), "{text}");
-    // The client's end of a connection keeps a port at which nobody listens.
+    // The client end of a connection reserves a port on which nothing listens.
     let server = thalweg::testing::server().unwrap();
     let connection = TcpStream::connect(server.bootstrap_servers()).unwrap();
     let (succeeds, text) = check(&connection.local_addr().unwrap().to_string());
@@ -324,7 +327,7 @@ fn the_commands_check_connects_to_the_address_that_clients_are_told() {
 }
 
 #[test]
-fn the_command_says_what_is_wrong_with_its_arguments() {
+fn serve_explains_invalid_arguments() {
     let dir = tempfile::tempdir().unwrap();
     let rules = dir.path().join("rules");
     std::fs::write(&rules, "deny * read topic secret.*\n").unwrap();
@@ -334,7 +337,7 @@ fn the_command_says_what_is_wrong_with_its_arguments() {
         (&["-X", "max.connections="], "max.connections cannot be empty"),
         (&["--client-ca", "ca.pem"], "--certificate"),
         (&["-d", "elsewhere"], "ignores elsewhere"),
-        (&["--acl", rules.to_str().unwrap()], "no regular expression"),
+        (&["--acl", rules.to_str().unwrap()], "not a regular expression"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
         command.args(["serve", "--temporary", "--check", "--listen", "127.0.0.1:0"]);

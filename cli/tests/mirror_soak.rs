@@ -1,10 +1,11 @@
-//! An application that writes and is killed and frozen, a mirror in it, and a cluster that is killed, frozen and cut off: at the end
-//! everything that was acknowledged is on the cluster, in order, nothing is there twice, and no mirror has given up.
+//! A soak test of the mirror. An application produces and mirrors while it is killed and frozen, and the cluster is
+//! killed, frozen and disconnected. At the end, every acknowledged record must be on the cluster exactly once and in
+//! order, and no mirror may have stopped with an error.
 //!
-//! It runs for as many seconds as `THALWEG_SOAK` says, ten minutes with `THALWEG_LONG`, and otherwise not at all. A run that fails
-//! keeps its directories.
+//! The test runs for `THALWEG_SOAK` seconds, or for ten minutes with `THALWEG_LONG`. Otherwise it is skipped. A failed
+//! run keeps its directories.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "kafka/mod.rs"]
 mod kafka;
@@ -27,7 +28,7 @@ fn seconds() -> Option<u64> {
     std::env::var("THALWEG_SOAK").ok().map(|seconds| seconds.parse().unwrap()).or(long)
 }
 
-/// Numbers that look random and are the same each time.
+/// A deterministic pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -41,7 +42,8 @@ impl Dice {
     }
 }
 
-/// The application: sends `life, number` for as long as it lives, and prints each number that is acknowledged.
+/// The child process. It sends `life number` records until it is killed, and prints each acknowledged number. `life`
+/// counts the process's restarts.
 fn application(arguments: &str) {
     let mut arguments = arguments.split(' ');
     let (data, address, life) = (arguments.next().unwrap(), arguments.next().unwrap(), arguments.next().unwrap());
@@ -50,7 +52,7 @@ fn application(arguments: &str) {
         Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
         made => drop(made.unwrap()),
     }
-    // In every other life most troubles outlast a transaction.
+    // Every other process uses a transaction timeout shorter than most faults.
     let timeout = ["60000", "6000"][life.parse::<usize>().unwrap() % 2];
     let mirror = broker.mirror(MirrorConfig::new(address).property("transaction.timeout.ms", timeout)).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -72,14 +74,14 @@ fn application(arguments: &str) {
 
 fn start(data: &Path, address: &str, life: usize) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "nothing_is_lost_or_there_twice", "--nocapture"])
+        .args(["--exact", "no_record_is_lost_or_duplicated_under_faults", "--nocapture"])
         .env(CHILD, format!("{} {address} {life}", data.display()))
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
 }
 
-/// Has something go wrong for a while, and says what.
+/// Injects a random fault for a random time, and returns its name.
 fn disturb(kafka: &Kafka, application: &Child, dice: &mut Dice) -> &'static str {
     let signal = |name: &str| {
         assert!(Command::new("kill").args([name, &application.id().to_string()]).status().unwrap().success())
@@ -100,7 +102,7 @@ fn disturb(kafka: &Kafka, application: &Child, dice: &mut Dice) -> &'static str 
         3..7 => {
             let ways = [
                 (Lost::Requests, "requests cut off"),
-                (Lost::Answers, "answers cut off"),
+                (Lost::Answers, "responses cut off"),
                 (Lost::Both, "both ways cut off"),
             ];
             let (lost, name) = ways[dice.below(3) as usize];
@@ -121,7 +123,7 @@ fn disturb(kafka: &Kafka, application: &Child, dice: &mut Dice) -> &'static str 
 }
 
 #[test]
-fn nothing_is_lost_or_there_twice() {
+fn no_record_is_lost_or_duplicated_under_faults() {
     if let Some(arguments) = std::env::var_os(CHILD) {
         return application(arguments.to_str().unwrap());
     }
@@ -150,9 +152,9 @@ fn nothing_is_lost_or_there_twice() {
         acknowledged.push(count);
     }
     let broker = Broker::open(&data).unwrap();
-    let mirror = broker.mirror(MirrorConfig::new(kafka.address()).patience(Duration::from_secs(120))).unwrap();
+    let mirror = broker.mirror(MirrorConfig::new(kafka.address()).retry_timeout(Duration::from_secs(120))).unwrap();
     mirror.run_once().unwrap();
-    println!("{} records were left for the last run", mirror.stats().handed_over);
+    println!("{} records were left for the last run", mirror.stats().records_mirrored());
     broker.close().unwrap();
 
     let (mut lost, mut twice, mut next) = (0, 0, vec![0; acknowledged.len()]);
@@ -168,7 +170,8 @@ fn nothing_is_lost_or_there_twice() {
     });
     lost += acknowledged.iter().zip(&next).map(|(sent, there)| sent.saturating_sub(*there)).sum::<u64>();
     println!(
-        "{} lives, {troubles:?}: {} acknowledged, {found} handed over, {twice} twice, {lost} lost, {given_up} gave up",
+        "{} processes, {troubles:?}: {} acknowledged, {found} replicated, {twice} duplicated, {lost} lost, \
+         {given_up} mirrors failed",
         acknowledged.len(),
         acknowledged.iter().sum::<u64>(),
     );

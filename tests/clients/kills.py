@@ -1,6 +1,6 @@
-"""Kills of the server while one client produces, one commits and one writes transactions.
+"""Kills the server while one client produces, one commits offsets and one writes transactions.
 
-Committed offsets stay within the logs, since a start sets back those beyond the end.
+The committed offsets stay within the logs, because a restart resets offsets that are beyond the end.
 """
 
 import itertools
@@ -13,20 +13,20 @@ from signal import SIGKILL
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
-from processes import PATIENCE, Server, until
+from processes import TIMEOUT, Server, until
 
 KILLS = 100 if os.environ.get("THALWEG_LONG") else 6
 
 
-def kills_amid_everything(server: Server, name: str) -> None:
+def kills_during_mixed_load(server: Server, name: str) -> None:
     plain, left, right = (f"{name}-{part}" for part in ("plain", "left", "right"))
     producer = Producer(server.settings() | {"enable.idempotence": True, "batch.num.messages": 2})
-    # After a new bootstrap, librdkafka 2.16 waits for a group coordinator that it has dropped, and sends no offsets.
+    # After rebootstrapping, librdkafka 2.16 waits for a group coordinator that it has dropped, and sends no offsets.
     transactor = Producer(server.settings() | {"transactional.id": name, "metadata.recovery.strategy": "none"})
-    consumers = {topic: Consumer(server.settings() | {"group.id": name}) for topic in (plain, left)}  # one a thread
+    consumers = {topic: Consumer(server.settings() | {"group.id": name}) for topic in (plain, left)}  # per thread
     for client, topic in itertools.product((producer, transactor), (plain, left, right)):
-        client.list_topics(topic, PATIENCE)  # creates it
-    transactor.init_transactions(PATIENCE)
+        client.list_topics(topic, TIMEOUT)  # auto-creates the topic
+    transactor.init_transactions(TIMEOUT)
     committed: list[int] = []
     interrupted: list[int] = []
 
@@ -35,13 +35,13 @@ def kills_amid_everything(server: Server, name: str) -> None:
         numbers = range(10 * step, 10 * step + 10)
         for number in numbers:
             producer.produce(plain, str(number), on_delivery=lambda _, record: sent.append(record))
-        producer.flush(PATIENCE)
+        producer.flush(TIMEOUT)
         outcomes = [record.error() or record.offset() for record in sent]
         assert outcomes == list(numbers), f"{outcomes} for {numbers}"
 
     def commit(step: int) -> None:
-        again(lambda: consumers[plain].commit(offsets=[TopicPartition(plain, 0, step % 30)], asynchronous=False))
-        again(lambda: is_committed(plain, step % 30))  # The next commit would hide the loss of this one.
+        retry(lambda: consumers[plain].commit(offsets=[TopicPartition(plain, 0, step % 30)], asynchronous=False))
+        retry(lambda: is_committed(plain, step % 30))  # The next commit would hide the loss of this one.
 
     def transact(step: int) -> None:
         offsets, group = [TopicPartition(left, 0, len(committed) + 1)], consumers[left].consumer_group_metadata()
@@ -49,35 +49,35 @@ def kills_amid_everything(server: Server, name: str) -> None:
         try:
             transactor.produce(left, str(step))
             transactor.produce(right, str(step))
-            again(lambda: transactor.send_offsets_to_transaction(offsets, group, PATIENCE))
-            transactor.flush(PATIENCE)
+            retry(lambda: transactor.send_offsets_to_transaction(offsets, group, TIMEOUT))
+            transactor.flush(TIMEOUT)
             if step % 3 != 1:
-                again(lambda: transactor.commit_transaction(PATIENCE))
+                retry(lambda: transactor.commit_transaction(TIMEOUT))
                 committed.append(step)
         except KafkaException as exception:  # Reported below: no restart may abort an open transaction.
             if not exception.args[0].txn_requires_abort():
                 raise
             interrupted.append(step)
         if committed[-1] != step:
-            again(lambda: transactor.abort_transaction(PATIENCE))
-        again(lambda: is_committed(left, len(committed)))
+            retry(lambda: transactor.abort_transaction(TIMEOUT))
+        retry(lambda: is_committed(left, len(committed)))
 
     def is_committed(topic: str, offset: int) -> None:
-        (found,) = consumers[topic].committed([TopicPartition(topic, 0)], PATIENCE)
+        (found,) = consumers[topic].committed([TopicPartition(topic, 0)], TIMEOUT)
         assert found.offset == offset, f"{found} after a commit of {offset}"
 
     with consumers[plain], consumers[left]:
-        produced, commits, _ = repeat_amid_kills(server, produce, commit, transact)
+        produced, commits, _ = repeat_during_kills(server, produce, commit, transact)
         server.restart(SIGKILL)
-        again(lambda: is_committed(plain, (commits - 1) % 30))
-        again(lambda: is_committed(left, len(committed)))
+        retry(lambda: is_committed(plain, (commits - 1) % 30))
+        retry(lambda: is_committed(left, len(committed)))
     assert read(server, plain) == list(range(10 * produced))
     assert read(server, left) == read(server, right) == committed
     assert not interrupted, f"{KILLS} kills failed the transactions {interrupted}"
 
 
-def repeat_amid_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]:
-    """Kills the server whenever all jobs have come further. Returns the number of steps of each."""
+def repeat_during_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]:
+    """Kills the server each time all jobs have made progress. Returns the number of steps of each job."""
     steps = [0] * len(jobs)
     stop = threading.Event()
 
@@ -106,8 +106,8 @@ def repeat_amid_kills(server: Server, *jobs: Callable[[int], None]) -> list[int]
     return steps
 
 
-def again(call: Callable[[], object]) -> None:
-    """Repeats a call for as long as it fails for want of a server."""
+def retry(call: Callable[[], object]) -> None:
+    """Retries a call while it fails because the server is unreachable."""
 
     def succeeds() -> bool:
         try:
@@ -128,8 +128,8 @@ def read(server: Server, topic: str) -> list[int]:
     with Consumer(server.settings() | settings) as consumer:
         consumer.assign([TopicPartition(topic, 0, 0)])
         while True:
-            record = consumer.poll(PATIENCE)
-            assert record is not None, f"{topic} has no end"
+            record = consumer.poll(TIMEOUT)
+            assert record is not None, f"{topic} did not reach its end in time"
             if error := record.error():
                 assert error.code() == KafkaError._PARTITION_EOF, error
                 return numbers

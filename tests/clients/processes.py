@@ -1,4 +1,4 @@
-"""The server and the clients' programs, as the scenarios see them."""
+"""Wrappers for the server process and the clients' driver processes."""
 
 import json
 import os
@@ -17,13 +17,13 @@ from typing import Any
 HERE = Path(__file__).parent
 CACHE = Path(os.environ["THALWEG_CLIENTS_CACHE"])
 THALWEG = os.environ["THALWEG"]
-PATIENCE = 60  # seconds until something counts as hanging
+TIMEOUT = 60  # seconds after which an operation counts as hung
 PASSWORD = "correct-horse-battery"
-CODECS = ("none", "gzip", "snappy", "lz4", "zstd")  # by their numbers in a batch
+CODECS = ("none", "gzip", "snappy", "lz4", "zstd")  # indexed by the codec id in a batch header
 
 
 class Server:
-    """`thalweg serve` with an open listener and one for TLS with passwords. Both keep their ports through restarts."""
+    """`thalweg serve` with a PLAINTEXT and a SASL_SSL listener. Both keep their ports across restarts."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -39,12 +39,12 @@ class Server:
         self._start()
 
     def settings(self) -> dict[str, Any]:
-        """Returns the settings for the scenarios' own clients, which are librdkafka's."""
+        """Returns the settings for the librdkafka clients that the scenarios use directly."""
         return {"bootstrap.servers": self.address, "reconnect.backoff.max.ms": 100, "log_level": 0}
 
     def restart(self, how: signal.Signals) -> None:
         self._process.send_signal(how)
-        status = self._process.wait(PATIENCE)
+        status = self._process.wait(TIMEOUT)
         self._start()
         assert status == (-how if how == signal.SIGKILL else 0), f"the server ended with status {status}"
 
@@ -69,7 +69,7 @@ class Server:
 
 @dataclass
 class Client:
-    """A family: what it can do, and its program, which starts when it is first needed."""
+    """A client family: its capabilities, and its driver process, which starts on first use."""
 
     name: str
     command: list[str]
@@ -89,18 +89,18 @@ class Client:
         self.call("connect", address=address, mechanism=mechanism, password=PASSWORD, ca=server.certificate)
 
     def call(self, verb: str, **arguments: object) -> Any:
-        self.ask(verb, **arguments)
-        return self.answer()
+        self.send(verb, **arguments)
+        return self.receive()
 
-    def ask(self, verb: str, **arguments: object) -> None:
+    def send(self, verb: str, **arguments: object) -> None:
         assert self._process
         print(json.dumps({"verb": verb, **arguments}), file=self._process.stdin, flush=True)
 
-    def answer(self) -> Any:
+    def receive(self) -> Any:
         assert self._process and self._process.stdout
-        assert select.select([self._process.stdout], [], [], PATIENCE)[0], f"{self.name} hangs"
+        assert select.select([self._process.stdout], [], [], TIMEOUT)[0], f"{self.name} did not respond in time"
         line = self._process.stdout.readline()
-        assert line, f"{self.name} has ended"
+        assert line, f"{self.name} has exited"
         return json.loads(line)
 
     def close(self) -> None:
@@ -112,14 +112,14 @@ class Client:
 
 
 def run(*command: str, text: str = "") -> None:
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def until(holds: Callable[[], bool], pause: float = 0.05) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < deadline, "waited in vain"
+def until(condition: Callable[[], bool], pause: float = 0.05) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(pause)
 
 
@@ -127,7 +127,7 @@ JVM = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpl
 BOTH = ("classic", "consumer")
 JAVA = Client("java", [*JVM, "-cp", f"{CACHE}/java:{CACHE}/jars/*", "Client"], protocols=BOTH)
 LIBRDKAFKA = Client("librdkafka", [sys.executable, f"{HERE}/programs/librdkafka.py"], protocols=BOTH)
-# Neighbours share a group, so they differ in language.
+# Adjacent entries are tested together in one group, so they alternate between languages.
 CLIENTS = [
     LIBRDKAFKA,
     Client("kafka-python", [sys.executable, f"{HERE}/programs/kafka_python.py"]),

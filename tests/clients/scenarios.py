@@ -1,6 +1,6 @@
-"""What Kafka's clients must be able to do with the server. `run` starts this as: scenarios.py SKIPPED FAMILY...
+"""The scenarios that each client family must pass. `run` starts this as: scenarios.py SKIPPED FAMILY...
 
-Each scenario has one name for its topic, its group and its transactional id.
+Each scenario uses the same name for its topic, its group and its transactional id.
 """
 
 import json
@@ -21,23 +21,23 @@ from confluent_kafka import ConsumerGroupState, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from confluent_kafka.cimpl import NewTopic
 
-from kills import kills_amid_everything
-from processes import CLIENTS, CODECS, HERE, JAVA, LIBRDKAFKA, PATIENCE, Client, Server, run, until
+from kills import kills_during_mixed_load
+from processes import CLIENTS, CODECS, HERE, JAVA, LIBRDKAFKA, TIMEOUT, Client, Server, run, until
 
 Scenario = Callable[[Server, str], None]
-PLAINLY = {"compression": "none", "transaction": "", "singly": False}
+DEFAULT_PRODUCE = {"compression": "none", "transaction": "", "singly": False}
 
 
 def compression(client: Client, codec: str, server: Server, topic: str) -> None:
     prepare(server, topic, client)
     values = [value * 50 for value in numbers(200)]
-    same(produce(client, topic, values, compression=codec), 0)
-    same(CODECS[server.stored(topic)[22] & 7], codec)  # A client that doubts the server sends plain batches.
+    assert_equal(produce(client, topic, values, compression=codec), 0)
+    assert_equal(CODECS[server.stored(topic)[22] & 7], codec)  # A client may silently skip compression.
     consume(client, topic, rows(values))
 
 
 def large_records(client: Client, server: Server, topic: str) -> None:
-    """The record is five times what a consumer asks of one partition."""
+    """The record is five times a consumer's default fetch size per partition."""
     prepare(server, topic, client)
     values = ["before", random.Random(0).randbytes(5 << 19).hex(), "after"]
     produce(client, topic, values)
@@ -57,29 +57,29 @@ def offsets_after_a_restart(client: Client, server: Server, topic: str) -> None:
     for start, how in (0, None), (10, SIGTERM), (20, SIGKILL):
         if how:
             server.restart(how)
-        same(produce(client, topic, numbers(10)), start)
+        assert_equal(produce(client, topic, numbers(10)), start)
         consume(client, topic, rows(numbers(10), start))
 
 
-def kills_amid_producing(client: Client, server: Server, topic: str) -> None:
-    """Each kill follows a write, often before its answer, so that the producer sends again what is stored."""
+def kills_while_producing(client: Client, server: Server, topic: str) -> None:
+    """Each kill follows a write, often before its response, so that the producer resends a stored batch."""
     prepare(server, topic, client)
     values = numbers(300)
-    client.ask("produce", topic=topic, values=values, **PLAINLY | {"singly": True})
+    client.send("produce", topic=topic, values=values, **DEFAULT_PRODUCE | {"singly": True})
     for value in values[10:200:80]:
         until(partial(lambda wanted: wanted in server.stored(topic), value.encode()), pause=0.002)
         server.restart(SIGKILL)
-    same(client.answer(), 0)
-    same(offset(server, topic, OffsetSpec.latest()), len(values))
+    assert_equal(client.receive(), 0)
+    assert_equal(offset(server, topic, OffsetSpec.latest()), len(values))
     consume(client, topic, rows(values))
 
 
 def transactions(client: Client, server: Server, topic: str) -> None:
     aborter = client if client.aborts else LIBRDKAFKA
     prepare(server, topic, client, aborter)
-    same(produce(client, topic, ["a", "b"], transaction="commit"), 0)
-    same(produce(aborter, topic, ["c", "d"], transaction="abort"), 3)
-    same(produce(client, topic, ["e", "f"], transaction="commit"), 6)
+    assert_equal(produce(client, topic, ["a", "b"], transaction="commit"), 0)
+    assert_equal(produce(aborter, topic, ["c", "d"], transaction="abort"), 3)
+    assert_equal(produce(client, topic, ["e", "f"], transaction="commit"), 6)
     consume(client, topic, rows(["a", "b"]) + rows(["e", "f"], 6))
 
 
@@ -89,19 +89,19 @@ def administration(client: Client, server: Server, topic: str) -> None:
     produce(client, topic, numbers(10))
     client.call("join", topic=topic, protocol="classic")
     client.call("poll", count=10)
-    same(client.call("describe", topic=topic), [2, "3600000", 1, 10])
+    assert_equal(client.call("describe", topic=topic), [2, "3600000", 1, 10])
     client.call("leave")
     client.call("alter", topic=topic)
-    same(client.call("describe", topic=topic), [3, "7200000", 0, 10])
-    same(offset(server, topic, OffsetSpec.earliest()), 4)
+    assert_equal(client.call("describe", topic=topic), [3, "7200000", 0, 10])
+    assert_equal(offset(server, topic, OffsetSpec.earliest()), 4)
     client.call("delete", topic=topic)
     admin = AdminClient(server.settings())
-    assert topic not in admin.list_topics(timeout=PATIENCE).topics
+    assert topic not in admin.list_topics(timeout=TIMEOUT).topics
     assert topic not in [group.group_id for group in admin.list_consumer_groups().result().valid]
 
 
 def group(first: Client, second: Client, protocol: str, server: Server, topic: str) -> None:
-    """The first member gives half of its partitions to the second, then leaves it the rest and its offsets."""
+    """A second member takes half of the partitions, then the rest with their offsets when the first leaves."""
     prepare(server, topic, first, second, partitions=4)
     admin, producer = AdminClient(server.settings()), Producer(server.settings())
 
@@ -109,32 +109,32 @@ def group(first: Client, second: Client, protocol: str, server: Server, topic: s
         found = admin.describe_consumer_groups([topic])[topic].result()
         if found.state != ConsumerGroupState.STABLE:
             return False
-        same(found.type.name.lower(), protocol)
+        assert_equal(found.type.name.lower(), protocol)
         return [len(member.assignment.topic_partitions) for member in found.members] == shares
 
     def fill(start: int) -> list[Any]:
         sent = [row for partition in range(4) for row in rows(numbers(5), start, partition)]
         for partition, _, key, header, value in sent:
             producer.produce(topic, value, key, partition, headers={"h": header})
-        same(producer.flush(PATIENCE), 0)
+        assert_equal(producer.flush(TIMEOUT), 0)
         return sent
 
     for member, shares in (first, [4]), (second, [2, 2]):
         member.call("join", topic=topic, protocol=protocol)
-        member.ask("poll", count=10)
+        member.send("poll", count=10)
         until(partial(settled, shares))
     sent = fill(0)
-    same(sorted(first.answer() + second.answer()), sent)
+    assert_equal(sorted(first.receive() + second.receive()), sent)
     first.call("leave")
-    second.ask("poll", count=20)
+    second.send("poll", count=20)
     until(partial(settled, [4]))
     sent = fill(5)
-    same(sorted(second.answer()), sent)
+    assert_equal(sorted(second.receive()), sent)
     second.call("leave")
 
 
 def tool(main: str, steps: list[tuple[str, str]], server: Server, topic: str) -> None:
-    """The tool finds a transaction of ten records, and a group that has read them. `@` stands for their name."""
+    """Runs a tool on a transaction of ten records and a group that has read them. `@` stands for their name."""
     prepare(server, topic, JAVA)
     produce(JAVA, topic, numbers(10), transaction="commit")
     consume(JAVA, topic, rows(numbers(10)))
@@ -150,7 +150,7 @@ def tool(main: str, steps: list[tuple[str, str]], server: Server, topic: str) ->
         consume(JAVA, topic, rows(["typed"], 11))
 
 
-# Arguments, and a pattern for what is printed.
+# For each tool: command lines, each with a regular expression that its output must match.
 TOOLS = {
     "org.apache.kafka.tools.TopicCommand": [
         ("SERVER --create --topic @-new --config cleanup.policy=compact", "Created topic @-new"),
@@ -210,12 +210,12 @@ def prepare(server: Server, topic: str, *clients: Client, partitions: int = 1) -
 
 
 def produce(client: Client, topic: str, values: list[str], **how: str) -> object:
-    return client.call("produce", topic=topic, values=values, **PLAINLY | how)
+    return client.call("produce", topic=topic, values=values, **DEFAULT_PRODUCE | how)
 
 
 def consume(client: Client, topic: str, expected: list[Any]) -> None:
     client.call("join", topic=topic, protocol="classic")
-    same(client.call("poll", count=len(expected)), expected)
+    assert_equal(client.call("poll", count=len(expected)), expected)
     client.call("leave")
 
 
@@ -233,7 +233,7 @@ def rows(values: list[str], start: int = 0, partition: int = 0) -> list[Any]:
     return [[partition, at, "key", "header", value] for at, value in enumerate(values, start)]
 
 
-def same(got: object, expected: object) -> None:
+def assert_equal(got: object, expected: object) -> None:
     assert got == expected, f"got {got!r:.1000}, expected {expected!r:.1000}"
 
 
@@ -244,7 +244,7 @@ def scenarios(families: list[str]) -> Iterator[tuple[str, Scenario]]:
             yield f"{client.name}: compression {codec}", partial(compression, client, codec)
         for mechanism in "SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN":
             yield f"{client.name}: TLS with {mechanism}", partial(tls, client, mechanism)
-        for scenario in large_records, offsets_after_a_restart, kills_amid_producing, transactions:
+        for scenario in large_records, offsets_after_a_restart, kills_while_producing, transactions:
             yield f"{client.name}: {scenario.__name__.replace('_', ' ')}", partial(scenario, client)
         if client.administers:
             yield f"{client.name}: administration", partial(administration, client)
@@ -257,7 +257,7 @@ def scenarios(families: list[str]) -> Iterator[tuple[str, Scenario]]:
         for main, steps in TOOLS.items():
             yield f"tools: {main.rpartition('.')[2]}", partial(tool, main, steps)
     if LIBRDKAFKA in clients:
-        yield "librdkafka: kills amid everything", kills_amid_everything
+        yield "librdkafka: kills during mixed load", kills_during_mixed_load
         yield "librdkafka: the example", example
 
 

@@ -1,6 +1,6 @@
-//! A real Kafka on loopback, for tests: see `tests/kafka/README.md` of the repository.
+//! An Apache Kafka broker on loopback for tests: see `tests/kafka/README.md` in the repository.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
+#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 pub(crate) mod relay;
 
@@ -20,11 +20,11 @@ use relay::Relay;
 
 const SKIPPED: i32 = 77;
 
-/// A broker that is stopped when the test is over.
+/// An Apache Kafka broker that is stopped on drop.
 pub(crate) struct Kafka {
     dir: tempfile::TempDir,
     port: u16,
-    /// Through which all clients come, if there is one.
+    /// The TCP relay through which all clients connect, if any.
     relay: Option<Relay>,
 }
 
@@ -34,19 +34,19 @@ fn script(arguments: &[&str]) -> Output {
 }
 
 impl Kafka {
-    /// `None`, with a line that says why, where there is no Kafka.
+    /// Starts a broker. If Kafka is not available, prints the reason and returns `None`.
     pub(crate) fn start() -> Option<Self> {
         Self::start_with(|_| None)
     }
 
-    /// One that can be cut off from its clients.
+    /// Starts a broker whose clients connect through a relay that can simulate network failures.
     pub(crate) fn behind_relay() -> Option<Self> {
         Self::start_with(|port| Some(Relay::to(port)))
     }
 
     fn start_with(relay: fn(u16) -> Option<Relay>) -> Option<Self> {
         static NEXT: AtomicU16 = AtomicU16::new(0);
-        // The controller takes the next port.
+        // The controller uses the port after the broker's.
         let first = 20_000 + std::process::id() as u16 % 500 * 20;
         let port = std::iter::repeat_with(|| first + NEXT.fetch_add(2, Ordering::Relaxed))
             .find(|port| [*port, port + 1].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
@@ -63,7 +63,7 @@ impl Kafka {
         self.dir.path().join("kafka").to_str().unwrap().to_owned()
     }
 
-    /// False if it cannot run here.
+    /// Starts or restarts the broker process. Returns `false` if Kafka is not available.
     pub(crate) fn again(&self) -> bool {
         let advertised = format!("advertised.listeners=PLAINTEXT://{}", self.address());
         let settings = [
@@ -83,7 +83,7 @@ impl Kafka {
 
     pub(crate) fn kill(&self) {
         self.signal("KILL");
-        // It has its ports and the lock of its directory until it is gone.
+        // The process holds its ports and its directory lock until it has exited.
         while TcpStream::connect(("127.0.0.1", self.port)).is_ok() {
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -91,7 +91,7 @@ impl Kafka {
 
     pub(crate) fn signal(&self, name: &str) {
         let pid = std::fs::read_to_string(self.dir.path().join("kafka/broker.pid")).unwrap();
-        // The process that was started is a `timeout`, in a group of its own.
+        // The pid is that of a `timeout` wrapper in its own process group, so signal the group.
         let (signal, group) = (format!("-{name}"), format!("-{}", pid.trim()));
         assert!(Command::new("kill").args([&signal, "--", &group]).status().unwrap().success());
     }
@@ -104,19 +104,20 @@ impl Kafka {
         let mut client = ClientConfig::new();
         client.set("bootstrap.servers", self.address()).set("group.id", "test");
         client.set("isolation.level", "read_committed").set("enable.partition.eof", "true");
-        // The answer to an automatic commit ends a poll at once and with nothing, as if its time were over.
+        // The response to an auto-commit makes a poll return `None` early, which looks like a timeout.
         client.set("enable.auto.commit", "false");
         client
     }
 
-    /// What is committed in a partition: key, value, headers.
+    /// Returns the committed records of a partition.
     pub(crate) fn records(&self, topic: &str, partition: i32) -> Vec<Seen> {
         let mut found = Vec::new();
         self.read(topic, partition, |seen| found.push(seen));
         found
     }
 
-    /// Shows each of these records. Kafka confirms a commit before it writes the marker, so this waits until no transaction is open.
+    /// Calls `show` for each committed record. Kafka acknowledges a commit before it writes the marker, so this first
+    /// waits until no transaction is open.
     pub(crate) fn read(&self, topic: &str, partition: i32, mut show: impl FnMut(Seen)) {
         self.wait_for_markers(topic, partition);
         let consumer: BaseConsumer = self.client().create().unwrap();
@@ -126,7 +127,7 @@ impl Kafka {
         loop {
             let Some(answer) = consumer.poll(Duration::from_secs(60)) else {
                 let marks = consumer.fetch_watermarks(topic, partition, Duration::from_secs(5));
-                panic!("no answer at {:?}: there is {marks:?}", consumer.position());
+                panic!("poll timed out at position {:?}; the watermarks are {marks:?}", consumer.position());
             };
             match answer {
                 Err(KafkaError::PartitionEOF(_)) => return,
@@ -155,7 +156,7 @@ impl Kafka {
             if all.is_ok() && all == stable {
                 return;
             }
-            assert!(Instant::now() < until, "there is {all:?}, and {stable:?} is stable");
+            assert!(Instant::now() < until, "a transaction is still open: watermarks {all:?}, stable {stable:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -175,7 +176,7 @@ impl Kafka {
 
 impl Drop for Kafka {
     fn drop(&mut self) {
-        let _ = script(&["stop", &self.data()]); // it ends by itself after a while, too
+        let _ = script(&["stop", &self.data()]); // it also exits by itself after a timeout
         if std::thread::panicking() {
             self.dir.disable_cleanup(true);
             println!("Kafka's data and its log are kept in {}", self.data());

@@ -1,20 +1,20 @@
-//! A network that can fail, between clients and a server on loopback.
+//! A TCP relay on loopback that simulates network failures between clients and a server.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 
-/// Which bytes do not arrive.
+/// The direction in which the relay drops bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Lost {
     Requests,
-    /// The server does as it is told, and nobody hears of it.
+    /// The server executes requests, but its responses are dropped.
     Answers,
     Both,
 }
 
-/// Passes bytes on from a port of its own.
+/// Forwards connections from its own port to a server.
 pub(crate) struct Relay {
     port: u16,
     line: Arc<Mutex<Line>>,
@@ -50,16 +50,16 @@ impl Relay {
         self.port
     }
 
-    /// Swallows bytes from now on. The connections stay open.
+    /// Starts dropping bytes in the given direction. The connections stay open.
     pub(crate) fn cut(&self, lost: Lost) {
         self.line.lock().unwrap().lost = Some(lost);
     }
 
-    /// Drops all connections, as TCP never goes on behind a gap. New ones work.
+    /// Ends the failure. Existing connections are closed, because a TCP stream cannot continue after a gap.
     pub(crate) fn mend(&self) {
         let mut line = self.line.lock().unwrap();
         for socket in line.sockets.drain(..).filter_map(|socket| socket.upgrade()) {
-            let _ = socket.shutdown(Shutdown::Both); // the other side may be gone
+            let _ = socket.shutdown(Shutdown::Both); // the peer may have closed already
         }
         line.lost = None;
     }
@@ -80,5 +80,5 @@ fn pass_on(mut from: &TcpStream, mut to: &TcpStream, way: Lost, line: &Mutex<Lin
             break;
         }
     }
-    let _ = to.shutdown(Shutdown::Both); // which ends the other way, too
+    let _ = to.shutdown(Shutdown::Both); // also ends the opposite direction
 }

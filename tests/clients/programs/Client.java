@@ -12,7 +12,7 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.*;
 import org.apache.kafka.common.utils.Exit;
 
-/** The verbs, by Kafka's Java client, and Kafka's tools without a JVM for each. An error ends the program. */
+/** The test driver for Kafka's Java client. It also runs Kafka's tools in this JVM. An error ends the program. */
 public class Client {
     record Request(String verb, String address, String mechanism, String password, String ca, String topic,
             List<String> values, String compression, String transaction, boolean singly, String protocol, int count,

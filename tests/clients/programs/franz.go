@@ -1,4 +1,4 @@
-// The verbs, by franz-go. An error ends the program.
+// The test driver for franz-go. An error ends the program.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""The verbs, by kafka-python."""
+"""The test driver for kafka-python."""
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource

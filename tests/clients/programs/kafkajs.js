@@ -1,4 +1,4 @@
-// The verbs, by kafkajs. An error ends the program.
+// The test driver for kafkajs. An error ends the program.
 const { readFileSync } = require("node:fs");
 const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -6,7 +6,7 @@ const { CompressionTypes, ConfigResourceTypes, Kafka, PartitionAssigners } = req
 
 let kafka, consumer, admin, received;
 
-// Other clients know this assignor by another name, and members have to agree on one.
+// Other clients use another name for this assignor, and all members must agree on the name.
 const roundRobin = (context) => ({ ...PartitionAssigners.roundRobin(context), name: "roundrobin" });
 const retention = (value) => [{ name: "retention.ms", value }];
 const resource = (name) => ({ type: ConfigResourceTypes.TOPIC, name });

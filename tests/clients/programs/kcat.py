@@ -1,4 +1,4 @@
-"""The verbs, by kcat. It has no administration, and commits when it leaves."""
+"""The test driver for kcat, which has no admin commands and commits only when it leaves the group."""
 
 import re
 import subprocess

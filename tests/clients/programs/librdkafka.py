@@ -1,4 +1,4 @@
-"""The verbs, by librdkafka through confluent-kafka."""
+"""The test driver for librdkafka, through confluent-kafka."""
 
 from typing import Any
 

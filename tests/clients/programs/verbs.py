@@ -1,11 +1,11 @@
-"""The loop that the Python programs share. The README lists the verbs."""
+"""The command loop that the Python drivers share. The README lists the verbs."""
 
 import json
 import sys
 
 
 def serve(client: object) -> None:
-    """Answers each line of the input by the method that it names. An error ends the program."""
+    """Calls the method that each input line names, and prints its result. An error ends the program."""
     for line in sys.stdin:
         request = json.loads(line)
         print(json.dumps(getattr(client, request.pop("verb"))(**request)), flush=True)

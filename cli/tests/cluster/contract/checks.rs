@@ -1,4 +1,4 @@
-//! The promises, each with the function that tries it on a store.
+//! The checks of the client contract. Each one runs against any store.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,43 +14,43 @@ use thalweg::{
 
 use super::store::{Store, group};
 
-/// What is promised, and what tries it.
+/// A description of the expected behaviour, and the function that checks it.
 type Promise = (&'static str, fn(&Store));
 
 pub(crate) const PROMISES: &[Promise] = &[
-    ("records come back as they were sent", records_come_back),
-    ("a new topic can be used at once", a_new_topic_is_there),
-    ("a key has its partition", a_key_has_its_partition),
-    ("a group goes on where it has committed", a_group_goes_on),
-    ("commits are automatic", commits_are_automatic),
-    ("positions can be moved", positions_can_be_moved),
+    ("consumed records equal the sent records", records_come_back),
+    ("a new topic is usable immediately", a_new_topic_is_there),
+    ("a key determines the partition", a_key_has_its_partition),
+    ("a group resumes at its committed offset", a_group_goes_on),
+    ("auto-commit commits on close", commits_are_automatic),
+    ("seek moves the position", positions_can_be_moved),
     ("partitions can be paused", partitions_can_be_paused),
     ("offsets can be looked up", offsets_can_be_looked_up),
-    ("members share the partitions", members_share),
-    ("who has nothing to do takes over", an_idle_member_takes_over),
+    ("partitions are divided among members", members_share),
+    ("an idle member takes over from a leaving member", an_idle_member_takes_over),
     ("partitions stay paused through a rebalance", pauses_stay),
-    ("a subscription can end at any moment", subscriptions_can_end),
-    ("a subscription can end before the group's answer is polled", an_unpolled_subscription_ends),
-    ("a flush ends lingering", a_flush_ends_lingering),
-    ("try_send gives a record back for which there is no memory", try_send_gives_back),
+    ("unsubscribe works at any point of a join", subscriptions_can_end),
+    ("unsubscribe works before the assignment is polled", an_unpolled_subscription_ends),
+    ("flush cuts linger.ms short", a_flush_ends_lingering),
+    ("try_send returns the record when the buffer is full", try_send_gives_back),
     ("a listener can seek and commit", a_listener_can_seek),
-    ("commits can be left to themselves", commits_in_the_background),
-    ("commits are made before the subscription ends", commits_come_before_the_end),
-    ("a pattern without a match has no partitions", a_pattern_can_lose_its_topics),
-    ("another thread can end a poll", a_poll_can_be_ended),
-    ("mistakes are told", mistakes_are_told),
-    ("policies say where to begin", policies_say_where_to_begin),
-    ("positions outside of the log follow the policy", lost_positions_are_reset),
-    ("records have types", records_have_types),
+    ("async commits complete and run their callbacks", commits_in_the_background),
+    ("pending commits complete before unsubscribe returns", commits_come_before_the_end),
+    ("a pattern without a match revokes all partitions", a_pattern_can_lose_its_topics),
+    ("another thread can wake a poll", a_poll_can_be_ended),
+    ("misuse returns the expected error kinds", mistakes_are_told),
+    ("auto.offset.reset selects the start position", policies_say_where_to_begin),
+    ("an out-of-range position follows auto.offset.reset", lost_positions_are_reset),
+    ("typed records round-trip", records_have_types),
     ("a serializer can have a schema", a_serializer_can_have_a_schema),
-    ("tasks can wait", tasks_can_wait),
-    ("a transaction counts as a whole or not at all", transactions_are_whole),
-    ("a transactional id belongs to its newest producer", zombies_are_fenced),
+    ("the async API works", tasks_can_wait),
+    ("transactions are atomic", transactions_are_whole),
+    ("a new producer fences the old one with the same transactional id", zombies_are_fenced),
 ];
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// Polls until there are `count` values.
+/// Polls until `count` values have arrived, and returns them.
 fn values(consumer: &mut Consumer, count: usize) -> Vec<String> {
     let (mut found, until) = (Vec::new(), Instant::now() + LONG);
     while found.len() < count {
@@ -133,7 +133,7 @@ fn a_group_goes_on(store: &Store) {
     assert_eq!(values(&mut consumer, 2), ["a", "b"]);
     consumer.commit_sync().unwrap();
     assert_eq!(values(&mut consumer, 2), ["c", "d"]);
-    consumer.close().unwrap(); // which commits nothing
+    consumer.close().unwrap(); // commits nothing, because auto-commit is off
     let mut next = store.consumer(config());
     next.subscribe(&[&topic]).unwrap();
     assert_eq!(values(&mut next, 2), ["c", "d"]);
@@ -215,11 +215,11 @@ fn offsets_can_be_looked_up(store: &Store) {
     assert_eq!(topics.iter().find(|described| described.name() == topic).unwrap().partitions(), 2);
 }
 
-/// Notes what it is told.
+/// A rebalance listener that records its callbacks.
 #[derive(Clone, Default)]
 struct Notes(Arc<Mutex<Vec<Note>>>);
 
-/// Which function was called, and the numbers of the partitions.
+/// The name of a rebalance callback, and the partition numbers passed to it.
 type Note = (&'static str, Vec<i32>);
 
 impl Notes {
@@ -342,7 +342,7 @@ fn an_unpolled_subscription_ends(store: &Store) {
         let mut consumer = store.consumer(config.clone());
         consumer.subscribe(&[&topic]).unwrap();
         let _ = consumer.poll(Duration::ZERO).unwrap();
-        std::thread::sleep(Duration::from_millis(300)); // a cluster mostly answers meanwhile
+        std::thread::sleep(Duration::from_millis(300)); // the cluster usually responds meanwhile
         consumer.unsubscribe().unwrap();
         consumer.assign(&[TopicPartition::new(other.as_str(), 0)]).unwrap();
         assert_eq!(values(&mut consumer, 1), ["b"]);
@@ -360,10 +360,10 @@ fn a_flush_ends_lingering(store: &Store) {
     let sent = producer.send(ProducerRecord::new(&topic, "a")).unwrap();
     producer.flush().unwrap();
     assert_eq!(sent.try_wait().unwrap().unwrap().offset, 0);
-    store.try_producer(config).unwrap().send(ProducerRecord::new(&topic, "b")).unwrap().detach(); // and it is dropped
+    store.try_producer(config).unwrap().send(ProducerRecord::new(&topic, "b")).unwrap().detach(); // dropping the producer flushes it
     let (mut consumer, _) = assigned(store, &topic);
     assert_eq!(values(&mut consumer, 2), ["a", "b"]);
-    assert!(began.elapsed() < LONG, "nobody has waited for the time to pass");
+    assert!(began.elapsed() < LONG, "flush and drop should not wait for linger.ms");
     let small = store.try_producer(ProducerConfig::new().buffer_memory(20_000)).unwrap();
     let large = small.send(ProducerRecord::new(&topic, &vec![7; 30_000])).unwrap().wait().unwrap_err();
     assert!(matches!(large.kind(), ErrorKind::BufferExhausted { .. } | ErrorKind::RecordTooLarge { .. }), "{large}");
@@ -409,7 +409,7 @@ fn a_pattern_can_lose_its_topics(store: &Store) {
     assert_eq!(positions.lock().unwrap().first(), Some(&2));
 }
 
-/// Has its schema kept, as the Avro serializer does.
+/// A serializer that registers a schema, as the Avro serializer does.
 struct WithSchema;
 
 impl Serializer<str> for WithSchema {
@@ -429,7 +429,7 @@ fn a_serializer_can_have_a_schema(store: &Store) {
     producer.send(typed::Record::new(&topic, "figs")).unwrap().wait().unwrap();
 }
 
-/// Begins at the second record, and commits when it has to go.
+/// A rebalance listener that seeks to offset 1 on assignment, and commits and records its position on revocation.
 struct Own(Arc<Mutex<Vec<i64>>>);
 
 impl RebalanceListener for Own {
@@ -481,7 +481,7 @@ fn commits_in_the_background(store: &Store) {
         own.lock().unwrap().push((consumer.assignment().len(), offsets[0].1.offset(), outcome.is_ok()));
     });
     consumer.commit_sync_offsets(&offsets).unwrap();
-    assert_eq!(*told.lock().unwrap(), [(1, 1, true)], "told by the next commit that waits");
+    assert_eq!(*told.lock().unwrap(), [(1, 1, true)], "the callback should run during the next synchronous commit");
     let mut committer = AsyncCommitter::new();
     committer.commit(&mut consumer).unwrap();
     committer.finish(&mut consumer).unwrap();
@@ -512,7 +512,7 @@ fn mistakes_are_told(store: &Store) {
     assert!(matches!(missing.kind(), ErrorKind::Timeout { .. }), "{missing}");
     let beyond = producer.send(ProducerRecord::new(&topic, "v").partition(7)).unwrap().wait().unwrap_err();
     assert!(matches!(beyond.kind(), ErrorKind::Timeout { .. }), "{beyond}");
-    let producer = store.try_producer(ProducerConfig::new().max_request_size(10_000)).unwrap(); // with time to find the topic
+    let producer = store.try_producer(ProducerConfig::new().max_request_size(10_000)).unwrap(); // the default max.block.ms allows the topic lookup
     let large = producer.send(ProducerRecord::new(&topic, &vec![7; 20_000])).unwrap().wait().unwrap_err();
     assert!(matches!(large.kind(), ErrorKind::RecordTooLarge { limit: 10_000, .. }), "{large}");
     let negative = producer.send(ProducerRecord::new(&topic, "v").partition(-1)).unwrap_err();

@@ -1,7 +1,8 @@
-//! What a program may count on, whether its producers and consumers come from a broker in its own process or from a Kafka cluster:
-//! each test of `promises` runs on both. Needs what `tests/kafka/README.md` says for the second.
+//! The client contract: behaviour that is the same whether producers and consumers come from an embedded broker or from
+//! a cluster. Every check in `checks` runs on an embedded broker, on thalweg's server and, if it is installed, on
+//! Apache Kafka. Set `PROMISE` to run only the checks whose description contains that text.
 
-#![expect(clippy::print_stdout, reason = "a test says when it is skipped, and where it is")]
+#![expect(clippy::print_stdout, reason = "prints the name of the running check")]
 
 mod checks;
 mod on_server;
@@ -17,19 +18,19 @@ use thalweg::kafka::Cluster;
 use crate::kafka::Kafka;
 
 #[test]
-fn a_broker_in_this_process_keeps_them() {
+fn embedded_broker_meets_the_client_contract() {
     let dir = tempfile::tempdir().unwrap();
     keep_all(&Store(Box::new(Broker::open(dir.path()).unwrap())));
 }
 
 #[test]
-fn a_cluster_keeps_them() {
+fn apache_kafka_meets_the_client_contract() {
     let Some(kafka) = Kafka::start() else { return };
     keep_all(&Store(Box::new(Cluster::connect(kafka.address()).unwrap())));
 }
 
 #[test]
-fn our_own_server_keeps_them() {
+fn thalweg_server_meets_the_client_contract() {
     let server = thalweg::testing::server().unwrap();
     keep_all(&Store(Box::new(Cluster::connect(server.bootstrap_servers()).unwrap())));
 }

@@ -1,4 +1,4 @@
-//! What only a consumer of a cluster meets: rules, and a network that fails. The cluster is thalweg's own server.
+//! Situations that only a cluster consumer meets: ACLs and network failures. The cluster is thalweg's own server.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use super::store::group;
 use crate::kafka::relay::{Lost, Relay};
 
 #[test]
-fn a_topic_whose_settings_cannot_be_read_is_listed_with_defaults() {
+fn list_topics_uses_defaults_if_describe_configs_is_denied() {
     let dir = tempfile::tempdir().unwrap();
     let rules = dir.path().join("rules");
     std::fs::write(&rules, "allow * all topic *\ndeny * describe-configs topic closed\n").unwrap();
@@ -33,8 +33,8 @@ fn a_topic_whose_settings_cannot_be_read_is_listed_with_defaults() {
 fn poll_until(consumer: &mut Consumer, is_so: impl Fn(&Consumer) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !is_so(consumer) {
-        assert!(Instant::now() < until, "it never came about");
-        let _ = consumer.poll(Duration::from_millis(20)); // it may tell of the network
+        assert!(Instant::now() < until, "timed out waiting for the condition");
+        let _ = consumer.poll(Duration::from_millis(20)); // may return a network error
     }
 }
 
@@ -64,7 +64,7 @@ fn polls_return_while_a_rebalance_waits_for_commits() {
     consumer.subscribe(&["other"]).unwrap();
     poll_until(&mut consumer, |consumer| consumer.assignment().is_empty());
     assert!(behind.try_wait().is_none());
-    // A poll that had sat the wait out would have made this commit fail.
+    // If a poll had blocked until the rebalance's wait timed out, this commit would fail.
     relay.mend();
     poll_until(&mut consumer, |_| behind.try_wait().is_some());
     behind.wait().unwrap();

@@ -1,4 +1,4 @@
-//! Short ways to what the tests need of either side.
+//! Test helpers that work on both an embedded broker and a cluster.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -25,7 +25,7 @@ impl Store {
         self.0.create_topic(topic, partitions, TopicConfig::new()).map(drop)
     }
 
-    /// A new topic.
+    /// Creates a topic with a unique name, and returns the name.
     pub(crate) fn topic(&self, partitions: i32) -> String {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("topic-{}", NEXT.fetch_add(1, Ordering::Relaxed));
@@ -33,7 +33,7 @@ impl Store {
         name
     }
 
-    /// A new topic with one partition and these values.
+    /// Creates a topic with one partition that holds these values, and returns its name.
     pub(crate) fn topic_with(&self, values: &[&str]) -> String {
         let topic = self.topic(1);
         let sent = self.producer().send_all(values.iter().map(|value| ProducerRecord::new(&topic, *value))).unwrap();
@@ -42,7 +42,7 @@ impl Store {
     }
 }
 
-/// Of a group that has the name of its topic, and begins at the beginning.
+/// Returns a consumer configuration whose group is named after `topic` and starts at the earliest offset.
 pub(crate) fn group(topic: &str) -> ConsumerConfig {
     ConsumerConfig::new().group_id(topic).auto_offset_reset(AutoOffsetReset::Earliest)
 }

@@ -1,4 +1,4 @@
-//! `thalweg mirror`, and the library's mirror behind it, with a real Kafka on loopback: see `tests/kafka/README.md`.
+//! Tests of `thalweg mirror` and the library's `Mirror` against Apache Kafka on loopback: see `tests/kafka/README.md`.
 
 mod on_server;
 
@@ -34,7 +34,7 @@ fn send(broker: &Broker, from: u32, to: u32) {
     producer.close().unwrap();
 }
 
-/// What is on the cluster, in order, is what was sent, each once.
+/// Asserts that the cluster has each sent record exactly once, in order.
 fn assert_all_once(kafka: &Kafka, topic: &str, count: u32) {
     for partition in 0..2 {
         let found = kafka.records(topic, partition);
@@ -44,7 +44,8 @@ fn assert_all_once(kafka: &Kafka, topic: &str, count: u32) {
     }
 }
 
-/// Runs a command again and again, each time for longer, until it ends by itself. Returns how often it was killed.
+/// Runs a command repeatedly, killing it after a growing time, until it finishes by itself. Returns the number of
+/// kills.
 fn kill_until_done(command: impl Fn() -> Command, mut killed: impl FnMut(u32)) -> u32 {
     let mut time = Duration::from_millis(200);
     for kills in 0.. {
@@ -62,12 +63,12 @@ fn kill_until_done(command: impl Fn() -> Command, mut killed: impl FnMut(u32)) -
         child.wait().unwrap();
         killed(kills + 1);
     }
-    unreachable!("it runs for longer each time")
+    unreachable!("the time limit grows until the command finishes")
 }
 
-/// One Kafka serves all, as it takes long to start. Each has topics of its own there.
+/// All scenarios share one Kafka broker, because it starts slowly. Each uses its own topics.
 #[test]
-fn with_a_real_kafka() {
+fn mirror_scenarios_pass_against_apache_kafka() {
     let Some(kafka) = Kafka::start() else { return };
     std::thread::scope(|scope| {
         scope.spawn(|| what_the_cluster_refuses_is_told_or_put_aside(&kafka));
@@ -111,7 +112,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
     producer.close().unwrap();
     broker.close().unwrap();
 
-    // Killed at any moment, and in between the cluster, too.
+    // Kill the mirror at arbitrary points, and every third time the cluster too.
     let kills = kill_until_done(
         || mirror(&data(&dir), &kafka.address(), &["--prefix", "m."]),
         |kills| {
@@ -125,7 +126,7 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
     assert_eq!(kafka.records("m.kinds", 0), expected);
     assert_all_once(kafka, "m.t", 100_000);
 
-    // Space comes back, but not for those who have not read it.
+    // Replicated records are deleted locally, except those that a group has not read yet.
     let broker = Broker::open(data(&dir)).unwrap();
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
     assert_eq!(partition.log_start().unwrap(), 50_000);
@@ -135,7 +136,10 @@ fn records_are_handed_over_as_they_are_and_once_whatever_is_killed(kafka: &Kafka
     let config = MirrorConfig::new(kafka.address()).rename(|topic| format!("m.{topic}"));
     let mirror = broker.mirror(config).unwrap();
     mirror.run_once().unwrap();
-    assert_eq!((mirror.stats().handed_over, mirror.stats().backlog, partition.log_start().unwrap()), (10, 0, 50_001));
+    assert_eq!(
+        (mirror.stats().records_mirrored(), mirror.stats().backlog, partition.log_start().unwrap()),
+        (10, 0, 50_001)
+    );
     assert_all_once(kafka, "m.t", 100_010);
 }
 
@@ -151,15 +155,15 @@ fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
     }
     producer.close().unwrap();
     let mirror =
-        broker.mirror(MirrorConfig::new(kafka.address()).tries(2).property("compression.type", "none")).unwrap();
+        broker.mirror(MirrorConfig::new(kafka.address()).max_attempts(2).property("compression.type", "none")).unwrap();
     mirror.run_once().unwrap();
     let sizes: Vec<_> = kafka.records("small", 0).iter().map(|seen| seen.value.as_ref().unwrap().len()).collect();
-    assert_eq!((sizes, mirror.stats().put_aside), (vec![10, 20, 30], 1));
+    assert_eq!((sizes, mirror.stats().records_dead_lettered()), (vec![10, 20, 30], 1));
     let letters = broker.dead_letters("mirror").unwrap();
     assert_eq!((letters.len(), letters[0].offset, letters[0].delivery_count), (1, 1, 2));
     assert!(letters[0].message.to_lowercase().contains("large"), "{}", letters[0].message);
 
-    // One among many is found by halves.
+    // One oversized record among many is found by bisection.
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     for number in 0..5000 {
         let size = if number == 3000 { 4000 } else { 100 };
@@ -168,7 +172,7 @@ fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
     }
     producer.close().unwrap();
     mirror.run_once().unwrap();
-    assert_eq!((kafka.records("small", 0).len(), mirror.stats().put_aside), (3 + 4999, 2));
+    assert_eq!((kafka.records("small", 0).len(), mirror.stats().records_dead_lettered()), (3 + 4999, 2));
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 2);
 
     a_record_stays_until_it_is_aside(kafka);
@@ -181,7 +185,7 @@ fn what_the_cluster_refuses_is_told_or_put_aside(kafka: &Kafka) {
     assert!(error.contains("topic wide has 2 partitions on the cluster and 3 here"), "{error}");
 }
 
-/// A broker that has `count` records of 3,000 bytes with this time in one topic.
+/// Opens a broker with one topic that holds `count` records of 3,000 bytes with this timestamp.
 fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> Broker {
     let broker = Broker::open(data(dir)).unwrap();
     broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
@@ -192,10 +196,13 @@ fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> B
 }
 
 fn impatient(kafka: &Kafka) -> MirrorConfig {
-    MirrorConfig::new(kafka.address()).tries(1).patience(Duration::from_secs(5)).property("compression.type", "none")
+    MirrorConfig::new(kafka.address())
+        .max_attempts(1)
+        .retry_timeout(Duration::from_secs(5))
+        .property("compression.type", "none")
 }
 
-/// Runs a mirror until it fails for this reason. On a busy machine its patience can end before.
+/// Runs a mirror until it fails with this message. On a busy machine, earlier runs may time out first.
 fn assert_fails_with(mirror: &Mirror, reason: &str) {
     let mut errors = (0..20).map(|_| mirror.run_once().unwrap_err().to_string());
     assert!(errors.any(|error| error.contains(reason)), "{:?}", mirror.stats());
@@ -217,7 +224,7 @@ fn records_without_keys_are_put_aside(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "keyed", 100, 1);
     kafka.create("keyed", 1, &[("cleanup.policy", "compact")]);
-    broker.mirror(MirrorConfig::new(kafka.address()).tries(1)).unwrap().run_once().unwrap();
+    broker.mirror(MirrorConfig::new(kafka.address()).max_attempts(1)).unwrap().run_once().unwrap();
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 100);
 }
 
@@ -226,28 +233,28 @@ fn records_of_a_wrong_clock_wait(kafka: &Kafka) {
     let broker = broker_with(&dir, "early", 8, jiff::Timestamp::now().as_millisecond() + 3_000_000);
     kafka.create("early", 1, &[("message.timestamp.after.max.ms", "1000")]);
     let mirror = broker.mirror(impatient(kafka)).unwrap();
-    assert_fails_with(&mirror, "is a clock off?");
-    assert_eq!((mirror.stats().put_aside, mirror.stats().backlog), (0, 8));
+    assert_fails_with(&mirror, "check the clocks");
+    assert_eq!((mirror.stats().records_dead_lettered(), mirror.stats().backlog), (0, 8));
 }
 
 #[test]
-fn backlog_and_lag_are_known_without_the_cluster() {
+fn backlog_and_lag_are_reported_without_a_connection() {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "t", 5, jiff::Timestamp::now().as_millisecond() - 3_600_000);
-    // With this setting no client is made, and nobody is asked.
+    // The unknown setting prevents a client from being created, so nothing connects.
     let mirror = broker.mirror(MirrorConfig::new("127.0.0.1:1").property("no.such.setting", "1")).unwrap();
     assert_fails_with(&mirror, "no.such.setting");
     assert_eq!((mirror.stats().backlog, mirror.stats().lag.as_secs() / 3600), (5, 1));
 }
 
-/// What a run says that fails.
+/// Runs the command, asserts that it exits with 1, and returns its standard error.
 fn mirror_output(data: &Path, kafka: &str, arguments: &[&str]) -> String {
     let output = mirror(data, kafka, arguments).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Values that are left for a group.
+/// Returns the values that a group has not consumed yet.
 fn left(broker: &Broker, group: &str) -> Vec<u32> {
     let mut consumer = broker.consumer(ConsumerConfig::new().group_id(group).enable_auto_commit(false)).unwrap();
     consumer.subscribe(&["t"]).unwrap();
@@ -287,7 +294,7 @@ fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
     broker.close().unwrap();
     assert!(hand_over(&data(&dir)).status.success());
     assert_all_once(kafka, "o.t", 2000);
-    // It is written to before the mirror sees it, and has more records than the cluster.
+    // The older copy gets new records before the mirror sees it, so that it is longer than the cluster's topic.
     let broker = Broker::open(&older).unwrap();
     send(&broker, 5000, 9000);
     broker.close().unwrap();
@@ -296,7 +303,7 @@ fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
     assert!(output.status.code() == Some(1) && text.contains("older copy"), "{text}");
     assert_all_once(kafka, "o.t", 2000);
 
-    // What lies before damage is handed over once, and the damage is told.
+    // Records before a corrupt batch are replicated once, and the corruption is reported.
     let log = data(&dir).join("t-1/00000000000000000000.log");
     let broker = Broker::open(data(&dir)).unwrap();
     send(&broker, 2000, 60_000);
@@ -312,7 +319,7 @@ fn other_records_are_not_taken_for_those_that_were_handed_over(kafka: &Kafka) {
         counts.push(kafka.records("o.t", 1).len());
     }
     assert!(counts[0] == counts[1] && 1000 < counts[0] && counts[0] < 30_000, "{counts:?}");
-    assert_eq!(kafka.records("o.t", 0).len(), 30_000, "the other partition does not wait for it");
+    assert_eq!(kafka.records("o.t", 0).len(), 30_000, "the intact partition should be replicated completely");
 }
 
 fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
@@ -348,7 +355,7 @@ fn a_directory_moves_to_a_cluster_and_back_with_its_groups(kafka: &Kafka) {
     assert!(!output.status.success() && text.contains("records that the mirror did not write"), "{text}");
 }
 
-/// Who deletes the topic there has the last copy here.
+/// If the target topic is deleted, the local records are the last copy and must not be deleted.
 fn nothing_is_removed_here_that_is_gone_there(kafka: &Kafka) {
     let dir = tempfile::tempdir().unwrap();
     let count = || {
@@ -370,7 +377,7 @@ fn nothing_is_removed_here_that_is_gone_there(kafka: &Kafka) {
     }
     let refused = mirror(&data(&dir), &kafka.address(), &["--prefix", "g."]).output().unwrap();
     let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && text.contains("it was deleted"), "{text}");
+    assert!(!refused.status.success() && text.contains("the topic was deleted"), "{text}");
     assert_eq!(count(), 100);
     assert!(mirror(&data(&dir), &kafka.address(), &["--prefix", "g.", "--id", "again"]).status().unwrap().success());
     assert_all_once(kafka, "g.t", 100);

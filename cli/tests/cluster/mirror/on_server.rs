@@ -1,4 +1,4 @@
-//! The mirror with thalweg's own server as the cluster, which starts at once.
+//! Tests of the mirror with thalweg's own server as the cluster, which starts quickly.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use thalweg::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A broker with the topic `t`, of one partition.
+/// Opens a local broker with a single-partition topic `t`.
 fn local_with(config: BrokerConfig, topic: TopicConfig) -> (TempDir, Broker) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open_with(dir.path(), config.store_reserve_bytes(0)).unwrap();
@@ -40,7 +40,7 @@ fn put_at(broker: &Broker, topic: &str, value: &str, time: i64) {
     broker.producer(ProducerConfig::new()).unwrap().send(record).unwrap().wait().unwrap();
 }
 
-/// The committed values of a topic's first partition; none if there is no such topic.
+/// Returns the committed values in partition 0 of a topic, or nothing if the topic does not exist.
 fn values(broker: &Broker, topic: &str) -> Vec<String> {
     let Ok(partition) = broker.partition(&first(topic)) else { return Vec::new() };
     let options = thalweg::fetch::FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
@@ -54,7 +54,7 @@ fn values(broker: &Broker, topic: &str) -> Vec<String> {
 }
 
 fn to(cluster: &TestServer) -> MirrorConfig {
-    MirrorConfig::new(cluster.bootstrap_servers()).tries(1).property("compression.type", "none")
+    MirrorConfig::new(cluster.bootstrap_servers()).max_attempts(1).property("compression.type", "none")
 }
 
 fn once(broker: &Broker, config: MirrorConfig) -> Mirror {
@@ -67,12 +67,13 @@ fn once(broker: &Broker, config: MirrorConfig) -> Mirror {
 fn eventually(mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(90);
     while !is_so() {
-        assert!(Instant::now() < until, "it never came about");
+        assert!(Instant::now() < until, "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Runs a mirror while `work` is done, and returns how the run ended.
+/// Runs a mirror for the duration of `work`, and returns the run's result. `work` gets a function that reports whether
+/// the run has ended.
 fn running(mirror: &Mirror, work: impl FnOnce(&dyn Fn() -> bool)) -> thalweg::Result<()> {
     struct Stops<'a>(&'a Mirror);
     impl Drop for Stops<'_> {
@@ -94,12 +95,16 @@ fn now() -> i64 {
 }
 
 #[test]
-fn a_log_need_not_start_at_0_and_a_gap_is_counted_once() {
+fn deleted_offsets_count_as_lost_once_unless_they_predate_the_mirror() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let partition = broker.partition(&first("t")).unwrap();
     put(&broker, "t", &["a", "b", "c"]);
     partition.delete_records(2).unwrap();
-    assert_eq!(once(&broker, to(&cluster)).stats().lost, 0, "they are older than the mirror");
+    assert_eq!(
+        once(&broker, to(&cluster)).stats().lost,
+        0,
+        "records deleted before the mirror existed should not count as lost"
+    );
     put(&broker, "t", &["d", "e"]);
     partition.delete_records(5).unwrap();
     assert_eq!(once(&broker, to(&cluster)).stats().lost, 2);
@@ -108,7 +113,7 @@ fn a_log_need_not_start_at_0_and_a_gap_is_counted_once() {
 }
 
 #[test]
-fn only_committed_local_transactions_are_handed_over() {
+fn only_committed_local_transactions_are_replicated() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let producer = broker.producer(ProducerConfig::new().transactional_id("app")).unwrap();
     producer.init_transactions().unwrap();
@@ -120,7 +125,7 @@ fn only_committed_local_transactions_are_handed_over() {
     producer.abort_transaction().unwrap();
     once(&broker, to(&cluster));
     begin("open");
-    assert_eq!(once(&broker, to(&cluster)).stats().backlog, 1, "the run does not wait for it");
+    assert_eq!(once(&broker, to(&cluster)).stats().backlog, 1, "run_once should not wait for an open transaction");
     assert!(values(cluster.broker(), "t").is_empty());
     producer.commit_transaction().unwrap();
     once(&broker, to(&cluster));
@@ -128,7 +133,7 @@ fn only_committed_local_transactions_are_handed_over() {
 }
 
 #[test]
-fn a_run_that_is_to_end_does_not_chase_the_application() {
+fn run_once_returns_while_the_application_keeps_producing() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let (mirror, producer) = (broker.mirror(to(&cluster)).unwrap(), broker.producer(ProducerConfig::new()).unwrap());
     put(&broker, "t", &["a"]);
@@ -141,26 +146,26 @@ fn a_run_that_is_to_end_does_not_chase_the_application() {
             producer.send(ProducerRecord::new("t", "more")).unwrap().wait().unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
-        panic!("it goes on as long as the application does");
+        panic!("run_once did not return while records kept arriving");
     });
     eventually(|| values(cluster.broker(), "t").first().is_some_and(|value| value == "a"));
 }
 
 #[test]
-fn a_topic_that_is_made_there_keeps_old_records() {
+fn created_target_topic_inherits_the_local_retention() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(30 * DAY)));
     let retention = |topic| {
         let settings = cluster.broker().topic(topic).unwrap().config().to_properties();
         settings.into_iter().find(|(key, _)| *key == "retention.ms").unwrap().1
     };
-    once(&broker, to(&cluster).holds_records(false).rename(|_| "kept".to_owned()));
+    once(&broker, to(&cluster).retain_until_mirrored(false).rename(|_| "kept".to_owned()));
     once(&broker, to(&cluster).id("holds"));
     assert_eq!([retention("kept"), retention("t")], ["2592000000", "-1"]);
 }
 
 #[test]
-fn mirrors_to_two_clusters_leave_each_other_their_records() {
+fn mirrors_to_two_clusters_keep_each_others_unreplicated_records() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     put(&broker, "t", &["a"]);
     drop(broker.mirror(to(&other)).unwrap());
@@ -174,9 +179,9 @@ fn mirrors_to_two_clusters_leave_each_other_their_records() {
 }
 
 #[test]
-fn a_mirror_holds_topics_that_come_while_it_has_none() {
+fn mirror_without_topics_retains_records_of_topics_created_later() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
-    // One has never had a topic, and the other loses its only one.
+    // The first mirror has never had a topic, and the second loses its only one.
     let mirrors = ["later", "t"].map(|topic| broker.mirror(to(&other).id(topic).topics(topic)).unwrap());
     broker.delete_topic("t").unwrap();
     for topic in ["later", "t"] {
@@ -187,12 +192,12 @@ fn a_mirror_holds_topics_that_come_while_it_has_none() {
     once(&broker, to(&one));
     for mirror in mirrors {
         mirror.run_once().unwrap();
-        assert_eq!((mirror.stats().handed_over, mirror.stats().lost), (1, 1));
+        assert_eq!((mirror.stats().records_mirrored(), mirror.stats().lost), (1, 1));
     }
 }
 
 #[test]
-fn a_mirror_holds_topics_that_come_after_a_restart() {
+fn mirror_retains_records_of_topics_created_after_a_restart() {
     let (one, other, (dir, broker)) = (server().unwrap(), server().unwrap(), local());
     drop(broker.mirror(to(&other).topics("later")).unwrap());
     drop(broker);
@@ -208,7 +213,7 @@ fn group_of(id: &str, cluster: &TestServer) -> String {
 }
 
 #[test]
-fn a_mirror_that_needs_another_id_holds_its_records_until_its_group_is_deleted() {
+fn abandoned_mirror_id_retains_records_until_its_group_is_deleted() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     put(&broker, "t", &["a"]);
     let old = once(&broker, to(&other).id("old"));
@@ -225,20 +230,20 @@ fn a_mirror_that_needs_another_id_holds_its_records_until_its_group_is_deleted()
 }
 
 #[test]
-fn a_mirror_without_its_group_counts_a_loss_from_the_clusters_place() {
+fn mirror_without_its_group_counts_losses_from_the_clusters_checkpoint() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     put(&broker, "t", &["a"]);
     once(&broker, to(&cluster).id("m"));
     broker.delete_group(&group_of("m", &cluster)).unwrap();
     put(&broker, "t", &["b", "c"]);
     broker.partition(&first("t")).unwrap().delete_records(3).unwrap();
-    drop(broker.mirror(to(&cluster).id("m")).unwrap()); // which commits its guess
+    drop(broker.mirror(to(&cluster).id("m")).unwrap()); // commits a guessed position
     assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 2);
     assert_eq!(once(&broker, to(&cluster).id("m")).stats().lost, 0);
 }
 
 #[test]
-fn the_place_in_a_deleted_topic_counts_for_no_other_and_keeps_none_from_being_committed() {
+fn position_in_a_deleted_topic_is_not_reused_and_does_not_block_commits() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     for topic in ["gone", "again"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
@@ -246,7 +251,7 @@ fn the_place_in_a_deleted_topic_counts_for_no_other_and_keeps_none_from_being_co
     ["t", "gone", "again"].into_iter().for_each(|topic| put(&broker, topic, &["a"]));
     let mirror = broker.mirror(to(&cluster).id("m")).unwrap();
     let ended = running(&mirror, |_| {
-        eventually(|| mirror.stats().handed_over == 3);
+        eventually(|| mirror.stats().records_mirrored() == 3);
         ["gone", "again"].into_iter().for_each(|topic| broker.delete_topic(topic).unwrap());
         broker.create_topic("again", 1, TopicConfig::new()).unwrap();
     });
@@ -258,12 +263,12 @@ fn the_place_in_a_deleted_topic_counts_for_no_other_and_keeps_none_from_being_co
 }
 
 #[test]
-fn the_later_of_two_mirrors_with_one_id_goes_on() {
+fn newer_mirror_fences_an_older_one_with_the_same_id() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let earlier = broker.mirror(to(&cluster)).unwrap();
     put(&broker, "t", &["a"]);
     let ended = running(&earlier, |has_ended| {
-        eventually(|| earlier.stats().handed_over == 1);
+        eventually(|| earlier.stats().records_mirrored() == 1);
         once(&broker, to(&cluster));
         put(&broker, "t", &["b"]);
         eventually(has_ended);
@@ -274,14 +279,14 @@ fn the_later_of_two_mirrors_with_one_id_goes_on() {
 }
 
 #[test]
-fn settings_that_would_break_exactly_once_are_refused() {
+fn settings_that_would_break_exactly_once_are_rejected() {
     let (_dir, broker) = local();
     let with = |key, value| broker.mirror(MirrorConfig::new("127.0.0.1:1").property(key, value)).map(drop);
     assert!(with("isolation.level", "read_uncommitted").unwrap_err().to_string().contains("isolation.level"));
     assert!(with("topic.auto.offset.reset", "latest").is_err() && with("isolation.level", "read_committed").is_ok());
 }
 
-/// Sends records of 10,000 bytes until one is refused or there are `count`, and returns their number.
+/// Sends up to `count` records of 10,000 bytes, stopping at the first error. Returns the number that were accepted.
 fn fill(broker: &Broker, count: usize) -> usize {
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     (0..count).take_while(|_| producer.send(ProducerRecord::new("t", &[b'x'; 10_000])).unwrap().wait().is_ok()).count()
@@ -306,7 +311,7 @@ fn a_refused_record_does_not_keep_a_full_store_full_and_can_be_sent_again() {
 }
 
 #[test]
-fn what_a_full_store_drops_is_counted_in_the_metrics() {
+fn records_evicted_from_a_full_directory_are_counted_as_lost_in_the_metrics() {
     let cluster = server().unwrap();
     let config = BrokerConfig::new().store_max_bytes(Some(3 << 20)).store_full_policy(StoreFullPolicy::DropOldest);
     let config = config.metrics_file(true).metrics_interval(Duration::from_millis(100));
@@ -319,9 +324,9 @@ fn what_a_full_store_drops_is_counted_in_the_metrics() {
     broker.delete_topic("wide").unwrap();
     mirror.run_once().unwrap();
     let stats = mirror.stats();
-    assert!(0 < stats.lost && stats.lost + stats.handed_over == 400, "{stats:?}");
+    assert!(0 < stats.lost && stats.lost + stats.records_mirrored() == 400, "{stats:?}");
     let numbers = [("backlog", 0), ("failing", 0), ("lag_seconds", 0), ("lost_total", stats.lost)];
-    let numbers = numbers.into_iter().chain([("handed_over_total", stats.handed_over)]);
+    let numbers = numbers.into_iter().chain([("handed_over_total", stats.records_mirrored())]);
     let lines: Vec<_> =
         numbers.map(|(name, number)| format!("thalweg_mirror_{name}{{mirror=\"m\"}} {number}")).collect();
     eventually(|| {
@@ -333,7 +338,7 @@ fn what_a_full_store_drops_is_counted_in_the_metrics() {
 }
 
 #[test]
-fn a_record_above_the_clients_own_limits_is_put_aside() {
+fn record_exceeding_librdkafkas_limits_is_dead_lettered() {
     for (key, value) in [("message.max.bytes", "2000"), ("queue.buffering.max.kbytes", "2")] {
         let (cluster, (_dir, broker)) = (server().unwrap(), local());
         put(&broker, "t", &["a", &"x".repeat(3000), "b"]);
@@ -344,7 +349,7 @@ fn a_record_above_the_clients_own_limits_is_put_aside() {
 }
 
 #[test]
-fn a_wrong_time_holds_up_only_its_partition_and_only_if_waiting_helps() {
+fn future_timestamp_blocks_only_its_partition_and_expired_one_is_dead_lettered() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let strict =
         TopicConfig::new().message_timestamp_before_max(DAY).message_timestamp_after_max(Duration::from_secs(60));
@@ -355,19 +360,23 @@ fn a_wrong_time_holds_up_only_its_partition_and_only_if_waiting_helps() {
     }
     let mirror = broker.mirror(to(&cluster)).unwrap();
     let ended = running(&mirror, |_| {
-        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("is a clock off?")));
+        eventually(|| mirror.stats().failure.is_some_and(|error| error.to_string().contains("check the clocks")));
         assert!(
-            mirror.stats().failure.is_none_or(|error| error.to_string().contains("at offset 2 for its timestamp, 1"))
+            mirror
+                .stats()
+                .failure
+                .is_none_or(|error| error.to_string().contains("at offset 2 was rejected for its timestamp (1"))
         );
         put(&broker, "other", &["c"]);
         eventually(|| values(cluster.broker(), "other") == ["c"] && values(cluster.broker(), "t") == ["a"]);
         cluster.broker().alter_topic("t", TopicConfig::new().message_timestamp_after_max(DAY)).unwrap();
         eventually(|| values(cluster.broker(), "t") == ["a", "early", "b"]);
     });
-    assert_eq!((ended.is_ok(), mirror.stats().put_aside), (true, 1));
+    assert_eq!((ended.is_ok(), mirror.stats().records_dead_lettered()), (true, 1));
 }
 
-/// A cluster on which alice, with the password `right`, may do all but what is denied.
+/// Starts a cluster on which alice, with the password `right`, may do everything except what the rules in `denied`
+/// forbid.
 fn guarded(files: &Path, denied: &str) -> TestServer {
     set_password(files.join("users"), "alice", "right").unwrap();
     let all = ["topic *", "group *", "transactional-id *", "cluster"].map(|what| format!("allow * all {what}\n"));
@@ -376,7 +385,8 @@ fn guarded(files: &Path, denied: &str) -> TestServer {
     server_with(BrokerConfig::new().store_reserve_bytes(0), config.acl_file(files.join("rules"))).unwrap()
 }
 
-/// Why a run with this password ends by itself, or what it waits for.
+/// Runs a mirror with this password and these deny rules, and returns its error. `ends` is whether the error must end
+/// the run.
 fn refusal(denied: &str, password: &str, ends: bool) -> String {
     let (files, (_dir, broker)) = (tempfile::tempdir().unwrap(), local());
     let cluster = guarded(files.path(), denied);
@@ -391,36 +401,36 @@ fn refusal(denied: &str, password: &str, ends: bool) -> String {
 }
 
 #[test]
-fn refused_credentials_end_a_run() {
+fn rejected_credentials_end_the_run() {
     let text = refusal("", "wrong", true);
     assert!(text.contains("SASL authentication error"), "{text}");
 }
 
 #[test]
-fn a_cluster_that_allows_no_transactions_ends_a_run() {
+fn denied_transactional_id_ends_the_run() {
     let text = refusal("deny alice all transactional-id *", "right", true);
     assert!(text.to_lowercase().contains("transactional id"), "{text}");
 }
 
 #[test]
-fn settings_that_cannot_be_read_are_not_taken_for_none() {
+fn unreadable_target_settings_stall_the_mirror_instead_of_using_defaults() {
     let text = refusal("deny alice describe-configs topic t", "right", false);
     assert!(text.contains("settings of topic t"), "{text}");
 }
 
 #[test]
-fn groups_are_not_translated_across_other_records() {
+fn group_translation_fails_if_the_target_has_foreign_records() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     put(&broker, "t", &["a", "b", "c"]);
     broker.alter_group_offsets("g", &[(first("t"), 1.into())]).unwrap();
     assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups, 1);
-    put(cluster.broker(), "t", &["somebody else's"]);
+    put(cluster.broker(), "t", &["foreign record"]);
     let error = broker.mirror(to(&cluster).groups(true)).unwrap().run_once().unwrap_err();
     assert!(error.to_string().contains("differ on the two sides"), "{error}");
     assert_eq!(cluster.broker().group("g").unwrap().offsets[0].committed.as_ref().unwrap().offset(), 1);
 }
 
-/// A broker without topics, and a mirror that copies into it.
+/// Opens a broker without topics, and creates a mirror that copies from `cluster` into it.
 fn copy_from(cluster: &TestServer) -> (TempDir, Broker, Mirror) {
     let (dir, broker) = local();
     broker.delete_topic("t").unwrap();
@@ -429,7 +439,7 @@ fn copy_from(cluster: &TestServer) -> (TempDir, Broker, Mirror) {
 }
 
 #[test]
-fn a_copy_follows_a_quiet_topic_beside_a_busy_one_and_ends_when_a_topic_is_made_again() {
+fn inbound_mirror_copies_a_quiet_topic_under_load_and_fails_if_it_is_recreated() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     for topic in ["quiet", "busy"] {
@@ -450,12 +460,12 @@ fn a_copy_follows_a_quiet_topic_beside_a_busy_one_and_ends_when_a_topic_is_made_
         put(there, "quiet", &["c"]);
         eventually(has_ended);
     });
-    assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("made again")), "{ended:?}");
+    assert!(ended.as_ref().is_err_and(|error| error.to_string().contains("deleted and recreated")), "{ended:?}");
     assert_eq!(values(&broker, "quiet"), ["a", "b"]);
 }
 
 #[test]
-fn a_copy_counts_its_backlog_and_once_what_the_cluster_has_deleted() {
+fn inbound_mirror_reports_its_backlog_and_counts_deleted_offsets_once() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     there.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -468,8 +478,11 @@ fn a_copy_counts_its_backlog_and_once_what_the_cluster_has_deleted() {
         mirror.run_once().unwrap();
         assert_eq!((mirror.stats().lost, mirror.stats().backlog), (2, 0));
     }
-    assert!(broker.groups().iter().all(|listing| !listing.group.contains('@')), "a copy holds no local records");
-    // The copy takes no more records, so that they stay in the backlog.
+    assert!(
+        broker.groups().iter().all(|listing| !listing.group.contains('@')),
+        "an inbound mirror should not create a group that retains local records"
+    );
+    // Make the copy reject all records, so that they stay in the backlog.
     broker.alter_topic("t", TopicConfig::new().max_message_bytes(1)).unwrap();
     put(there, "t", &["d", "e", "f"]);
     assert!(matches!(mirror.run_once().unwrap_err().kind(), ErrorKind::RecordTooLarge { .. }));
@@ -477,10 +490,11 @@ fn a_copy_counts_its_backlog_and_once_what_the_cluster_has_deleted() {
 }
 
 #[test]
-fn a_header_whose_name_is_not_utf_8_is_copied() {
+fn header_with_a_non_utf8_name_is_copied_lossily() {
     let cluster = server().unwrap();
     cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
-    // From the attributes on: one record, without a producer, with the value `v` and the header 0xff = `w`.
+    // The batch from its attributes field on: one record, without a producer id, with the value `v` and the header 0xff
+    // = `w`.
     let record = [22, 0, 0, 0, 1, 2, b'v', 2, 2, 0xff, 2, b'w'];
     let time = now().to_be_bytes();
     let checked = [&[0; 6][..], &time, &time, &[0xff; 14], &1_i32.to_be_bytes(), &record].concat();
@@ -498,13 +512,13 @@ fn a_header_whose_name_is_not_utf_8_is_copied() {
 }
 
 #[test]
-fn a_mirror_that_is_fenced_while_it_sends_ends() {
+fn mirror_fenced_in_the_middle_of_a_transaction_ends() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
     let partition = cluster.broker().partition(&first("t")).unwrap();
     let other = cluster.broker().producer(ProducerConfig::new().transactional_id("thalweg-mirror-m")).unwrap();
     put(&broker, "t", &["a"; 5000]);
-    // One record a request: the first ones open the transaction, and the others meet the fence.
+    // With one record per request, the first records open the transaction and later ones hit the fence.
     let mirror = broker.mirror(to(&cluster).id("m").property("batch.num.messages", "1")).unwrap();
     let ended = running(&mirror, |has_ended| {
         eventually(|| 0 < partition.log_end().unwrap());
@@ -520,7 +534,7 @@ fn place_of(broker: &Broker, group: &str) -> i64 {
 }
 
 #[test]
-fn groups_that_have_gone_on_at_the_target_are_left_alone() {
+fn group_translation_skips_groups_that_are_ahead_on_the_target() {
     let (cluster, (_dir, broker), (_other, copy)) = (server().unwrap(), local(), local());
     let there = cluster.broker();
     let set = |broker: &Broker, group, at: i64| broker.alter_group_offsets(group, &[(first("t"), at.into())]).unwrap();
@@ -539,7 +553,7 @@ fn groups_that_have_gone_on_at_the_target_are_left_alone() {
         assert_eq!((stats.groups, stats.groups_ahead), (1, vec!["ahead".to_owned()]));
         assert_eq!(["ahead", "behind"].map(|group| place_of(target, group)), places);
     }
-    // Nor is a group moved past what was written there since.
+    // A group is also not moved past records that were written directly to the target.
     broker.delete_group("ahead").unwrap();
     put(there, "t", &["new"]);
     assert_eq!(once(&broker, to(&cluster).groups(true)).stats().groups_ahead, ["behind"]);
@@ -547,7 +561,7 @@ fn groups_that_have_gone_on_at_the_target_are_left_alone() {
 }
 
 #[test]
-fn a_copy_is_handed_on_but_not_back() {
+fn copied_topic_can_be_mirrored_elsewhere_but_not_back_to_its_source() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     for (topic, records) in [("t", ["a", "b"]), ("other", ["x", "y"])] {
@@ -564,7 +578,7 @@ fn a_copy_is_handed_on_but_not_back() {
     assert_eq!(values(there, "t"), ["a", "b"]);
 }
 
-/// The exit code of `thalweg mirror --once`, its output and its errors.
+/// Runs `thalweg mirror --once`, and returns its exit code, standard output and standard error.
 fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
     let output = super::command(dir.path(), arguments).output().unwrap();
     let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
@@ -572,7 +586,7 @@ fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
 }
 
 #[test]
-fn the_command_tells_what_it_changes_and_takes_it_back_if_it_never_begins() {
+fn command_reports_retention_changes_and_reverts_them_if_it_cannot_connect() {
     let (files, (dir, broker)) =
         (tempfile::tempdir().unwrap(), local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(DAY))));
     let (closed, cluster) = (guarded(files.path(), ""), server().unwrap());
@@ -581,7 +595,7 @@ fn the_command_tells_what_it_changes_and_takes_it_back_if_it_never_begins() {
     broker.alter_group_offsets("slow", &[(first("t"), 0.into())]).unwrap();
     broker.close().unwrap();
     let (code, _, errors) = command(&dir, &["--to", &closed.bootstrap_servers(), "--patience", "1s"]);
-    assert!(code == 1 && errors.contains("as they were") && errors.contains("security.protocol"), "{errors}");
+    assert!(code == 1 && errors.contains("are unchanged") && errors.contains("security.protocol"), "{errors}");
 
     let (code, out, errors) =
         command(&dir, &["--to", &cluster.bootstrap_servers(), "--json", "-X", "compression.type=none"]);
@@ -592,7 +606,7 @@ fn the_command_tells_what_it_changes_and_takes_it_back_if_it_never_begins() {
 }
 
 #[test]
-fn no_error_repeats_the_value_of_a_setting() {
+fn errors_never_echo_the_value_of_a_setting() {
     let (cluster, (dir, broker)) = (server().unwrap(), local());
     broker.close().unwrap();
     for key in
@@ -604,7 +618,7 @@ fn no_error_repeats_the_value_of_a_setting() {
     }
 }
 
-/// A server whose topic `t` has a flipped bit in its second batch, and whose topic `u` is intact.
+/// Starts a server whose topic `t` has a flipped bit in its second batch, and whose topic `u` is intact.
 fn corrupt_cluster() -> (thalweg::server::Server, Broker, TempDir) {
     let (dir, broker) = local();
     broker.create_topic("u", 1, TopicConfig::new()).unwrap();
