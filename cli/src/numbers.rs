@@ -87,8 +87,12 @@ impl Numbers {
         numbers.add("kafka_controller_kafkacontroller_globaltopiccount", &[], topics.len() as f64);
         numbers.add("kafka_server_replicamanager_partitioncount", &[], f64::from(partitions));
         numbers.add("thalweg_store_bytes", &[], all_bytes as f64);
-        broker.describe_groups()?.iter().for_each(|group| numbers.add_group(group));
-        broker.describe_share_groups()?.iter().for_each(|group| numbers.add_queue(group));
+        for group in &broker.describe_groups()? {
+            numbers.add_group(group);
+        }
+        for group in &broker.describe_share_groups()? {
+            numbers.add_queue(group);
+        }
         Ok(numbers)
     }
 

@@ -107,7 +107,9 @@ impl View {
             let [_, groups, queues] = Layout::vertical(rows.map(Constraint::Length)).areas(right);
             [left, groups, queues]
         };
-        self.tables.iter().zip(areas).for_each(|(table, area)| table.draw(frame, area));
+        for (table, area) in self.tables.iter().zip(areas) {
+            table.draw(frame, area);
+        }
     }
 
     fn summary(&self) -> Vec<Line<'static>> {

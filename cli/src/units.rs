@@ -32,11 +32,11 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 
 /// Parses a timestamp into milliseconds since 1970. Accepts local times such as `2026-12-21 14:00`, times with a zone
 /// such as `2026-12-21T14:00Z`, `yesterday`, `today`, `now`, `15m ago`, or a number of milliseconds.
-pub(crate) fn moment(text: &str) -> Result<i64, String> {
-    moment_at(text, &Zoned::now())
+pub(crate) fn parse_timestamp(text: &str) -> Result<i64, String> {
+    parse_timestamp_at(text, &Zoned::now())
 }
 
-fn moment_at(text: &str, now: &Zoned) -> Result<i64, String> {
+fn parse_timestamp_at(text: &str, now: &Zoned) -> Result<i64, String> {
     let text = text.trim();
     let millis = |zoned: Zoned| zoned.timestamp().as_millisecond();
     let day = |days: i64| now.checked_sub(days.days()).and_then(|then| then.start_of_day()).map(millis);
@@ -132,8 +132,9 @@ mod tests {
     #[test]
     fn absolute_and_relative_timestamps_parse() {
         let now: Zoned = "2026-12-22T10:30:00+01:00[Europe/Berlin]".parse().unwrap();
-        let at =
-            |text: &str| moment_at(text, &now).map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string());
+        let at = |text: &str| {
+            parse_timestamp_at(text, &now).map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string())
+        };
         for (text, expected) in [
             ("2026-12-21 14:00", "2026-12-21T13:00:00Z"),
             ("2026-12-21", "2026-12-20T23:00:00Z"),

@@ -88,7 +88,7 @@ impl Client {
     /// Fails if the ACLs deny the operation, or if the resource is a group id that clients may not use.
     pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Refused> {
         if !self.may(operation, resource) {
-            tracing::debug!(peer = %self.peer, principal = self.principal(), "the ACLs deny {operation:?} on {resource:?}");
+            tracing::debug!(peer = %self.peer, principal = self.principal(), "no rule allows {operation:?} on {resource:?}");
             return Err(Refused::from(match resource {
                 Resource::Topic(_) | Resource::AnyTopic => ErrorCode::TopicAuthorizationFailed,
                 Resource::Group(_) => ErrorCode::GroupAuthorizationFailed,

@@ -47,8 +47,8 @@ pub(crate) struct Consume {
     partition: Option<i32>,
     /// Where to start in each partition: an offset, -10 for the last ten records, beginning, end, or a time such as
     /// "15m ago" [default: beginning, or end with --follow]
-    #[arg(long, alias = "offset", value_name = "WHERE", value_parser = Start::read, allow_hyphen_values = true)]
-    from: Option<Start>,
+    #[arg(long, alias = "offset", value_name = "WHERE", value_parser = StartPosition::parse, allow_hyphen_values = true)]
+    from: Option<StartPosition>,
     #[arg(long, hide = true)]
     from_beginning: bool,
     /// Keep running and print new records as they arrive
@@ -83,7 +83,7 @@ pub(crate) struct Consume {
 
 /// The position at which reading starts in each partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Start {
+enum StartPosition {
     Beginning,
     End,
     /// An offset. A negative value counts back from the end.
@@ -91,15 +91,17 @@ enum Start {
     Time(i64),
 }
 
-impl Start {
+impl StartPosition {
     /// Parses `--from`. A number of up to 12 characters is an offset; a longer one is a timestamp in milliseconds.
-    fn read(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, String> {
         match text.trim().to_ascii_lowercase().as_str() {
-            "beginning" | "earliest" => Ok(Start::Beginning),
-            "end" | "latest" => Ok(Start::End),
-            text if text.len() <= 12 && text.parse::<Offset>().is_ok() => Ok(Start::At(text.parse().unwrap_or(0))),
-            text => match units::moment(text) {
-                Ok(millis) => Ok(Start::Time(millis)),
+            "beginning" | "earliest" => Ok(StartPosition::Beginning),
+            "end" | "latest" => Ok(StartPosition::End),
+            text if text.len() <= 12 && text.parse::<Offset>().is_ok() => {
+                Ok(StartPosition::At(text.parse().unwrap_or(0)))
+            }
+            text => match units::parse_timestamp(text) {
+                Ok(millis) => Ok(StartPosition::Time(millis)),
                 Err(_) => {
                     Err("expected an offset, beginning, end or a time, such as 1200, yesterday or \"15m ago\""
                         .to_owned())
@@ -111,11 +113,13 @@ impl Start {
     fn offset(self, partition: &Partition) -> Result<Offset> {
         let (start, end) = (partition.log_start()?, partition.high_watermark()?);
         Ok(match self {
-            Start::Beginning => start,
-            Start::End => end,
-            Start::At(offset) if offset < 0 => (end + offset).max(start),
-            Start::At(offset) => offset,
-            Start::Time(time) => partition.list_offset(OffsetSpec::Timestamp(time))?.map_or(end, |found| found.offset),
+            StartPosition::Beginning => start,
+            StartPosition::End => end,
+            StartPosition::At(offset) if offset < 0 => (end + offset).max(start),
+            StartPosition::At(offset) => offset,
+            StartPosition::Time(time) => {
+                partition.list_offset(OffsetSpec::Timestamp(time))?.map_or(end, |found| found.offset)
+            }
         })
     }
 }
@@ -210,8 +214,8 @@ impl Consume {
         self.topics.iter().chain(&self.topic_flag)
     }
 
-    fn start(&self) -> Start {
-        let default = if self.follow && !self.from_beginning { Start::End } else { Start::Beginning };
+    fn start(&self) -> StartPosition {
+        let default = if self.follow && !self.from_beginning { StartPosition::End } else { StartPosition::Beginning };
         self.from.unwrap_or(default)
     }
 
@@ -239,7 +243,9 @@ impl Consume {
         let ends =
             places.iter().map(|(partition, _)| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
         if places.iter().zip(&ends).any(|((_, offset), end)| offset <= end) {
-            places.iter_mut().zip(ends).for_each(|((_, offset), end)| *offset = (*offset).min(end));
+            for ((_, offset), end) in places.iter_mut().zip(ends) {
+                *offset = (*offset).min(end);
+            }
         }
         let options = FetchOptions::new().max_bytes(FETCH).max_partition_bytes(FETCH);
         let options = options.isolation_level(IsolationLevel::ReadCommitted);

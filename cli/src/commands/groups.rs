@@ -43,7 +43,7 @@ enum GroupsCommand {
         #[arg(long)]
         topic: Option<String>,
         /// The new position: beginning, end, an offset, a shift such as +10 or -10, or a time such as yesterday
-        #[arg(long, value_name = "WHERE", value_parser = read_reset, allow_hyphen_values = true)]
+        #[arg(long, value_name = "WHERE", value_parser = parse_offset_reset, allow_hyphen_values = true)]
         #[arg(aliases = ["to-offset", "to-datetime", "shift-by"])]
         to: OffsetReset,
         /// Apply the change instead of previewing it
@@ -79,7 +79,7 @@ impl Name {
 }
 
 /// Parses `--to`. A number of up to 12 characters is an offset or a shift; a longer one is a timestamp in milliseconds.
-fn read_reset(text: &str) -> Result<OffsetReset, String> {
+fn parse_offset_reset(text: &str) -> Result<OffsetReset, String> {
     let text = text.trim();
     match text.to_ascii_lowercase().as_str() {
         "beginning" | "earliest" => Ok(OffsetReset::Earliest),
@@ -89,7 +89,7 @@ fn read_reset(text: &str) -> Result<OffsetReset, String> {
         {
             Ok(if text.starts_with(['+', '-']) { OffsetReset::ShiftBy(number) } else { OffsetReset::To(number) })
         }
-        _ => units::moment(text).map(OffsetReset::ToTime).map_err(|_| {
+        _ => units::parse_timestamp(text).map(OffsetReset::ToTime).map_err(|_| {
             "expected an offset, beginning, end or a time, such as 1200, -10, yesterday or \"15m ago\"".to_owned()
         }),
     }

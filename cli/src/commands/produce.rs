@@ -37,7 +37,7 @@ pub(crate) struct Produce {
     #[arg(long, value_name = "NAME=VALUE")]
     header: Vec<String>,
     /// The timestamp of all records, such as "2026-12-21 14:00" or yesterday
-    #[arg(long, value_parser = units::moment, value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_timestamp, value_name = "TIME")]
     timestamp: Option<Timestamp>,
     /// The compression codec: gzip, snappy, lz4, zstd or none
     #[arg(long, alias = "compression-codec", value_name = "CODEC")]

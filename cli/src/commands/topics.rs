@@ -105,7 +105,9 @@ impl Settings {
             };
             all.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
-        all.iter_mut().for_each(|(key, value)| in_keys_unit(key, value));
+        for (key, value) in &mut all {
+            in_keys_unit(key, value);
+        }
         Ok(all)
     }
 }

@@ -76,7 +76,9 @@ pub(super) fn to_cluster(
             }
         }
         let mut asked = TopicPartitionList::new();
-        places.elements().iter().for_each(|place| _ = asked.add_partition(place.topic(), place.partition()));
+        for place in &places.elements() {
+            asked.add_partition(place.topic(), place.partition());
+        }
         let known = committer.committed_offsets(asked, ANSWER_MAX).map_err(refused)?;
         known.elements().iter().try_for_each(|place| place.error()).map_err(refused)?;
         let there = |topic: &str, number| known.find_partition(topic, number)?.offset().to_raw().filter(|at| 0 <= *at);
@@ -153,7 +155,9 @@ pub(super) fn from_cluster(engine: &Engine, config: &MirrorConfig, copying: &Cop
         let asking: BaseConsumer =
             reading(&config.properties).set("group.id", group.name()).create().map_err(failed)?;
         let mut asked = TopicPartitionList::new();
-        copying.places().for_each(|(there, ..)| _ = asked.add_partition(there.topic(), there.partition()));
+        for (there, ..) in copying.places() {
+            asked.add_partition(there.topic(), there.partition());
+        }
         let committed = asking.committed_offsets(asked, ANSWER_MAX).map_err(failed)?;
         let mut places = Vec::new();
         for (there, here, next) in copying.places() {

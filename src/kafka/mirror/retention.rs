@@ -80,9 +80,9 @@ fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<Reader>>> {
         for (partition, place) in places {
             by_topic.entry(partition.topic().to_owned()).or_default().insert(partition.partition(), place);
         }
-        by_topic
-            .into_iter()
-            .for_each(|(topic, places)| readers.entry(topic).or_default().push((group.clone(), places)));
+        for (topic, places) in by_topic {
+            readers.entry(topic).or_default().push((group.clone(), places));
+        }
     }
     Ok(readers)
 }

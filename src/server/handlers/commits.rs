@@ -57,7 +57,9 @@ pub(super) fn offset_commit(
         let error_code = Refused::of(commit(client, call, &request, &offsets)).error_code;
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
-        passed.for_each(|partition| partition.error_code = error_code);
+        for partition in passed {
+            partition.error_code = error_code;
+        }
     }
     Ok(wire::OffsetCommitResponseData { topics, ..Default::default() })
 }

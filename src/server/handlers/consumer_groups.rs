@@ -111,7 +111,9 @@ fn by_topic(
     partitions: &BTreeSet<TopicIdPartition>,
 ) -> impl Iterator<Item = (KafkaUuid, KafkaString, Vec<i32>)> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
-    partitions.iter().for_each(|one| topics.entry(one.topic_id).or_default().push(one.partition));
+    for one in partitions {
+        topics.entry(one.topic_id).or_default().push(one.partition);
+    }
     topics.into_iter().filter_map(|(id, numbers)| {
         let id = KafkaUuid::from_uuid(id);
         Some((id, text(&**find_topic_by_id(client, Operation::Describe, id).ok()?.name()), numbers))

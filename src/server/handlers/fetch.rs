@@ -116,12 +116,12 @@ fn plan(client: &Client, call: &Call, asked: &FetchTopic, seen: &mut HashSet<i32
         }
         Ok(Part::Read(partition, asked.fetch_offset, size(asked.partition_max_bytes)))
     };
-    let refused = |refused: Refused| Part::Refused(refused.error_code);
+    let to_failed_plan = |refused: Refused| Part::Refused(refused.error_code);
     let new = asked.partitions.iter().filter(|asked| seen.insert(asked.partition));
     Wanted {
         name: name.to_owned(),
         id,
-        parts: new.map(|asked| (asked.partition, part(asked).unwrap_or_else(refused))).collect(),
+        parts: new.map(|asked| (asked.partition, part(asked).unwrap_or_else(to_failed_plan))).collect(),
     }
 }
 

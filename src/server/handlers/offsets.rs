@@ -42,7 +42,9 @@ fn plan(request: &Request<'_>) -> Result<(Vec<Wanted>, IsolationLevel), Disconne
     let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
     for topic in &asked.topics {
         let counts = counts.entry(topic.name.as_str()).or_default();
-        topic.partitions.iter().for_each(|asked| *counts.entry(asked.partition_index).or_default() += 1);
+        for asked in &topic.partitions {
+            *counts.entry(asked.partition_index).or_default() += 1;
+        }
     }
     let topics = asked.topics.iter().map(|asked| {
         let name = asked.name.as_str();

@@ -77,7 +77,7 @@ pub(super) async fn produce(Request { client, call, body }: Request<'_>) -> Resu
         }
     }
     if request.acks == 0 {
-        // With acks=0 there is no response to carry an error. Disconnect the connection makes the client refresh its
+        // With acks=0 there is no response to carry an error. Closing the connection makes the client refresh its
         // metadata.
         if let Some(failure) = taken.into_iter().find_map(Result::err) {
             let code = ErrorCode::from(failed(failure).error_code);

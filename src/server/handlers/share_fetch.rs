@@ -333,7 +333,9 @@ fn write_part(writing: &mut Writing, number: i32, part: &Part) -> Result<(), Dis
     fields.i32(-1); // current_leader.leader_epoch: none
     fields.end_of_struct(&[])?;
     fields.array_count(part.taken.len())?;
-    part.taken.batches().for_each(|batch| writing.add(batch));
+    for batch in part.taken.batches() {
+        writing.add(batch);
+    }
     let mut fields = writing.fields();
     fields.array_count(part.taken.ranges().len())?;
     for (first, last, count) in part.taken.ranges() {

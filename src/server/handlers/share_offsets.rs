@@ -52,7 +52,9 @@ fn describe(
         wanted.entry(topic.topic_name.as_str()).or_default().extend(&topic.partitions);
     }
     if asked.topics.is_none() {
-        known.keys().for_each(|(name, number)| wanted.entry(name).or_default().push(*number));
+        for (name, number) in known.keys() {
+            wanted.entry(name).or_default().push(*number);
+        }
         wanted.retain(|name, _| client.may(Operation::Describe, Resource::Topic(name)));
     }
     let topics = wanted.into_iter().map(|(name, numbers)| {

@@ -80,7 +80,9 @@ pub(super) fn add_partitions_to_txn(
         _ => Err(ErrorCode::OperationNotAttempted.into()),
     };
     let error_code = Refused::of(added).error_code;
-    passed.into_iter().for_each(|result| result.partition_error_code = error_code);
+    for result in passed {
+        result.partition_error_code = error_code;
+    }
     Ok(wire::AddPartitionsToTxnResponseData { results_by_topic_v3_and_below: topics, ..Default::default() })
 }
 
@@ -134,7 +136,9 @@ pub(super) fn txn_offset_commit(
         let error_code = Refused::of(commit(client.engine(), call, &request, &offsets)).error_code;
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
-        passed.for_each(|partition| partition.error_code = error_code);
+        for partition in passed {
+            partition.error_code = error_code;
+        }
     }
     Ok(wire::TxnOffsetCommitResponseData { topics, ..Default::default() })
 }

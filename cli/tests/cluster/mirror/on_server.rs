@@ -293,7 +293,7 @@ fn fill(broker: &Broker, count: usize) -> usize {
 }
 
 #[test]
-fn a_refused_record_does_not_keep_a_full_store_full_and_can_be_sent_again() {
+fn rejected_record_is_dead_lettered_in_a_full_directory_and_can_be_redriven() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), TopicConfig::new());
     cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(50_000)).unwrap();
