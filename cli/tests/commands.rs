@@ -306,7 +306,7 @@ fn sigint_stops_produce_with_a_clean_shutdown() {
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), &*text), (Some(1), "thalweg: interrupted; 2 records before that were sent\n"));
     drop(stdin); // kept open so that only the signal ends the command
-    assert!(dir.text(&["log", "verify"], b"").starts_with("closed in order"));
+    assert!(dir.text(&["log", "verify"], b"").starts_with("closed cleanly"));
     assert_eq!(dir.text(&["consume", "t"], b""), "1\n2\n");
 }
 
