@@ -131,9 +131,11 @@ impl Broker {
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let mut threads = Threads::start(
             background,
-            (Arc::clone(&flusher), [&timer, &lingering].map(Arc::clone)),
+            Arc::clone(&flusher),
+            [&timer, &lingering].map(Arc::clone),
             Arc::clone(&clock),
-            (Arc::clone(&disk), Arc::clone(&open_files)),
+            Arc::clone(&disk),
+            Arc::clone(&open_files),
         )
         .map_err(|error| Error::io("start the background threads of", path, error))?;
         let usage = Arc::new(Usage::new(config.get_store_max_bytes()));
@@ -182,9 +184,14 @@ impl Broker {
         }
         topics.shrink_workspace();
         shares.prune(); // a short-lived process would never reach the periodic pruning
-        let looked_after = (Arc::clone(&topics), Arc::clone(&coordinator), Arc::clone(&shares));
         threads
-            .clean(looked_after, Arc::clone(&clock), Schedule::new(&config, began))
+            .clean(
+                Arc::clone(&topics),
+                Arc::clone(&coordinator),
+                Arc::clone(&shares),
+                Arc::clone(&clock),
+                Schedule::new(&config, began),
+            )
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
         let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &lingering, &config);

@@ -90,10 +90,14 @@ impl Topics {
             // If this rollback also fails, the next open finds either the old or the new settings.
             let _ = self.place.write_topic_file(name, &former.file());
         })?;
-        topic.partitions.iter().for_each(|partition| partition.alter(&topic.config));
+        for partition in &topic.partitions {
+            partition.alter(&topic.config);
+        }
         self.publish(&topic.name, Some(&topic));
         drop((making, changing));
-        topic.partitions.iter().for_each(|partition| partition.wake_waiters());
+        for partition in &topic.partitions {
+            partition.wake_waiters();
+        }
         Ok(topic)
     }
 
@@ -143,14 +147,18 @@ impl Topics {
         self.check_no_foreign_logs(&topic, changing.strays.entry(name.to_owned()).or_default())?;
         self.mark_deleted(&topic)?;
         self.publish(&topic.name, None);
-        topic.partitions.iter().for_each(|partition| partition.delete());
+        for partition in &topic.partitions {
+            partition.delete();
+        }
         self.flusher().forget_deleted();
         self.compaction.forget(&topic.name);
         let file = TopicFile { state: TopicState::Deleting, ..topic.file() };
         changing.deletions.insert(name.to_owned(), Deletion { file, error: None });
         let outcome = self.finish_deletion(&mut changing, name, &forget);
         drop(changing);
-        topic.partitions.iter().for_each(|partition| partition.wake_all());
+        for partition in &topic.partitions {
+            partition.wake_all();
+        }
         outcome.map(drop)
     }
 
@@ -182,7 +190,9 @@ impl Topics {
                 // The next open may find the topic either live or deleted, so no further append may be acknowledged.
                 let reason =
                     "a disk error left it unknown whether the topic is deleted: delete it again, or reopen the broker";
-                topic.partitions.iter().for_each(|partition| partition.fail(reason));
+                for partition in &topic.partitions {
+                    partition.fail(reason);
+                }
             }
         })
     }

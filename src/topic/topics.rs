@@ -166,7 +166,11 @@ impl Topics {
             former.supersede();
         }
         let version = self.version.fetch_add(1, Ordering::AcqRel) + 1;
-        topic.into_iter().flat_map(|topic| &topic.partitions).for_each(|partition| partition.note_there(version));
+        if let Some(topic) = topic {
+            for partition in &topic.partitions {
+                partition.note_there(version);
+            }
+        }
         self.waiters.wake_all();
     }
 

@@ -353,7 +353,9 @@ mod tests {
             broker.delete_topic("t").unwrap();
         };
         let alone = listed_by(&change);
-        (0..20).for_each(|other| drop(broker.create_topic(&format!("other-{other}"), 1, TopicConfig::new()).unwrap()));
+        for other in 0..20 {
+            drop(broker.create_topic(&format!("other-{other}"), 1, TopicConfig::new()).unwrap());
+        }
         assert_eq!(listed_by(&change), alone);
     }
 

@@ -8,7 +8,9 @@ impl Broker {
     /// reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_by_hand(&self) {
         let topics = &self.engine().topics;
-        topics.with_inherited().iter().for_each(|partition| topics.settle_inherited(partition));
+        for partition in &topics.with_inherited() {
+            topics.settle_inherited(partition);
+        }
         let flusher = topics.flusher();
         flusher.flush(&flusher.take_all());
         flusher.flush(&flusher.take_all()); // a completed flush can schedule another one for later appends

@@ -56,9 +56,11 @@ pub(in crate::broker) struct Threads {
 impl Threads {
     pub(in crate::broker) fn start(
         background: Background,
-        (flusher, timers): (Arc<Flusher>, [Arc<Timer>; 2]),
+        flusher: Arc<Flusher>,
+        timers: [Arc<Timer>; 2],
         clock: Arc<dyn Clock>,
-        (disk, open_files): (Arc<dyn Disk>, Arc<OpenFiles>),
+        disk: Arc<dyn Disk>,
+        open_files: Arc<OpenFiles>,
     ) -> io::Result<Self> {
         let publishing = Arc::default();
         let mut threads = Threads { background, flusher, timers, open_files, publishing, handles: Vec::new() };
@@ -87,7 +89,9 @@ impl Threads {
     /// Starts `thalweg-clean`, which runs the periodic tasks for topics and groups.
     pub(in crate::broker) fn clean(
         &mut self,
-        (topics, coordinator, shares): (Arc<Topics>, Arc<Coordinator>, Arc<ShareGroups>),
+        topics: Arc<Topics>,
+        coordinator: Arc<Coordinator>,
+        shares: Arc<ShareGroups>,
         clock: Arc<dyn Clock>,
         schedule: Schedule,
     ) -> io::Result<()> {
@@ -134,7 +138,9 @@ impl Drop for Threads {
     /// Stops the threads and waits for their current tasks to finish.
     fn drop(&mut self) {
         self.flusher.stop();
-        self.timers.iter().for_each(|timer| timer.stop());
+        for timer in &self.timers {
+            timer.stop();
+        }
         self.flusher.alarm.stop();
         self.publishing.stop();
         self.open_files.garbage.stop();

@@ -108,8 +108,8 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
         }
         Ok(match kind {
             _ if is_text => dump_text(&whole()?, out),
-            FileKind::Segment(SegmentFile::Log, base) => dump_log(&*file, (base, 0), options, out),
-            FileKind::SideFile(base, file_pos) => dump_log(&*file, (base, file_pos), options, out),
+            FileKind::Segment(SegmentFile::Log, base) => dump_log(&*file, base, 0, options, out),
+            FileKind::SideFile(base, file_pos) => dump_log(&*file, base, file_pos, options, out),
             FileKind::Segment(SegmentFile::OffsetIndex, base) => dump_offset_index(&whole()?, base, out),
             FileKind::Segment(SegmentFile::TimeIndex, base) => dump_time_index(&whole()?, base, out),
             FileKind::AbortedTransactions(base) => dump_txn_index(&whole()?, base, out),

@@ -13,7 +13,8 @@ use crate::types::{FilePos, Offset, resize_with_zeros};
 /// offset `base`.
 pub(super) fn dump_log(
     file: &dyn DiskFile,
-    (base, ahead): (Offset, u64),
+    base: Offset,
+    ahead: u64,
     options: &DumpOptions,
     out: &mut dyn Write,
 ) -> io::Result<()> {

@@ -16,8 +16,8 @@ pub(super) struct LogDir<'a> {
 }
 
 impl LogDir<'_> {
-    /// Truncates the log at `end`, which lies in `segment`, and quarantines `later_segments`. Each segment is given as
-    /// its base offset and file length.
+    /// Truncates the log at `end`, which lies in the segment with base offset `base` and `len` bytes. Quarantines
+    /// `later_segments`, each given as its base offset and file length.
     ///
     /// The steps are, in order: save the removed bytes, increment the leader epoch, quarantine the later segments from
     /// last to first, replace the segment, and write the checkpoint.
@@ -28,7 +28,8 @@ impl LogDir<'_> {
     /// appends if the log ends below its recovery point.
     pub(super) fn cut(
         self,
-        (base, len): (Offset, u64),
+        base: Offset,
+        len: u64,
         end: End,
         behind: &[(Offset, u64)],
         checkpoint: Checkpoint,
@@ -39,8 +40,8 @@ impl LogDir<'_> {
             keep_end(self.disk, &*file, &path, u64::from(end.file_pos)..len)?;
         }
         self.raise_epoch(end.offset)?;
-        for segment in behind.iter().rev() {
-            self.set_aside(*segment)?;
+        for &(segment_base, segment_len) in behind.iter().rev() {
+            self.set_aside(segment_base, segment_len)?;
         }
         if u64::from(end.file_pos) < len {
             replace_with_copy(self.disk, &path, u64::from(end.file_pos), SyncPoint::Repair)?;
@@ -58,8 +59,8 @@ impl LogDir<'_> {
     pub(super) fn restart(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
         self.raise_epoch(offset)?;
         restarted(offset).store(self.disk, self.dir)?;
-        for segment in segments.iter().rev() {
-            self.set_aside(*segment)?;
+        for &(segment_base, segment_len) in segments.iter().rev() {
+            self.set_aside(segment_base, segment_len)?;
         }
         let path = segment_path(self.dir, offset, SegmentFile::Log);
         self.disk.open(&path, OpenMode::Create)?.sync(SyncPoint::Repair)?;
@@ -92,7 +93,7 @@ impl LogDir<'_> {
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 
-    fn set_aside(self, (base, len): (Offset, u64)) -> io::Result<()> {
+    fn set_aside(self, base: Offset, len: u64) -> io::Result<()> {
         set_aside(self.disk, &segment_path(self.dir, base, SegmentFile::Log), len)?;
         self.remove_indexes(base)
     }

@@ -403,9 +403,11 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                     return Ok(());
                 }
                 let checkpoint = self.new_checkpoint(segment, end);
-                let at = self.segments.get(segment).copied().unwrap_or_default();
+                let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
                 let behind = self.segments.get(segment + 1..).unwrap_or_default();
-                self.log_dir().cut(at, end, behind, checkpoint).map_err(|error| self.refused("cut", &path, error))
+                self.log_dir()
+                    .cut(base, len, end, behind, checkpoint)
+                    .map_err(|error| self.refused("truncate", &path, error))
             }
         }
     }

@@ -119,7 +119,9 @@ impl DirectoryCheck<'_> {
                 partitions.entry(topic).or_default().push(number);
             }
         }
-        partitions.values_mut().for_each(|numbers| numbers.sort_unstable());
+        for numbers in partitions.values_mut() {
+            numbers.sort_unstable();
+        }
         for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
             let Some(topic) = topic_of_file(&entry.name) else { continue };
             let mut there = partitions.remove(topic).unwrap_or_default();

@@ -75,7 +75,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
         let mut suspects = Vec::new();
         for pair in before.windows(2) {
             let [segment, next] = pair else { continue };
-            check(disk, dir, *segment, (next.0, gaps_below), &mut found);
+            check(disk, dir, segment.0, segment.1, next.0, gaps_below, &mut found);
             suspects.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
         }
         // Sealing trims a segment's preallocated tail and compaction replaces segments, so keep only findings for
@@ -107,13 +107,15 @@ fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
 fn check(
     disk: &dyn Disk,
     dir: &Path,
-    (base, len): (Offset, u64),
-    (next, gaps_below): (Offset, Offset),
+    base: Offset,
+    len: u64,
+    next: Offset,
+    gaps_below: Offset,
     found: &mut Verification,
 ) {
     let path = segment_path(dir, base, SegmentFile::Log);
     (found.segments, found.bytes) = (found.segments + 1, found.bytes + len);
-    let walk = match walk(disk, dir, (base, len)) {
+    let walk = match walk(disk, dir, base, len) {
         Ok(walk) => walk,
         Err(error) => {
             let finding = Finding::new(Severity::Error, path, format!("could not read: {error}"));
@@ -121,7 +123,9 @@ fn check(
         }
     };
     (found.batches, found.records) = (found.batches + walk.found.batches, found.records + walk.records);
-    walk.batch_findings.into_iter().for_each(|finding| found.push(in_partition(dir, finding)));
+    for finding in walk.batch_findings {
+        found.push(in_partition(dir, finding));
+    }
     let end = walk.found.next_offset;
     let leads_on = end == next || end < next && next <= gaps_below;
     let what = match walk.found.damage {
@@ -136,7 +140,7 @@ fn check(
     found.push(in_partition(dir, Finding::new(Severity::Error, path, what).at(at.0, at.1)));
 }
 
-fn walk(disk: &dyn Disk, dir: &Path, (base, len): (Offset, u64)) -> io::Result<SegmentWalk> {
+fn walk(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentWalk> {
     let len =
         FilePos::try_from(len).map_err(|_| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
     let epochs = LeaderEpochs::default();

@@ -268,7 +268,7 @@ impl PartitionCheck<'_> {
                 }
             };
             let is_walked = self.judge().first_walked(segments.iter().map(|(base, _)| *base)) <= at;
-            let (holds, severity) = self.check_end_of_segment(&path, (*base, *len), &walk, next, is_walked);
+            let (holds, severity) = self.check_end_of_segment(&path, *base, *len, &walk, next, is_walked);
             whole &= holds;
             taken_out |= !holds && severity == Severity::Warning;
             let (offset, file_pos) = (walk.found.next_offset, walk.found.valid_end);
@@ -296,7 +296,9 @@ impl PartitionCheck<'_> {
         self.verification.records += walk.records;
         self.verification.has_unreadable_batches |=
             walk.batch_findings.iter().any(|found| found.severity == Severity::Error);
-        walk.batch_findings.drain(..).for_each(|finding| self.find(finding));
+        for finding in walk.batch_findings.drain(..) {
+            self.find(finding);
+        }
         for mut finding in walk.index_findings.drain(..) {
             if !self.place.clean {
                 finding.severity = finding.severity.min(Severity::Warning); // after a crash, indexes may be unsynced, and they are validated before use
@@ -318,7 +320,8 @@ impl PartitionCheck<'_> {
     fn check_end_of_segment(
         &mut self,
         path: &Path,
-        (base, len): (Offset, u64),
+        base: Offset,
+        len: u64,
         walk: &SegmentWalk,
         next: Option<Offset>,
         is_walked: bool,
@@ -326,7 +329,7 @@ impl PartitionCheck<'_> {
         let (end, judge) = (walk.found.next_offset, self.judge());
         let at = (Some(u64::from(walk.found.valid_end)), Some(end));
         let has_more = walk.found.damage.is_some_and(|damage| damage != Damage::Zeros);
-        let behind = if has_more { self.batch_behind(path, (base, len), walk) } else { None };
+        let behind = if has_more { self.batch_behind(path, base, len, walk) } else { None };
         let Ok(found) =
             judge.look_at(walk.found.damage, end, next, is_walked, || Ok::<_, Infallible>(behind.is_some()));
         let is_cut = |found| is_walked && Judge::is_cut(found, judge.place(end, next.is_none()));
@@ -357,7 +360,7 @@ impl PartitionCheck<'_> {
         (false, severity)
     }
 
-    fn batch_behind(&self, path: &Path, (base, len): (Offset, u64), walk: &SegmentWalk) -> Option<FilePos> {
+    fn batch_behind(&self, path: &Path, base: Offset, len: u64, walk: &SegmentWalk) -> Option<FilePos> {
         let file = self.place.disk.open(path, OpenMode::Read).ok()?;
         let range = walk.found.valid_end..FilePos::try_from(len).ok()?;
         find_batch_behind(&*file, range, base, walk.found.next_offset).ok()?

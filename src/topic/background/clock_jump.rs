@@ -384,7 +384,9 @@ mod tests {
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();
         let disk = SimulatedDisk::new();
-        off.into_iter().for_each(|point| disk.switch_off(point));
+        if let Some(point) = off {
+            disk.switch_off(point);
+        }
         let seam: Arc<dyn Disk> = Arc::new(disk.clone());
         let (watch, _) = ClockWatch::open(&data, &seam, &clock);
         clock.0.lock().0 += 1_700_000_000_000;

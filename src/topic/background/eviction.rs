@@ -166,8 +166,8 @@ impl<'a> Dropping<'a> {
 
     /// Wakes the waiters of all changed partitions.
     fn wake(&self) {
-        self.moved.iter().filter_map(|number| self.partitions.get(*number)).for_each(|partition| {
+        for partition in self.moved.iter().filter_map(|number| self.partitions.get(*number)) {
             partition.wake_all();
-        });
+        }
     }
 }

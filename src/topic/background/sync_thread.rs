@@ -71,7 +71,9 @@ impl Committer {
             drop(state);
             // Wake waiters on another thread. A woken task could run inline and wait for a sync that only this thread
             // will perform.
-            due.chunks(self.together).for_each(|due| self.sync(due, Log::take_over, Partition::wake_in_background));
+            for due in due.chunks(self.together) {
+                self.sync(due, Log::take_over, Partition::wake_in_background);
+            }
             state = self.state.lock();
         }
     }
@@ -110,12 +112,12 @@ impl Committer {
     fn sync(
         &self,
         partitions: &[Arc<Partition>],
-        turn: impl for<'a> Fn(&'a Log) -> Option<Turn<'a>>,
+        try_lead: impl for<'a> Fn(&'a Log) -> Option<Turn<'a>>,
         end: impl Fn(&Arc<Partition>, Result<()>),
     ) {
         let (mut begun, mut panicked) = (Vec::with_capacity(partitions.len()), Vec::new());
         for partition in partitions {
-            let Some(turn) = partition.opened().and_then(&turn) else { continue };
+            let Some(turn) = partition.opened().and_then(&try_lead) else { continue };
             match self.panics.catch("the writing of queued batches", || partition.write_queued()) {
                 Some(()) => begun.push((partition, turn)),
                 None => panicked.push(partition), // dropping its leadership fails the log
@@ -135,8 +137,12 @@ impl Committer {
                 panicked.extend(partitions);
             }
         }
-        ended.into_iter().for_each(|(partition, synced)| end(partition, synced));
+        for (partition, synced) in ended {
+            end(partition, synced);
+        }
         let failure = |partition: &Partition| partition.opened().map_or(Ok(()), Log::check_failure);
-        panicked.into_iter().for_each(|partition| end(partition, failure(partition)));
+        for partition in panicked {
+            end(partition, failure(partition));
+        }
     }
 }

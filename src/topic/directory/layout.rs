@@ -172,12 +172,12 @@ impl TopicPlace {
             for file in [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
                 self.disk.open(&segment_path(&dir, 0, file), OpenMode::Create)?; // empty, so there is no data to sync
             }
-            let write = |(name, content): (&str, String)| {
+            let write = |name: &str, content: String| {
                 let file = self.disk.open(&dir.join(name), OpenMode::Create)?;
                 file.write_at(content.as_bytes(), 0).map(|()| file)
             };
-            let metadata = write((PARTITION_METADATA, partition_metadata(file.id)))?;
-            let epochs = write((LEADER_EPOCHS, "0\n1\n0 0\n".to_owned()))?;
+            let metadata = write(PARTITION_METADATA, partition_metadata(file.id))?;
+            let epochs = write(LEADER_EPOCHS, "0\n1\n0 0\n".to_owned())?;
             let synced = self.disk.sync_together(&[&*metadata, &*epochs], SyncPoint::PartitionFile);
             synced.into_iter().collect::<io::Result<()>>()?;
             // Write the checkpoint last, because a checkpoint without a segment means that segments were lost. This
@@ -352,8 +352,8 @@ impl TopicPlace {
     }
 
     fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
-        let shared = (Arc::clone(&self.flusher), Arc::clone(&self.fetch_limits));
-        Partition::new((name.clone(), id), log, shared, Arc::clone(&self.clock))
+        let (flusher, fetch_limits) = (Arc::clone(&self.flusher), Arc::clone(&self.fetch_limits));
+        Partition::new(name.clone(), id, log, flusher, fetch_limits, Arc::clone(&self.clock))
     }
 }
 

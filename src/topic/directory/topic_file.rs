@@ -80,7 +80,9 @@ impl TopicFile {
         let mut text = format!("version=1\n{state}topic.id={id}\npartitions={}\n", self.partitions);
         if let Some(made) = &self.made {
             text += MADE;
-            made.iter().for_each(|partition| _ = write!(text, " {partition}"));
+            for partition in made {
+                _ = write!(text, " {partition}");
+            }
             text.push('\n');
         }
         for (key, value) in self.config.to_properties() {

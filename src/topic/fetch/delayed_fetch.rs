@@ -145,7 +145,9 @@ impl<P: Borrow<Partition>> Drop for Parked<P> {
     fn drop(&mut self) {
         let partitions =
             self.partitions.iter().map(Borrow::borrow).filter(|partition| partition.check_process().is_ok());
-        partitions.for_each(|partition| partition.fetches().remove(&self.waiter));
+        for partition in partitions {
+            partition.fetches().remove(&self.waiter);
+        }
     }
 }
 

@@ -27,7 +27,9 @@ fn parked(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Pa
     let config = config.internal_segment_bytes(segment_bytes);
     broker.create_topic("t", 1, config).unwrap();
     let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
-    (0..3).for_each(|_| append(&partition, 100));
+    for _ in 0..3 {
+        append(&partition, 100);
+    }
     partition.sync_to(3).unwrap();
     while partition.log().unwrap().has_unsealed() {
         std::thread::yield_now(); // the background thread is still sealing
@@ -72,7 +74,9 @@ fn fetch_is_woken_when_retention_fails_the_log() {
 #[test]
 fn fetch_is_woken_when_periodic_checkpoint_fails_the_log() {
     let (_dir, broker, faults, partition, mut future) = parked(1 << 30);
-    (0..40).for_each(|_| append(&partition, 1_000_000));
+    for _ in 0..40 {
+        append(&partition, 1_000_000);
+    }
     *faults.next_rename.lock() = Some(io::ErrorKind::Other);
     broker.engine().topics.tick();
     partition.log().unwrap().check_failure().unwrap_err();

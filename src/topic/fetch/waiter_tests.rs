@@ -79,7 +79,9 @@ fn fetch_with_enough_data_never_registers() {
     let mut future = partitions[0].fetch_async(0, &options);
     assert!(poll(&mut future).is_ready());
     let mut fetcher = Fetcher::new(options);
-    partitions.iter().for_each(|partition| fetcher.add(Arc::clone(partition), 0).unwrap());
+    for partition in &partitions {
+        fetcher.add(Arc::clone(partition), 0).unwrap();
+    }
     assert_eq!(fetcher.fetch().len(), 2);
     let mut all = fetcher.fetch_async();
     assert!(poll(&mut all).is_ready());
@@ -90,7 +92,9 @@ fn fetch_with_enough_data_never_registers() {
 fn multi_partition_fetch_is_registered_everywhere_until_it_finishes() {
     let (_dir, _broker, partitions) = with_partitions(3);
     let mut fetcher = Fetcher::new(waiting());
-    partitions.iter().for_each(|partition| fetcher.add(Arc::clone(partition), 0).unwrap());
+    for partition in &partitions {
+        fetcher.add(Arc::clone(partition), 0).unwrap();
+    }
     for is_woken in [false, true] {
         let mut future = fetcher.fetch_async();
         assert!(poll(&mut future).is_pending());
@@ -147,7 +151,9 @@ fn read_error_during_registration_does_not_extend_the_wait() {
             let broker = Broker::open(&path).unwrap();
             broker.create_topic("t", 1, config).unwrap();
             let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
-            (0..12).for_each(|_| append(&partition));
+            for _ in 0..12 {
+                append(&partition);
+            }
             broker.close().unwrap();
         }
         let disk = FaultyDisk::default();

@@ -4,29 +4,22 @@ use std::time::Duration;
 
 use super::{Partition, RETRY_AFTER, UNAWAITED};
 use crate::error::Result;
-use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::sync::Arc;
 use crate::topic::background::flusher::Flush;
 use crate::types::{Durability, Offset};
 
 impl Partition {
+    /// Queues a background flush that is due in `after`, unless one of this kind is already pending.
     pub(super) fn request_flush(self: &Arc<Self>, flush: Flush, after: Duration) {
-        if !self.requested(flush).swap(true, Ordering::AcqRel) {
+        if self.flush_state.try_request(flush) {
             self.flusher.request(self, flush, self.clock.instant() + after);
-        }
-    }
-
-    fn requested(&self, flush: Flush) -> &AtomicBool {
-        match flush {
-            Flush::Now => &self.flush_now,
-            Flush::Later => &self.flush_later,
         }
     }
 
     /// Schedules a delayed background sync of the records below `end`, which is skipped if a waiting caller syncs them
     /// first.
     pub(super) fn request_unawaited(self: &Arc<Self>, end: Offset) {
-        if !self.flush_later.swap(true, Ordering::AcqRel) {
-            self.unawaited.store(end, Ordering::Release);
+        if self.flush_state.try_request_unawaited(end) {
             self.flusher.request(self, Flush::Later, self.clock.instant() + UNAWAITED);
         }
     }
@@ -43,7 +36,7 @@ impl Partition {
     /// Like [`after_sync`](Partition::after_sync), but leaves waking the waiters to the flush thread, for callers that
     /// must not run application code.
     pub(in crate::topic) fn wake_in_background(self: &Arc<Self>, outcome: Result<()>) {
-        if outcome.is_err() || !self.is_idle() || self.has_untold.load(Ordering::Acquire) {
+        if outcome.is_err() || !self.is_idle() || self.flush_state.has_notifications() {
             self.request_flush(Flush::Now, Duration::ZERO);
         }
     }
@@ -51,19 +44,17 @@ impl Partition {
     /// Starts a background flush, and returns the offset up to which the flusher must sync, or `None` if it has nothing
     /// to do now. The flush also covers appends that found this request already pending.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: Flush) -> Option<Offset> {
-        self.requested(flush).swap(false, Ordering::AcqRel);
+        self.flush_state.take_request(flush);
         let log = self.log.as_ref().ok()?;
         if log.is_settling() {
             self.request_flush(flush, RETRY_AFTER); // retry later, so that other partitions' flushes are not delayed
             return None;
         }
         Some(match (log.config().get_durability(), flush) {
-            (Durability::Os, _) => self.sync_wanted.load(Ordering::Acquire),
+            (Durability::Os, _) => self.flush_state.requested_sync_end(),
             // Another thread has synced the requested records. Newer ones get their own delay, in which their senders
             // may sync them.
-            (Durability::Fsync, Flush::Later) if self.unawaited.load(Ordering::Acquire) <= log.durable() => {
-                log.durable()
-            }
+            (Durability::Fsync, Flush::Later) if self.flush_state.unawaited_end() <= log.durable() => log.durable(),
             (Durability::Interval | Durability::Fsync, _) => log.log_end(),
         })
     }
@@ -72,10 +63,10 @@ impl Partition {
     /// reported by the partition's next append or acknowledgement.
     pub(in crate::topic) fn end_flush(self: &Arc<Self>, synced: Result<()>) {
         let Ok(log) = &self.log else { return };
-        let has_rolled = self.seal_requested.swap(false, Ordering::AcqRel);
+        let has_rolled = self.flush_state.take_seal_request();
         let sealed = if has_rolled { log.seal_rolled() } else { Ok(()) };
         if sealed.is_err() {
-            self.seal_requested.store(true, Ordering::Release);
+            self.flush_state.request_seal();
         } else if has_rolled && log.config().get_cleanup_policy().compacts() {
             self.flusher.alarm.note_sealed();
         }
@@ -85,7 +76,8 @@ impl Partition {
         if log.check_failure().is_ok() {
             if self.promises_syncs(Durability::Os).is_ok_and(|promises| promises) && log.durable() < log.log_end() {
                 match synced {
-                    Ok(()) => self.request_unawaited(log.log_end()), // appends during this flush did not schedule their own
+                    // Appends that found a request pending have not scheduled their own.
+                    Ok(()) => self.request_unawaited(log.log_end()),
                     Err(_) => self.request_flush(Flush::Now, RETRY_AFTER),
                 }
             }
@@ -101,7 +93,7 @@ impl Partition {
         let log = self.log()?;
         let rolled = log.roll_by_clock(self.clock.now());
         if let Ok(true) = rolled {
-            self.seal_requested.store(true, Ordering::Release);
+            self.flush_state.request_seal();
             self.request_flush(Flush::Now, Duration::ZERO);
         }
         let outcome = rolled.and_then(|_| log.checkpoint());
@@ -117,7 +109,7 @@ impl Partition {
         let log = self.log()?;
         let settled = self.sync_to(log.log_end()).and_then(|()| log.seal_rolled()).and_then(|()| log.checkpoint());
         if settled.is_err() && log.check_failure().is_ok() {
-            self.seal_requested.store(true, Ordering::Release);
+            self.flush_state.request_seal();
             self.request_flush(Flush::Now, RETRY_AFTER);
         }
         settled

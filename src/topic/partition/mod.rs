@@ -12,6 +12,7 @@
 //! The state here is in memory only. [`crate::log`] describes what a crash leaves on disk.
 
 pub(super) mod append_batch;
+mod flush_state;
 mod flushes;
 mod offsets;
 mod pending_write;
@@ -23,15 +24,16 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use self::flush_state::FlushState;
+use self::read_marks::ReadMarks;
 pub(crate) use self::syncs::OpenBatches;
 use super::background::flusher::{Flush, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
-use super::partition::read_marks::ReadMarks;
 use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Appended, FetchBudget, Fetched, Log, LogCounts};
-use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::sys::Process;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::Waiters;
@@ -58,22 +60,7 @@ pub struct Partition {
     fetch_limits: Arc<FetchLimits>,
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
-    /// Whether a sync at once has been asked for that has not begun. Set by appends, cleared before the sync.
-    flush_now: AtomicBool,
-    /// The same for a sync at the end of the flush interval.
-    flush_later: AtomicBool,
-    /// End of what the background is to sync, in mode `fsync`, if nobody else does. Set before that is asked for.
-    unawaited: AtomicI64,
-    /// Whether a segment was rolled over and not yet sealed.
-    seal_requested: AtomicBool,
-    /// What is to be written before the next sync begins: open batches whose records somebody waits for.
-    queued: Mutex<Vec<Weak<dyn OpenBatches>>>,
-    /// What was written before a sync and is to be told when whoever synced has let go of its turn.
-    untold: Mutex<Vec<Arc<dyn OpenBatches>>>,
-    /// Whether there is something in `untold`. Set under its lock; a stale value is as if the reader had come earlier.
-    has_untold: AtomicBool,
-    /// End of the records that were sent with the wish to be synced, whatever the topic promises. Raised by appends.
-    sync_wanted: AtomicI64,
+    flush_state: FlushState,
     /// Whether the partition's directory exists. It is set once, after the topic file lists the partition. Until then,
     /// the log is empty and gets no appends. A stale `false` only makes the reader take a lock and check again.
     made: AtomicBool,
@@ -91,9 +78,11 @@ pub struct Partition {
 
 impl Partition {
     pub(super) fn new(
-        (name, topic_id): (TopicPartition, Uuid),
+        name: TopicPartition,
+        topic_id: Uuid,
         log: std::result::Result<Log, Error>,
-        (flusher, fetch_limits): (Arc<Flusher>, Arc<FetchLimits>),
+        flusher: Arc<Flusher>,
+        fetch_limits: Arc<FetchLimits>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let read_marks = ReadMarks::new(log.as_ref().map_or(0, Log::log_start));
@@ -108,14 +97,7 @@ impl Partition {
             fetch_limits,
             flusher,
             clock,
-            flush_now: AtomicBool::new(false),
-            flush_later: AtomicBool::new(false),
-            unawaited: AtomicI64::new(0),
-            seal_requested: AtomicBool::new(false),
-            queued: Mutex::default(),
-            untold: Mutex::default(),
-            has_untold: AtomicBool::new(false),
-            sync_wanted: AtomicI64::new(0),
+            flush_state: FlushState::new(),
             made: AtomicBool::new(true),
             came_with: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
@@ -243,7 +225,7 @@ impl Partition {
 
     /// Wakes all waiters, regardless of their targets. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_all(&self) {
-        self.tell_written();
+        self.flush_state.notify_written();
         self.waiters.wake_all();
         self.fetches.wake_all();
     }
@@ -282,19 +264,19 @@ impl Partition {
             Err(error) => {
                 if log.has_unsealed() {
                     // The append rolled a segment before it failed, and that segment still needs sealing.
-                    self.seal_requested.store(true, Ordering::Release);
+                    self.flush_state.request_seal();
                     self.request_flush(Flush::Now, RETRY_AFTER);
                 }
                 return self.unless_deleted(Err(error));
             }
         };
         if appended.rolled {
-            self.seal_requested.store(true, Ordering::Release);
+            self.flush_state.request_seal();
         }
         let config = log.config();
         if Durability::Os < wanted {
             log.promise();
-            self.sync_wanted.fetch_max(appended.end, Ordering::AcqRel);
+            self.flush_state.raise_requested_sync_end(appended.end);
         }
         let durability = config.get_durability().max(wanted);
         let flush_now = match durability {
@@ -326,7 +308,7 @@ impl Partition {
     /// Wakes the waiters whose targets are now visible. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {
         let Ok(log) = &self.log else { return };
-        self.tell_written();
+        self.flush_state.notify_written();
         if self.is_idle() {
             return;
         }
@@ -342,7 +324,7 @@ impl Partition {
     /// watermark.
     #[inline]
     pub(crate) fn has_nobody_waiting(&self) -> bool {
-        !self.has_untold.load(Ordering::Acquire) && self.is_idle()
+        !self.flush_state.has_notifications() && self.is_idle()
     }
 
     /// Returns whether no waiter or fetch is registered. Call it after advancing the high watermark.
@@ -356,7 +338,7 @@ impl Partition {
     pub(super) fn alter(self: &Arc<Self>, config: &Arc<TopicConfig>) {
         let Ok(log) = &self.log else { return };
         log.alter(config);
-        self.flush_later.store(false, Ordering::Release); // lets the next append schedule a flush with the new interval
+        self.flush_state.reset_delayed_request();
         if config.get_durability() != Durability::Os && log.durable() < log.log_end() {
             self.request_flush(Flush::Now, Duration::ZERO);
         }
@@ -452,7 +434,7 @@ mod tests {
         let broker = Broker::open(dir.path().join("data")).unwrap();
         let partitions = two(&broker);
         let panicking: Arc<dyn OpenBatches> = Arc::new(Panicking);
-        partitions[0].0.queued.lock().push(Arc::downgrade(&panicking));
+        partitions[0].0.flush_state.queue_batches(&panicking);
         let committer = &broker.engine().topics.flusher().committer;
         let targets: Vec<_> = partitions.iter().map(|(partition, _)| (Arc::clone(partition), 1)).collect();
         // This mirrors `Flusher::flush`.

@@ -70,7 +70,9 @@ impl ReadMarks {
         let mut state = self.0.lock();
         state.look(log_start);
         let mut unread = std::mem::take(&mut state.unread);
-        state.known().into_keys().for_each(|group| _ = unread.entry(group).or_default());
+        for group in state.known().into_keys() {
+            _ = unread.entry(group).or_default();
+        }
         unread
     }
 }
@@ -121,7 +123,9 @@ mod tests {
     #[test]
     fn dropped_marks_do_not_accumulate() {
         let (marks, group) = (ReadMarks::default(), Arc::from("g"));
-        (0..1000).for_each(|_| drop(marks.add(&group)));
+        for _ in 0..1000 {
+            drop(marks.add(&group));
+        }
         assert!(marks.0.lock().marks.len() < 10);
     }
 }

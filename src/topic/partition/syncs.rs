@@ -3,7 +3,7 @@
 use super::{Partition, RETRY_AFTER};
 use crate::error::Result;
 use crate::log::Log;
-use crate::sync::{Arc, Ordering, Weak};
+use crate::sync::Arc;
 use crate::topic::background::flusher::Flush;
 use crate::types::{Durability, Offset};
 
@@ -27,36 +27,13 @@ impl Partition {
     /// one batch.
     pub(crate) fn sync_with(self: &Arc<Self>, batches: &Arc<dyn OpenBatches>) -> Result<()> {
         let log = self.log()?;
-        {
-            let mut queued = self.queued.lock();
-            if !queued.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
-                queued.push(Arc::downgrade(batches));
-            }
-        }
+        self.flush_state.queue_batches(batches);
         self.after_sync(log.sync_after(None, || self.write_queued(), || self.flusher.committer.request(self)))
     }
 
     /// Writes the batches that are queued for the next sync. The sync leader calls this.
     pub(in crate::topic) fn write_queued(&self) {
-        let queued = std::mem::take(&mut *self.queued.lock());
-        let mut written: Vec<_> = queued.iter().filter_map(Weak::upgrade).filter(|batches| batches.write()).collect();
-        if !written.is_empty() {
-            let mut untold = self.untold.lock();
-            untold.append(&mut written);
-            self.has_untold.store(true, Ordering::Release);
-        }
-    }
-
-    /// Tells those who wait for batches that were written before a sync. No lock may be held.
-    pub(super) fn tell_written(&self) {
-        if self.has_untold.load(Ordering::Acquire) {
-            let untold = {
-                let mut untold = self.untold.lock();
-                self.has_untold.store(false, Ordering::Release);
-                std::mem::take(&mut *untold)
-            };
-            untold.iter().for_each(|batches| batches.tell());
-        }
+        self.flush_state.write_queued();
     }
 
     /// Blocks until every record below `target` is durable and visible. The caller must hold no lock. After a retriable
@@ -134,7 +111,7 @@ impl Partition {
     /// must be synced up to `end`, or up to the end of the last append that requested more than [`Durability::Os`] if
     /// that is lower. Use this check if the caller does not know what those appends requested.
     pub(crate) fn keeps_promises(&self, end: Offset) -> Result<bool> {
-        let synced_end = self.sync_wanted.load(Ordering::Acquire).min(end);
+        let synced_end = self.flush_state.requested_sync_end().min(end);
         Ok(self.keeps_promise(end, Durability::Os)? && synced_end <= self.log()?.durable())
     }
 

@@ -1,0 +1,152 @@
+//! The pending flush work of one partition.
+
+use super::OpenBatches;
+use crate::sync::{Arc, AtomicBool, AtomicI64, Mutex, Ordering, Weak};
+use crate::topic::background::flusher::Flush;
+use crate::types::Offset;
+
+/// The flushes that a partition has requested, and the batches that wait for its next sync.
+///
+/// This only records what is pending. [`Partition`](super::Partition) decides when to flush, and performs the I/O.
+#[derive(Debug)]
+pub(super) struct FlushState {
+    /// Whether an immediate flush is requested and has not started. Appends set it, and the flush thread clears it before
+    /// it syncs.
+    immediate_pending: AtomicBool,
+    /// Like `immediate_pending`, for a delayed flush.
+    delayed_pending: AtomicBool,
+    /// The end offset that a delayed flush in `fsync` mode must sync, unless another thread does so first. It is set
+    /// before that flush is queued.
+    unawaited_end: AtomicI64,
+    /// The end offset of the last append that requested more than `Durability::Os`. Appends raise it.
+    requested_sync_end: AtomicI64,
+    /// Whether a segment was rolled and is not sealed yet.
+    seal_pending: AtomicBool,
+    /// Open batches with waiting callers, which the sync leader writes before the next sync.
+    to_write: Mutex<Vec<Weak<dyn OpenBatches>>>,
+    /// Batches that the sync leader has written. Their waiters are notified after it has released its leadership.
+    to_notify: Mutex<Vec<Arc<dyn OpenBatches>>>,
+    /// Whether `to_notify` has entries. It is written under that lock. A stale value is equivalent to an earlier read.
+    has_notifications: AtomicBool,
+}
+
+impl FlushState {
+    pub(super) fn new() -> Self {
+        FlushState {
+            immediate_pending: AtomicBool::new(false),
+            delayed_pending: AtomicBool::new(false),
+            unawaited_end: AtomicI64::new(0),
+            requested_sync_end: AtomicI64::new(0),
+            seal_pending: AtomicBool::new(false),
+            to_write: Mutex::default(),
+            to_notify: Mutex::default(),
+            has_notifications: AtomicBool::new(false),
+        }
+    }
+
+    #[inline]
+    fn pending_flag(&self, flush: Flush) -> &AtomicBool {
+        match flush {
+            Flush::Now => &self.immediate_pending,
+            Flush::Later => &self.delayed_pending,
+        }
+    }
+
+    /// Marks a flush of this kind as pending. Returns true if none was, in which case the caller must queue it.
+    #[inline]
+    pub(super) fn try_request(&self, flush: Flush) -> bool {
+        !self.pending_flag(flush).swap(true, Ordering::AcqRel)
+    }
+
+    /// Like [`try_request`](FlushState::try_request), for a delayed sync of the records below `end`.
+    #[inline]
+    pub(super) fn try_request_unawaited(&self, end: Offset) -> bool {
+        let is_new = self.try_request(Flush::Later);
+        if is_new {
+            self.unawaited_end.store(end, Ordering::Release);
+        }
+        is_new
+    }
+
+    /// Clears the pending request when its flush starts, so that later appends request another.
+    pub(super) fn take_request(&self, flush: Flush) {
+        // This must be a swap and not a store. It acquires from every append that found the flag already set, so the
+        // flush sees the offsets that those appends published.
+        self.pending_flag(flush).swap(false, Ordering::AcqRel);
+    }
+
+    /// Lets the next append request a delayed flush even if one is already queued, after the flush interval has changed.
+    pub(super) fn reset_delayed_request(&self) {
+        self.delayed_pending.store(false, Ordering::Release);
+    }
+
+    /// Returns the end offset of the latest successful [`try_request_unawaited`](FlushState::try_request_unawaited).
+    pub(super) fn unawaited_end(&self) -> Offset {
+        self.unawaited_end.load(Ordering::Acquire)
+    }
+
+    /// Records that an append which ends at `end` requested a sync, regardless of the topic's durability.
+    #[inline]
+    pub(super) fn raise_requested_sync_end(&self, end: Offset) {
+        self.requested_sync_end.fetch_max(end, Ordering::AcqRel);
+    }
+
+    /// Returns the end offset of the last append that requested a sync, or 0 if none has.
+    #[inline]
+    pub(super) fn requested_sync_end(&self) -> Offset {
+        self.requested_sync_end.load(Ordering::Acquire)
+    }
+
+    /// Records that the next background flush must seal rolled segments.
+    #[inline]
+    pub(super) fn request_seal(&self) {
+        self.seal_pending.store(true, Ordering::Release);
+    }
+
+    /// Returns whether sealing was requested, and clears the request.
+    pub(super) fn take_seal_request(&self) -> bool {
+        self.seal_pending.swap(false, Ordering::AcqRel)
+    }
+
+    /// Queues `batches` to be written before the next sync, unless they are already last in the queue.
+    #[inline]
+    pub(super) fn queue_batches(&self, batches: &Arc<dyn OpenBatches>) {
+        let mut to_write = self.to_write.lock();
+        if !to_write.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
+            to_write.push(Arc::downgrade(batches));
+        }
+    }
+
+    /// Writes the queued batches, and remembers those with waiters for
+    /// [`notify_written`](FlushState::notify_written).
+    #[inline]
+    pub(super) fn write_queued(&self) {
+        let queued = std::mem::take(&mut *self.to_write.lock());
+        let mut written: Vec<_> = queued.iter().filter_map(Weak::upgrade).filter(|batches| batches.write()).collect();
+        if !written.is_empty() {
+            let mut to_notify = self.to_notify.lock();
+            to_notify.append(&mut written);
+            self.has_notifications.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns whether written batches have waiters that are not notified yet.
+    #[inline]
+    pub(super) fn has_notifications(&self) -> bool {
+        self.has_notifications.load(Ordering::Acquire)
+    }
+
+    /// Notifies the waiters of written batches. Their tasks may run inline, so the caller must hold no lock.
+    pub(super) fn notify_written(&self) {
+        if self.has_notifications() {
+            let written = {
+                let mut to_notify = self.to_notify.lock();
+                self.has_notifications.store(false, Ordering::Release);
+                std::mem::take(&mut *to_notify)
+            };
+            for batches in &written {
+                batches.tell();
+            }
+        }
+    }
+}
