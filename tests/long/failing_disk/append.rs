@@ -1,4 +1,4 @@
-//! What a broker has to do after it was opened again: take a record in every partition, and show all of them.
+//! The check that a reopened broker accepts and returns a new record in every partition.
 
 use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicPartition};
 

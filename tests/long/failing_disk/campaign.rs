@@ -1,4 +1,4 @@
-//! Every operation of every workload fails in every way.
+//! The exhaustive search, which fails each disk operation of each workload in each possible way.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use thalweg::ErrorKind;
 use thalweg::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
 
 use crate::case::{Case, EIO, EMFILE, ENOSPC, ERRNOS, Outcome};
-use crate::known::{self, KNOWN};
+use crate::known_defects::{self, KNOWN};
 use crate::scripts::{SCRIPTS, Script};
 use crate::session::Session;
 use crate::watchdog::Watchdog;
@@ -34,17 +34,18 @@ const KINDS: [OperationKind; 14] = [
     OperationKind::DropCache,
 ];
 
-/// How many operations a workload has, of each kind and of all that change something, and how many steps.
+/// The size of a workload: its disk operations of each kind, its modifying operations in total, and its steps.
 pub(crate) struct Length {
     kinds: Vec<(OperationKind, usize)>,
     changes: usize,
     steps: usize,
 }
 
-/// More operations than any workload has.
+/// A countdown that is larger than any workload's number of operations.
 const FAR: usize = 1 << 40;
 
-/// Counts the operations that can fail: faults that are far away come nearer by one with each.
+/// Counts a workload's operations by arming faults that never trigger, and reading how far their countdowns have
+/// advanced.
 pub(crate) fn measure(script: &'static Script) -> Length {
     let dir = crate::directory();
     let case = Case { after: FAR, ..Case::new(script) };
@@ -54,7 +55,7 @@ pub(crate) fn measure(script: &'static Script) -> Length {
     (script.run)(&mut session);
     assert!(session.errors.is_empty() && session.wrong.is_empty(), "{:?} {:?}", session.errors, session.wrong);
     let steps = session.steps;
-    // Nothing else says how far away a fault is by now.
+    // The `Debug` output is the only way to read a fault's countdown.
     let text = format!("{disk:?}");
     let faults = &text[text.rfind("faults: Faults(").unwrap()..];
     let mut left = faults.split("after: ").skip(1).map(|rest| {
@@ -65,7 +66,7 @@ pub(crate) fn measure(script: &'static Script) -> Length {
     Length { kinds: KINDS.into_iter().zip(left).collect(), changes, steps }
 }
 
-/// The cases of a workload.
+/// Returns all fault cases for a workload.
 pub(crate) fn all_cases(script: &'static Script, length: &Length) -> Vec<Case> {
     let case = Case::new(script);
     let mut cases = Vec::new();
@@ -73,7 +74,7 @@ pub(crate) fn all_cases(script: &'static Script, length: &Length) -> Vec<Case> {
         for after in 0..*count {
             let case = Case { kind: Some(*kind), after, ..case };
             let errnos = ERRNOS.into_iter().filter(|errno| *kind != OperationKind::Sync || *errno != EMFILE);
-            cases.extend(errnos.map(|errno| Case { errno, ..case })); // a sync needs no handle but that of its file
+            cases.extend(errnos.map(|errno| Case { errno, ..case })); // a sync opens no file, so EMFILE is skipped for it
             if *kind == OperationKind::Write {
                 let short = |written| [EIO, ENOSPC].map(|errno| Case { written: Some(written), errno, ..case });
                 cases.extend(WRITTEN.into_iter().flat_map(short));
@@ -86,8 +87,8 @@ pub(crate) fn all_cases(script: &'static Script, length: &Length) -> Vec<Case> {
     cases
 }
 
-/// One case for each operation, and one more for some writes and for some from which on all fail: each time another one of the
-/// errors, and another one of the ends.
+/// Returns a sample of the cases: one per operation, plus some short writes and permanent failures. The error code and
+/// the kind of crash rotate from case to case.
 pub(crate) fn some_cases(script: &'static Script, length: &Length) -> Vec<Case> {
     let all = all_cases(script, length);
     let is_its_turn = |case: &Case| (case.errno == EIO) == (case.after / 8).is_multiple_of(2);
@@ -108,13 +109,13 @@ pub(crate) fn some_cases(script: &'static Script, length: &Length) -> Vec<Case> 
     chosen.map(|(number, case)| Case { end: Some(number), ..case }).collect()
 }
 
-/// How many bytes of a write are written, if not half of them.
+/// The byte counts of the short writes to inject, in addition to the default of half the buffer.
 const WRITTEN: [usize; 4] = [0, 1, 61, usize::MAX];
 
-/// What became of cases.
+/// Cases with their results.
 pub(crate) type Outcomes = Vec<(Case, Result<Outcome, String>)>;
 
-/// Runs cases until all were, or `wrong_max` are wrong.
+/// Runs the cases in parallel, and stops early after `failures_max` failures.
 pub(crate) fn run(cases: Vec<Case>, wrong_max: usize) -> Outcomes {
     let (watchdog, next, wrong) = (Watchdog::new(WORKERS), AtomicUsize::new(0), AtomicUsize::new(0));
     let outcomes = Mutex::new(Vec::with_capacity(cases.len()));
@@ -135,10 +136,10 @@ pub(crate) fn run(cases: Vec<Case>, wrong_max: usize) -> Outcomes {
     outcomes.into_inner().unwrap()
 }
 
-/// The first error of a case, in a word.
+/// Returns a short label for a case's result, based on the first error that the application saw.
 fn word(case: &Case, outcome: &Result<Outcome, String>) -> &'static str {
     match outcome {
-        Err(wrong) if known::find(case, wrong).is_some() => "known",
+        Err(wrong) if known_defects::find(case, wrong).is_some() => "known",
         Err(_) => "WRONG",
         Ok(outcome) => match outcome.errors.first().map(|error| error.kind()) {
             None => "no error",
@@ -154,15 +155,15 @@ fn print_table(script: &Script, length: &Length, outcomes: &Outcomes) {
     let mut rows: BTreeMap<String, BTreeMap<&str, usize>> = BTreeMap::new();
     for (case, outcome) in outcomes.iter().filter(|(case, _)| case.script.name == script.name) {
         let row = match case.kind {
-            _ if case.full_at.is_some() => "full from a step on".to_owned(),
-            None => "all from one on".to_owned(),
+            _ if case.full_at.is_some() => "full from a step".to_owned(),
+            None => "permanent failure".to_owned(),
             Some(kind) => format!("{kind:?}"),
         };
         *rows.entry(row).or_default().entry(word(case, outcome)).or_default() += 1;
     }
     let counts = length.kinds.iter().map(|(kind, count)| (format!("{kind:?}"), *count));
-    let counts = counts
-        .chain([("all from one on".to_owned(), length.changes), ("full from a step on".to_owned(), length.steps)]);
+    let counts =
+        counts.chain([("permanent failure".to_owned(), length.changes), ("full from a step".to_owned(), length.steps)]);
     for (row, count) in counts.filter(|(_, count)| *count > 0) {
         let words = rows.remove(&row).unwrap_or_default();
         let sum: usize = words.values().sum();
@@ -172,11 +173,11 @@ fn print_table(script: &Script, length: &Length, outcomes: &Outcomes) {
 }
 
 #[test]
-fn every_operation_fails_in_every_way() {
+fn acknowledged_writes_survive_any_failed_disk_operation() {
     let is_all = std::env::var(crate::CAMPAIGN).is_ok_and(|campaign| campaign == "all");
     let cases = if is_all { all_cases } else { some_cases };
     let only = std::env::var(crate::ONLY).unwrap_or_default();
-    #[expect(clippy::disallowed_methods, reason = "how long it takes is no matter of the engine")]
+    #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
     let began = Instant::now();
     let (mut sum, mut wrong, mut found) = (0, Vec::new(), vec![Vec::new(); KNOWN.len()]);
     for script in SCRIPTS {
@@ -191,7 +192,7 @@ fn every_operation_fails_in_every_way() {
         sum += outcomes.len();
         for (case, outcome) in outcomes {
             let Err(text) = outcome else { continue };
-            match known::find(&case, &text) {
+            match known_defects::find(&case, &text) {
                 Some(number) => found[number].push(text),
                 None => wrong.push(text),
             }
@@ -200,16 +201,16 @@ fn every_operation_fails_in_every_way() {
     for (known, found) in KNOWN.iter().zip(&found) {
         println!("known: {}: {} cases: {}", known.what, found.len(), found.first().map_or("", |text| text));
         if is_all && only.is_empty() && found.is_empty() {
-            wrong.push(format!("not so any more, its line can go: {}", known.what));
+            wrong.push(format!("this known defect no longer occurs, so remove it from the list: {}", known.what));
         }
     }
     println!("{sum} cases in {:.1} s", began.elapsed().as_secs_f64());
-    assert!(wrong.is_empty(), "{} are wrong: {wrong:#?}", wrong.len());
+    assert!(wrong.is_empty(), "{} cases failed: {wrong:#?}", wrong.len());
 }
 
-/// The checks see what is lost without a sync.
+/// A negative control: the checks must detect the data loss when a sync is disabled.
 #[test]
-fn a_sync_that_is_left_out_is_missed() {
+fn omitting_a_sync_point_is_detected() {
     let missed = [
         (SyncPoint::Commit, "send"),
         (SyncPoint::RecoveredSegment, "open after a kill"),
@@ -217,7 +218,7 @@ fn a_sync_that_is_left_out_is_missed() {
     ];
     for (point, name) in missed {
         if point == SyncPoint::RecoveredSegment && cfg!(any(not(unix), thalweg_portable)) {
-            continue; // what is not mapped is synced once more before its handle goes
+            continue; // without memory maps, the file is synced again before its handle is closed
         }
         let script = SCRIPTS.iter().find(|script| script.name == name).unwrap();
         let length = measure(script);
@@ -226,6 +227,6 @@ fn a_sync_that_is_left_out_is_missed() {
         let wrong = outcomes.iter().filter_map(|(_, outcome)| outcome.as_ref().err());
         let wrong: Option<&String> = wrong.into_iter().find(|wrong| wrong.contains("survive"));
         println!("{point}: {} cases, {}", outcomes.len(), wrong.map_or("nothing", |wrong| wrong));
-        assert!(wrong.is_some(), "nobody misses {point}");
+        assert!(wrong.is_some(), "omitting the sync {point} was not detected");
     }
 }

@@ -1,4 +1,4 @@
-//! One case: a workload, which operation fails and how, and what has to hold then.
+//! One fault case: a workload, the disk operation that fails and how, and the checks that follow.
 
 use std::error::Error as _;
 use std::fmt;
@@ -23,24 +23,24 @@ pub(crate) const ENOSPC: i32 = 28;
 pub(crate) const EROFS: i32 = 30;
 pub(crate) const EDQUOT: i32 = 122;
 
-/// Errors that an operation fails with, once.
+/// The error codes that are injected as single failures.
 pub(crate) const ERRNOS: [i32; 9] = [EIO, ENOSPC, EDQUOT, EMFILE, EINTR, EAGAIN, ENOMEM, EROFS, EACCES];
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) script: &'static Script,
-    /// `None`: the operations of all kinds that change something.
+    /// The kind of operation that fails, or `None` for any modifying operation.
     pub(crate) kind: Option<OperationKind>,
-    /// How many of them succeed before.
+    /// The number of matching operations that succeed before the failure.
     pub(crate) after: usize,
     pub(crate) errno: i32,
     pub(crate) for_ever: bool,
-    /// Bytes that a write has written before it fails.
+    /// The number of bytes that a failing write still writes.
     pub(crate) written: Option<usize>,
-    /// Instead of all that: the step from which on the disk is full.
+    /// The step from which the disk is full. If set, the other fault fields are ignored.
     pub(crate) full_at: Option<usize>,
     pub(crate) switched_off: Option<SyncPoint>,
-    /// Which of the ends is tried, the kill or one of the power cuts: this one, or all.
+    /// Selects one ending to check, either the kill or one of the power cuts. `None` checks all of them.
     pub(crate) end: Option<usize>,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for Case {
     }
 }
 
-/// What became of a case.
+/// The result of a case that passed its checks.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     /// The errors that the application saw.
@@ -94,19 +94,19 @@ impl Case {
         self.full_at.is_some() || [ENOSPC, EDQUOT].contains(&self.errno)
     }
 
-    /// Whether a sync can fail, after which only the device knows what it has.
+    /// Returns whether the fault can hit a sync, after which the page cache may differ from the device.
     pub(crate) fn is_of_syncs(&self) -> bool {
         let is_sync = matches!(self.kind, Some(OperationKind::Sync | OperationKind::SyncDir));
         self.full_at.is_none() && (self.for_ever || is_sync)
     }
 
-    /// Whether only one call can fail.
+    /// Returns whether the fault fails only a single operation.
     pub(crate) fn is_over_after_one(&self) -> bool {
         self.full_at.is_none() && !self.for_ever
     }
 
-    /// Whether nothing is the matter with the disk, and everything has to go on when there is room again, or a handle: if
-    /// it is an operation that needs that.
+    /// Returns whether the fault is only a shortage of space or file handles, in an operation that needs them.
+    /// Everything must work again once it ends.
     pub(crate) fn is_gentle(&self) -> bool {
         use OperationKind::*;
         let needs_room = matches!(self.kind, Some(Write | Create | Rename | HardLink | SetLen | Reserve | CreateDir));
@@ -114,33 +114,39 @@ impl Case {
         self.full_at.is_some() || self.is_of_room() && needs_room || self.errno == EMFILE && needs_handle
     }
 
-    /// Whether an application can make sense of an error.
+    /// Checks that an error has the right kind for this fault, and that its message is actionable.
     pub(crate) fn is_sensible(&self, error: &Error, is_first: bool) -> Result<(), &'static str> {
         let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-        // Other systems have other numbers.
+        // Error numbers differ on other operating systems.
         let is_injected =
             source.is_some_and(|source| cfg!(not(target_os = "linux")) || source.raw_os_error() == Some(self.errno));
         match error.kind() {
-            ErrorKind::Storage { .. } if !error.to_string().contains("open") => Err("the text does not say what to do"),
-            ErrorKind::Storage { .. } if error.is_retriable() => Err("a failed partition cannot be tried again"),
+            ErrorKind::Storage { .. } if !error.to_string().contains("open") => {
+                Err("the message does not tell the user to reopen the broker")
+            }
+            ErrorKind::Storage { .. } if error.is_retriable() => {
+                Err("the error of a failed partition must not be retriable")
+            }
             ErrorKind::Storage { reason } if reason.contains("delete it again") => Ok(()),
-            ErrorKind::Storage { .. } if self.is_gentle() => Err("nothing is wrong with the disk"),
+            ErrorKind::Storage { .. } if self.is_gentle() => Err("a resource shortage must not fail the partition"),
             ErrorKind::Storage { .. } => Ok(()),
             ErrorKind::StorageFull if self.is_of_room() && error.is_retriable() => Ok(()),
-            ErrorKind::Io { .. } if self.is_of_room() && is_injected => Err("no room is another error"),
+            ErrorKind::Io { .. } if self.is_of_room() && is_injected => {
+                Err("lack of space must be reported as StorageFull")
+            }
             ErrorKind::Io { .. } => Ok(()),
-            _ if is_first => Err("not an error of the disk"),
+            _ if is_first => Err("the first error is not a disk error"),
             _ => Ok(()),
         }
     }
 
-    /// Runs the workload and looks at what it left. `Err` says what is wrong.
+    /// Runs the workload with this fault, and checks the resulting directory. The error describes the failure.
     pub(crate) fn run(&self) -> Result<Outcome, String> {
         let tried = catch_unwind(AssertUnwindSafe(|| self.run_in(&crate::directory().path().join("data"))));
         let outcome = tried.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            Err(format!("a panic: {}", text.unwrap_or_default()))
+            Err(format!("panic: {}", text.unwrap_or_default()))
         });
         outcome.map_err(|wrong| format!("{self}: {wrong}"))
     }
@@ -184,15 +190,15 @@ impl Case {
         outcome.map(|()| Outcome { errors: session.errors })
     }
 
-    /// Another process opens the same directory.
+    /// Checks the directory as the next process finds it after a kill.
     fn kill(&self, session: &Session<'_>) -> Result<(), String> {
         self.open_and_go_on(&session.disk, &session.dir, &session.model, End::Kill)
     }
 
-    /// The data directory and the backups are laid out before any of them is opened: they share files, and none may change
-    /// what the others have.
+    /// Checks the data directory and the backups after a power cut. All are written out before any is opened, because
+    /// they share hard-linked files that no open may modify.
     fn cut(&self, session: &Session<'_>, cut: Cut, model: &Model, number: usize) -> Result<(), String> {
-        // Backups were made before the workload ended.
+        // Backups are only checked for the later cuts, by which they were complete.
         let is_last = session.snapshot.as_ref().is_none_or(|(at, _)| *at < cut.at);
         let backups = session.backups.iter().filter(|_| is_last).map(|(path, model)| (path, model));
         let mut survived = session.disk.cut(&cut);
@@ -200,11 +206,11 @@ impl Case {
         for (path, model) in [(&session.dir, model)].into_iter().chain(backups) {
             let what = path.file_name().unwrap().display();
             let to = session.dir.with_file_name(format!("{what}-{number}"));
-            // (A parent that may not be opened to be synced is taken for somebody else's work.)
+            // With EACCES, the broker skips syncing a parent directory, because it assumes that it did not create it.
             if survived.write(path, &to).unwrap() {
                 found.push((what, to, model));
             } else if !model.promises_nothing() && self.errno != EACCES {
-                return Err(format!("{what} is gone"));
+                return Err(format!("{what} is missing"));
             }
         }
         for (what, to, model) in found {
@@ -214,20 +220,20 @@ impl Case {
         Ok(())
     }
 
-    /// What is there is what was promised, takes more, and is closed in order.
+    /// Checks that the directory opens, matches the model, accepts appends and closes cleanly.
     fn open_and_go_on(&self, disk: &SimulatedDisk, dir: &Path, model: &Model, end: End) -> Result<(), String> {
-        let open = || disk.open_broker(dir, broker_config()).map_err(|error| format!("it does not open: {error:?}"));
+        let open = || disk.open_broker(dir, broker_config()).map_err(|error| format!("open failed: {error:?}"));
         let broker = open()?;
         model.check(&broker, end)?;
-        let takes_no_append = |error| format!("it takes no append: {error:?}");
+        let takes_no_append = |error| format!("append failed: {error:?}");
         crate::append::to_all(&broker).map_err(takes_no_append)?;
-        broker.close().map_err(|error| format!("it does not close: {error:?}"))
+        broker.close().map_err(|error| format!("close failed: {error:?}"))
     }
 }
 
-/// A record that was never acknowledged is not there after a kill, and the checks notice.
+/// A negative control: the checks must fail if the model claims an acknowledgement for a record that was never sent.
 #[test]
-fn an_acknowledgement_that_was_made_up_is_noticed() {
+fn fabricated_acknowledgement_is_detected() {
     let far = Case { after: usize::MAX, ..Case::new(&crate::scripts::SCRIPTS[0]) };
     for has_lied in [false, true] {
         let dir = crate::directory();
@@ -235,7 +241,7 @@ fn an_acknowledgement_that_was_made_up_is_noticed() {
         (far.script.run)(&mut session);
         if has_lied {
             let log = session.model.log(&crate::session::partition("o", 0));
-            log.sent.push("a lie".to_owned());
+            log.sent.push("never sent".to_owned());
             log.acked.insert(log.acked_end(), log.sent.len() - 1);
         }
         session.kill();

@@ -1,45 +1,45 @@
-//! A disk that fails: every operation of a workload fails once, in many ways, or all from one on do; and whatever was
-//! acknowledged is there, before a kill and after it, and after a power cut.
+//! Disk failure tests. Each disk operation of a workload fails in turn, either once with various errors or permanently.
+//! Acknowledged data must remain, in the running broker, after a kill, and after a power cut.
 //!
-//! | variable | default | |
+//! | variable | default | meaning |
 //! |---|---|---|
-//! | `THALWEG_LONG` | | if it is set, one case of each is tried, and not a fifth of them |
-//! | `THALWEG_FAILING_DISK` | | `all`: every operation with every error and all power cuts, not one of each |
-//! | `THALWEG_FAILING_DISK_ONLY` | | cases whose description has this in it |
+//! | `THALWEG_LONG` | | if set, runs one case per operation instead of a fifth of those |
+//! | `THALWEG_FAILING_DISK` | | `all` runs every operation with every error and every ending, instead of one of each |
+//! | `THALWEG_FAILING_DISK_ONLY` | | runs only the cases whose description contains this text |
 //!
-//! What holds for every case:
+//! Every case checks the following:
 //!
-//! - No panic and no hang. Every error says something sensible, and a call that failed once succeeds when it is tried again,
-//!   but for appends to a partition that has failed.
-//! - A partition that said so acknowledges nothing more until it is opened again, and what it has shown stays readable. With
-//!   no more than a full disk, or no file handle, no partition fails.
-//! - After a kill, all that was acknowledged is there; after a power cut, all that was durable.
+//! - There is no panic and no hang. Every error has a fitting kind and message. A call that failed once succeeds on
+//!   retry, except for appends to a failed partition.
+//! - A failed partition acknowledges nothing until it is reopened, and its visible records stay readable. A full disk
+//!   or a shortage of file handles fails no partition.
+//! - All acknowledged records survive a kill, and all durable records survive a power cut.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-#![expect(clippy::print_stdout, reason = "the numbers are the result")]
+#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
+#![expect(clippy::print_stdout, reason = "the search prints its statistics")]
 
 mod append;
 mod campaign;
 mod case;
-mod found;
-mod known;
+mod known_defects;
 mod model;
 mod records;
+mod regressions;
 mod scripts;
 mod session;
 mod topics;
 mod watchdog;
 
-/// Whether there is time for a long search.
+/// The environment variable that requests the long search.
 const LONG: &str = "THALWEG_LONG";
 
-/// How much is tried.
+/// The environment variable that selects all cases instead of a sample.
 const CAMPAIGN: &str = "THALWEG_FAILING_DISK";
 
-/// Which cases are tried.
+/// The environment variable that filters cases by their description.
 const ONLY: &str = "THALWEG_FAILING_DISK_ONLY";
 
-/// A directory in memory, where there is one: nothing in it has to outlive the test.
+/// Creates a temporary directory, in memory if possible.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

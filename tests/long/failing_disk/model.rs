@@ -1,5 +1,5 @@
-//! What was asked for and what was acknowledged, whether or not something failed in between; and what a broker that was
-//! opened again has to show for it.
+//! The model of a workload with faults: its requests and acknowledgements, and what a reopened broker must therefore
+//! contain.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use thalweg::{
 
 pub(crate) const GROUP: &str = "g";
 
-/// How the process ended, and so which promises hold.
+/// How the process ended, which determines the guarantees that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It was killed: all that was acknowledged is there.
+    /// The process was killed, so all acknowledged records must exist.
     Kill,
-    /// The power went: what was acknowledged as durable is there.
+    /// The power failed, so the records acknowledged as durable must exist.
     PowerCut,
 }
 
-/// Whether something is there, or what a call that failed has left open.
+/// Whether a topic must exist. After a failed call, either state may be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     Yes,
@@ -34,35 +34,35 @@ pub(crate) struct Model {
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
     pub(crate) presence: Presence,
-    /// Numbers of partitions that are possible; the last is what was asked for last.
+    /// The valid partition counts. The last one is the most recently requested.
     pub(crate) counts: Vec<i32>,
     pub(crate) configs: Vec<TopicConfig>,
-    /// Whether all that consumers see of it is durable.
+    /// Whether every visible record of the topic is durable.
     pub(crate) shows_durable_only: bool,
     pub(crate) logs: Vec<Log>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
-    /// In the order in which they were sent, whatever became of them.
+    /// All values in the order in which they were sent, including failed ones.
     pub(crate) sent: Vec<String>,
-    /// Offset, and which record of `sent`.
+    /// The index into `sent` of each acknowledged offset.
     pub(crate) acked: BTreeMap<Offset, usize>,
-    /// Records below survive a power cut.
+    /// The offset below which records must survive a power cut.
     pub(crate) durable: Offset,
-    /// The log start that was acknowledged, and the last that was asked for or seen.
+    /// The lowest and highest valid log start: the acknowledged one, and the latest requested or observed one.
     pub(crate) start: (Offset, Offset),
-    /// Committed offsets that are possible; whether the first of them was acknowledged.
+    /// Whether a commit was acknowledged, and the valid committed offsets.
     pub(crate) commits: (bool, Vec<Offset>),
-    /// Where it ended for consumers when it said that nothing more is accepted.
+    /// The high watermark at the time the partition failed, if it has.
     pub(crate) failed: Option<Offset>,
-    /// Whether a sync of it has failed: what the system holds of it is no evidence any more, and the next open takes what
-    /// the device has.
+    /// Whether a sync of this log has failed. The next open then ignores the page cache, and keeps only what is on the
+    /// device.
     pub(crate) has_lost_sync: bool,
 }
 
 impl Log {
-    /// End of what was acknowledged.
+    /// Returns the offset after the last acknowledged record.
     pub(crate) fn acked_end(&self) -> Offset {
         self.acked.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
@@ -77,16 +77,16 @@ impl Model {
         &mut self.topics.get_mut(name.topic()).unwrap().logs[name.partition() as usize]
     }
 
-    /// Whether a directory that is not there at all breaks a promise.
+    /// Returns whether no topic is known to exist, so that the whole directory may be missing.
     pub(crate) fn promises_nothing(&self) -> bool {
         self.topics.values().all(|topic| topic.presence != Presence::Yes)
     }
 
-    /// What is wrong with what `broker` shows after `end`.
+    /// Checks the state of `broker` against the model, after the process ended as `end` says.
     pub(crate) fn check(&self, broker: &Broker, end: End) -> Result<(), String> {
         let recovery = broker.recovery();
         if !recovery.is_whole() || !recovery.adopted.is_empty() {
-            return Err(format!("it is not whole: {recovery}"));
+            return Err(format!("recovery found corruption or imported a topic: {recovery}"));
         }
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {
             return Err(format!("segments are missing: {moved:?}"));
@@ -94,13 +94,13 @@ impl Model {
         let found = broker.topics();
         for topic in found.iter().filter(|topic| !topic.is_internal()) {
             if self.topics.get(topic.name()).is_none_or(|known| known.presence == Presence::No) {
-                return Err(format!("topic {} should not be there", topic.name()));
+                return Err(format!("topic {} should not exist", topic.name()));
             }
         }
         for (name, topic) in &self.topics {
             let Some(found) = found.iter().find(|found| found.name() == name) else {
                 if topic.presence == Presence::Yes {
-                    return Err(format!("topic {name} is not there"));
+                    return Err(format!("topic {name} is missing"));
                 }
                 continue;
             };
@@ -129,7 +129,7 @@ impl Log {
         let high_watermark = partition.high_watermark().map_err(text)?;
         let (promised, sent) = (self.promised(after), self.sent.len() as Offset);
         if !(promised..=sent).contains(&end) {
-            return Err(format!("the log ends at {end}; promised were {promised}, sent {sent}"));
+            return Err(format!("the log ends at {end}, but {promised} records were guaranteed and {sent} were sent"));
         }
         if high_watermark != end {
             return Err(format!("after opening, the high watermark is {high_watermark} and not the log end {end}"));
@@ -140,7 +140,7 @@ impl Log {
                 self.start
             ));
         }
-        self.check_records(partition, (start, end))
+        self.check_records(partition, start, end)
     }
 
     fn check_committed(&self, committed: Option<Offset>, partition: &Partition) -> Result<(), String> {
@@ -149,18 +149,19 @@ impl Log {
         match committed {
             None if !is_acked => Ok(()),
             Some(offset) if possible.iter().any(|commit| (*commit).min(end) == offset) => Ok(()),
-            other => Err(format!("committed is {other:?}, not one of {possible:?}; the log ends at {end}")),
+            other => Err(format!("the committed offset is {other:?}, not one of {possible:?}; the log ends at {end}")),
         }
     }
 
-    /// All records can be read, are what was sent, in this order, and are where they were acknowledged.
-    pub(crate) fn check_records(&self, partition: &Partition, (start, end): (Offset, Offset)) -> Result<(), String> {
+    /// Checks that all records in `start..end` are readable, were sent in this order, and are at their acknowledged
+    /// offsets.
+    pub(crate) fn check_records(&self, partition: &Partition, start: Offset, end: Offset) -> Result<(), String> {
         let (mut next, mut left) = (start, 0);
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new()).map_err(|error| format!("at {next}: {error}"))?;
             let records = fetched.decode(true).map_err(|error| format!("at {next}: {error}"))?;
             if records.is_empty() {
-                return Err(format!("nothing can be read at {next}, and the end is {end}"));
+                return Err(format!("no record is readable at offset {next}, below the end {end}"));
             }
             for record in records.iter() {
                 let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
@@ -168,7 +169,10 @@ impl Log {
                 let acked = self.acked.get(&next).filter(|_| next < self.durable || !self.has_lost_sync);
                 let is_acked = acked.is_none_or(|sent| Some(*sent) == found);
                 let Some(found) = found.filter(|_| record.offset() == next && is_acked) else {
-                    return Err(format!("at {next} there is record {} with {value:.30}", record.offset()));
+                    return Err(format!(
+                        "unexpected record at offset {next}: it has offset {} and the value {value:.30}",
+                        record.offset()
+                    ));
                 };
                 (next, left) = (next + 1, found + 1);
             }

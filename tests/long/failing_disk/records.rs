@@ -1,4 +1,4 @@
-//! Records and commits come, and records go.
+//! The session's steps that send, commit and delete records.
 
 use thalweg::simulation::Background;
 use thalweg::{ConsumerConfig, Durability, Error, ErrorKind, Offset, ProducerRecord, TopicPartition};
@@ -7,22 +7,22 @@ use crate::model::GROUP;
 use crate::session::{Session, partition};
 
 impl Session<'_> {
-    /// Sends records of about `len` bytes to a partition.
-    pub(crate) fn send(&mut self, (topic, number): (&str, i32), (count, len): (usize, usize), wanted: Durability) {
+    /// Sends `count` records of about `len` bytes to a partition, without waiting.
+    pub(crate) fn send(&mut self, topic: &str, number: i32, count: usize, len: usize, wanted: Durability) {
         self.step(|session| {
             if session.has(topic) {
-                session.send_now(&partition(topic, number), (count, len), wanted);
+                session.send_now(&partition(topic, number), count, len, wanted);
             }
         });
     }
 
-    /// The same, and waits for all that was sent so far.
-    pub(crate) fn send_and_wait(&mut self, to: (&str, i32), what: (usize, usize)) {
-        self.send(to, what, Durability::Os);
+    /// Sends records like [`send`](Session::send), and then waits for all pending acknowledgements.
+    pub(crate) fn send_and_wait(&mut self, topic: &str, number: i32, count: usize, len: usize) {
+        self.send(topic, number, count, len, Durability::Os);
         self.settle();
     }
 
-    pub(crate) fn send_now(&mut self, name: &TopicPartition, (count, len): (usize, usize), wanted: Durability) {
+    pub(crate) fn send_now(&mut self, name: &TopicPartition, count: usize, len: usize, wanted: Durability) {
         for _ in 0..count {
             self.count += 1;
             let Some(log) = self.model.topics.get_mut(name.topic()).unwrap().logs.get_mut(name.partition() as usize)
@@ -53,11 +53,11 @@ impl Session<'_> {
                     let log = self.model.log(&name);
                     let mut wrong = Vec::new();
                     if log.failed.is_some_and(|end| end <= metadata.offset) {
-                        wrong.push("an acknowledgement behind a failure");
+                        wrong.push("a record was acknowledged after the partition failed");
                     }
                     let former = log.acked.insert(metadata.offset, number).filter(|former| *former != number);
                     if former.is_some() && (metadata.offset < log.durable || !log.has_lost_sync) {
-                        wrong.push("an offset that is another record's");
+                        wrong.push("an offset was assigned to two records");
                     }
                     log.durable = log.durable.max(metadata.durable_offset);
                     if metadata.durability == Durability::Fsync {
@@ -81,7 +81,7 @@ impl Session<'_> {
         self.failed("send", error);
     }
 
-    pub(crate) fn commit(&mut self, (topic, number): (&str, i32), offset: Offset) {
+    pub(crate) fn commit(&mut self, topic: &str, number: i32, offset: Offset) {
         self.step(|session| {
             if session.has(topic) {
                 session.commit_now(&partition(topic, number), offset);
@@ -101,7 +101,7 @@ impl Session<'_> {
             Ok(()) => {
                 *commits = (true, vec![offset]);
                 if self.offsets_failed {
-                    self.wrong.push("a commit is acknowledged behind a failure".to_owned());
+                    self.wrong.push("a commit was acknowledged after the offsets topic failed".to_owned());
                 }
             }
             Err(error) => {
@@ -112,7 +112,7 @@ impl Session<'_> {
         }
     }
 
-    pub(crate) fn delete_records(&mut self, (topic, number): (&str, i32), before: Offset) {
+    pub(crate) fn delete_records(&mut self, topic: &str, number: i32, before: Offset) {
         self.step(|session| {
             if !session.has(topic) {
                 return;
@@ -136,7 +136,7 @@ impl Session<'_> {
             for (name, topic) in &mut session.model.topics {
                 for (number, log) in topic.logs.iter_mut().enumerate() {
                     let Ok(found) = broker.partition(&partition(name, number as i32)) else { continue };
-                    // What it wanted to delete may be written down, where it failed after that.
+                    // A failed retention run may already have persisted its new log start.
                     let start = if has_failed { found.log_end() } else { found.log_start() };
                     log.start.1 = log.start.1.max(start.unwrap_or(0));
                 }

@@ -1,4 +1,4 @@
-//! An application at work that goes on after errors, as far as it goes, with a note of each promise.
+//! The simulated application, which continues after errors and records every acknowledgement in the model.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,25 +11,25 @@ use crate::model::{Log, Model, Presence, Topic};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 
-/// A broker that is used on a disk that fails.
+/// A broker on a failing simulated disk, with the model of what it has acknowledged.
 pub(crate) struct Session<'a> {
     pub(crate) disk: SimulatedDisk,
     pub(crate) dir: PathBuf,
     pub(crate) model: Model,
     pub(crate) case: &'a Case,
     pub(crate) open: Option<(Broker, Producer)>,
-    /// What was promised after the step in which something failed first, and how many operations there were.
+    /// The number of disk operations and the model at the end of the first step that had an error.
     pub(crate) snapshot: Option<(usize, Model)>,
-    /// Backups that were made, and what is in them.
+    /// The completed backups, with their expected contents.
     pub(crate) backups: Vec<(PathBuf, Model)>,
-    /// Steps since the fault was set up.
+    /// The number of steps since the fault was armed.
     pub(crate) steps: usize,
-    /// All errors since then.
+    /// All errors since the fault was armed.
     pub(crate) errors: Vec<Error>,
     pub(crate) wrong: Vec<String>,
-    /// Faults beside that of the case, for those who count.
+    /// Additional faults to arm, which are used to count operations.
     pub(crate) on_arm: Vec<Fault>,
-    /// Sent and not waited for.
+    /// The acknowledgements that have not been waited for, with their partition and record index.
     pub(crate) pending: Vec<(TopicPartition, usize, Ack)>,
     is_armed: bool,
     pub(crate) offsets_failed: bool,
@@ -65,11 +65,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// From here on the disk fails as the case says.
+    /// Arms the case's fault, so that it applies to the following operations.
     pub(crate) fn arm(&mut self) {
         assert!(self.errors.is_empty(), "before any fault: {:?}", self.errors);
         self.case.arm(&self.disk);
-        self.on_arm.drain(..).for_each(|fault| self.disk.fail(fault));
+        for fault in self.on_arm.drain(..) {
+            self.disk.fail(fault);
+        }
         (self.is_armed, self.steps) = (true, 0);
     }
 
@@ -77,7 +79,7 @@ impl<'a> Session<'a> {
         self.open.as_ref().map(|(broker, _)| broker)
     }
 
-    /// One thing that the application does.
+    /// Runs one step of the workload, and updates the model and the snapshot afterwards.
     pub(crate) fn step(&mut self, run: impl FnOnce(&mut Self)) {
         if self.is_armed && self.case.full_at == Some(self.steps) {
             self.disk.set_capacity(Some(0));
@@ -90,7 +92,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// A call has failed.
+    /// Records the error of a call, and a violation if the error does not fit the injected fault.
     pub(crate) fn failed(&mut self, call: &str, error: Error) {
         if let Err(wrong) = self.case.is_sensible(&error, self.errors.is_empty()) {
             self.wrong.push(format!("{call}: {wrong}: {error:?}"));
@@ -98,8 +100,8 @@ impl<'a> Session<'a> {
         self.errors.push(error);
     }
 
-    /// Calls once more after an error. What failed once has to succeed then, unless a partition has failed: nothing of it is
-    /// in the way. A backup whose last sync failed is there, and makes way for no other.
+    /// Runs a call, and retries it once after an error. After a single fault, the retry must succeed, unless a
+    /// partition has failed. A backup whose final sync failed is also exempt, because its target then already exists.
     pub(crate) fn twice<T>(&mut self, call: &str, mut run: impl FnMut(&Broker) -> thalweg::Result<T>) -> Option<T> {
         let error = match run(self.broker()?) {
             Ok(done) => return Some(done),
@@ -112,7 +114,7 @@ impl<'a> Session<'a> {
                 let is_there = call == "back up" && error.to_string().ends_with("directory not empty");
                 let is_read_only = self.broker()?.stats().read_only_partitions > 0;
                 if self.case.is_over_after_one() && !is_there && !is_read_only {
-                    self.wrong.push(format!("{call}, tried again: {error:?}"));
+                    self.wrong.push(format!("{call} failed again on retry: {error:?}"));
                 }
                 self.failed(call, error);
                 None
@@ -120,7 +122,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// What can be seen of a topic that always promised syncs is durable.
+    /// Records the visible records as durable in topics that have always required fsync.
     fn note_visible(&mut self) {
         let Some((broker, _)) = &self.open else { return };
         for (name, topic) in self.model.topics.iter_mut().filter(|(_, topic)| topic.shows_durable_only) {
@@ -146,20 +148,24 @@ impl<'a> Session<'a> {
                         let report = broker.recovery().clone();
                         let damage = report.partitions.into_iter().filter_map(|partition| partition.damage);
                         let failed: Vec<_> = report.failed.into_iter().chain(damage).collect();
-                        failed.into_iter().for_each(|error| session.failed("open", error));
+                        for error in failed {
+                            session.failed("open", error);
+                        }
                     }
                     Err(error) => session.failed("open", error),
                 }
                 let is_of_sync = session.case.is_of_syncs();
-                session.logs().for_each(|log| log.has_lost_sync |= is_of_sync);
+                for log in session.logs() {
+                    log.has_lost_sync |= is_of_sync;
+                }
                 if is_again && session.case.is_over_after_one() {
-                    session.wrong.push(format!("opened again: {:?}", session.errors.last()));
+                    session.wrong.push(format!("the open failed again on retry: {:?}", session.errors.last()));
                 }
             }
         });
     }
 
-    /// After a failed sync the broker has found out what the device has.
+    /// Removes from the model the records that recovery dropped after a failed sync.
     fn forget_lost(&mut self, broker: &Broker) {
         for (name, topic) in &mut self.model.topics {
             for (number, log) in topic.logs.iter_mut().enumerate().filter(|(_, log)| log.has_lost_sync) {
@@ -175,7 +181,7 @@ impl<'a> Session<'a> {
         self.model.topics.get_mut(name).unwrap()
     }
 
-    /// Whether there is a broker and the topic is known to be there.
+    /// Returns whether the broker is open and the topic is known to exist.
     pub(crate) fn has(&self, name: &str) -> bool {
         let is_there = |topic: &Topic| topic.presence == Presence::Yes;
         self.open.is_some() && self.model.topics.get(name).is_some_and(is_there)
@@ -236,12 +242,16 @@ impl<'a> Session<'a> {
             drop(producer);
             match broker.close() {
                 Ok(()) => {
-                    session.logs().for_each(|log| log.durable = log.durable.max(log.acked_end()));
+                    for log in session.logs() {
+                        log.durable = log.durable.max(log.acked_end());
+                    }
                 }
                 Err(error) => {
-                    // Of several the first is told.
+                    // `close` returns only its first error, so the sync of any log may have failed.
                     let is_of_sync = session.case.is_of_syncs();
-                    session.logs().for_each(|log| log.has_lost_sync |= is_of_sync);
+                    for log in session.logs() {
+                        log.has_lost_sync |= is_of_sync;
+                    }
                     session.failed("close", error);
                 }
             }
@@ -249,7 +259,7 @@ impl<'a> Session<'a> {
         });
     }
 
-    /// The process ends as it is.
+    /// Kills the process, and discards its pending acknowledgements.
     pub(crate) fn kill(&mut self) {
         self.disk.kill();
         self.pending.clear();
@@ -260,25 +270,27 @@ impl<'a> Session<'a> {
 
     fn has_ended(&mut self) {
         self.offsets_failed = false;
-        self.logs().for_each(|log| log.failed = None);
+        for log in self.logs() {
+            log.failed = None;
+        }
     }
 
     fn logs(&mut self) -> impl Iterator<Item = &mut Log> {
         self.model.topics.values_mut().flat_map(|topic| &mut topic.logs)
     }
 
-    /// The process is killed in the middle of an append, and the half of it that was written stays.
-    pub(crate) fn kill_in_an_append(&mut self, to: (&str, i32), written: usize) {
+    /// Kills the process during an append, leaving the first `written` bytes of the batch in the file.
+    pub(crate) fn kill_in_an_append(&mut self, topic: &str, number: i32, written: usize) {
         assert!(!self.is_armed);
         self.disk.fail(Fault::of(OperationKind::Write).written(written));
         self.disk.fail(Fault::of(OperationKind::SetLen));
-        self.send_and_wait(to, (1, 100));
+        self.send_and_wait(topic, number, 1, 100);
         assert_eq!(self.errors.len(), 1, "{:?}", self.errors);
         self.kill();
         self.forget_errors();
     }
 
-    /// The process is killed while a topic is deleted.
+    /// Kills the process during a topic deletion.
     pub(crate) fn kill_in_a_deletion(&mut self, name: &str) {
         assert!(!self.is_armed);
         self.disk.fail(Fault::of(OperationKind::Remove).for_ever());
@@ -294,42 +306,42 @@ impl<'a> Session<'a> {
         self.snapshot = None;
     }
 
-    /// After the workload, on a disk that works again: each partition has failed and says so, or takes a record. What was
-    /// shown can be read.
+    /// Continues after the workload on a healthy disk. Each partition must either accept a record or report its
+    /// failure, and all visible records must be readable.
     pub(crate) fn go_on(&mut self) -> Result<(), String> {
         self.settle_now();
         let (names, before) = (self.names(), self.errors.len());
         if let Some(broker) = self.broker() {
             let panics = broker.stats().background_panics;
             if panics > 0 {
-                return Err(format!("{panics} panics in the background"));
+                return Err(format!("{panics} panics on background threads"));
             }
         }
         for name in &names {
-            self.send_now(name, (1, 40), Durability::Os);
+            self.send_now(name, 1, 40, Durability::Os);
             self.settle_now();
         }
         if let Some(name) = names.first() {
             self.commit_now(name, 1);
         }
         if self.case.is_gentle() && self.errors.len() > before {
-            return Err(format!("nothing is wrong any more, but: {:?}", &self.errors[before..]));
+            return Err(format!("calls still fail after the shortage has ended: {:?}", &self.errors[before..]));
         }
         if let Some(error) = self.errors[before..].iter().find(|error| matches!(error.kind(), ErrorKind::Io { .. })) {
-            self.wrong.push(format!("failed for good, and does not say what to do: {error:?}"));
+            self.wrong.push(format!("a permanent failure is reported as a plain I/O error, without advice: {error:?}"));
         }
         let Some(broker) = self.broker() else { return Ok(()) };
         for name in &names {
             let found = broker.partition(name).map_err(|error| error.to_string())?;
             let range = || Ok((found.log_start()?, found.high_watermark()?));
-            let range = range().map_err(|error: Error| error.to_string())?;
+            let (start, end) = range().map_err(|error: Error| error.to_string())?;
             let log = &self.model.topics[name.topic()].logs[name.partition() as usize];
-            log.check_records(&found, range).map_err(|wrong| format!("still open, {name}: {wrong}"))?;
+            log.check_records(&found, start, end).map_err(|wrong| format!("in the running broker, {name}: {wrong}"))?;
         }
         self.wrong.first().map_or(Ok(()), |wrong| Err(wrong.clone()))
     }
 
-    /// All partitions that are there.
+    /// Returns all partitions of the topics that are known to exist.
     pub(crate) fn names(&self) -> Vec<TopicPartition> {
         let Some(broker) = self.broker() else { return Vec::new() };
         let topics = broker.topics().into_iter().filter(|topic| self.has(topic.name()));

@@ -1,4 +1,4 @@
-//! Topics come, change and go.
+//! The session's steps that create, alter and delete topics.
 
 use thalweg::TopicConfig;
 use thalweg::simulation::Background;
@@ -45,7 +45,7 @@ impl Session<'_> {
             if session.twice("alter a topic", |broker| broker.alter_topic(name, config.clone())).is_some() {
                 session.topic(name).configs = vec![config];
             } else if *session.broker().unwrap().topic(name).unwrap().config() != before {
-                session.wrong.push("altering failed, and the old settings do not hold".to_owned());
+                session.wrong.push("alter_topic failed, but the settings have changed".to_owned());
             }
         });
     }
@@ -62,7 +62,7 @@ impl Session<'_> {
                 topic.counts = vec![count];
                 topic.logs.resize_with(count as usize, Default::default);
             } else if session.broker().unwrap().topic(name).unwrap().partitions() != before {
-                session.wrong.push("creating partitions failed, and some are there".to_owned());
+                session.wrong.push("create_partitions failed, but the partition count has changed".to_owned());
             }
         });
     }

@@ -1,18 +1,18 @@
-//! A case that does not come to its end is a failure with a name, not a test that never returns.
+//! A watchdog that turns a hanging case into a failure that names the case.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// How often the watchdog looks.
+/// The interval between the watchdog's checks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often it may see the same case: thousands of times what one takes. Looks are counted, not seconds, so that a machine
-/// that stood still for a while has not made anything hang.
+/// The number of checks after which a running case counts as hung, which is thousands of times its normal duration.
+/// Counting checks instead of elapsed time avoids false alarms when the machine is paused.
 const TICKS_MAX: usize = 20;
 
-/// Looks at the workers from time to time, and ends the process when one of them hangs.
+/// Monitors the workers, and aborts the process if one of them hangs.
 pub(crate) struct Watchdog {
     tell: Mutex<Sender<(usize, Option<String>)>>,
     thread: Option<JoinHandle<()>>,
@@ -34,11 +34,13 @@ impl Watchdog {
                     continue;
                 }
                 ticked = now();
-                told.try_iter().for_each(|(worker, case)| running[worker] = case.map(|case| (0, case)));
+                for (worker, case) in told.try_iter() {
+                    running[worker] = case.map(|case| (0, case));
+                }
                 for (ticks, case) in running.iter_mut().flatten() {
                     *ticks += 1;
                     if *ticks > TICKS_MAX {
-                        println!("hangs: {case}");
+                        println!("this case hangs: {case}");
                         std::process::abort();
                     }
                 }
@@ -47,7 +49,7 @@ impl Watchdog {
         Watchdog { tell: Mutex::new(tell), thread: Some(thread) }
     }
 
-    /// Runs a case of a worker under its eyes.
+    /// Runs a case for a worker while the watchdog monitors it.
     pub(crate) fn watch<T>(&self, worker: usize, case: String, run: impl FnOnce() -> T) -> T {
         self.tell.lock().unwrap().send((worker, Some(case))).unwrap();
         let outcome = run();
@@ -58,14 +60,14 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        *self.tell.lock().unwrap() = mpsc::channel().0; // the thread's end
+        *self.tell.lock().unwrap() = mpsc::channel().0; // disconnects the channel, which stops the thread
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a hang is no matter of the engine's clock")]
+#[expect(clippy::disallowed_methods, reason = "hang detection needs real time, not the engine's clock")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,4 +1,4 @@
-//! Many workloads, many cuts.
+//! The randomized search: seeded workloads, each checked after many simulated power cuts.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -7,18 +7,18 @@ use std::time::Instant;
 
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 
-use crate::kind::Kind;
+use crate::crash_state::try_cut;
 use crate::random::Random;
-use crate::state::try_cut;
 use crate::workload::Workload;
+use crate::workload_kind::Kind;
 
-/// Threads that try.
+/// Number of worker threads.
 const WORKERS: usize = 2;
 
-/// States of one workload.
+/// Number of power cuts that are checked per workload.
 const CUTS_OF_ONE: usize = 60;
 
-/// What was tried, and what was wrong.
+/// The counters and failures of a search.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) states: AtomicUsize,
@@ -27,26 +27,26 @@ pub(crate) struct Outcome {
     pub(crate) wrong: Mutex<Vec<String>>,
 }
 
-/// The one kind of workloads that is tried, and a sync that is switched off.
+/// Restricts a search to one workload kind, and optionally disables one sync point.
 pub(crate) type Control = Option<(Option<SyncPoint>, Kind)>;
 
-/// Runs the workload of `seed`.
+/// Generates and runs the workload for `seed`.
 pub(crate) fn run(dir: &tempfile::TempDir, seed: u64, control: Control) -> Workload {
     let mut random = Random(seed);
     let kind = if random.percent(40) { Kind::Mixed } else { random.pick(&Kind::ALL) };
     let kind = control.map_or(kind, |(_, kind)| kind);
     let steps = if kind == Kind::Large { 6 } else { random.pick(&[10, 25, 50]) };
-    Workload::run(control.and_then(|(point, _)| point), &dir.path().join("data"), seed, (kind, steps))
+    Workload::run(control.and_then(|(point, _)| point), &dir.path().join("data"), seed, kind, steps)
 }
 
-/// The cuts of a workload that are tried: some anywhere, some where something has just been promised.
+/// Chooses the power cuts for a workload. Some are at random operations, and some directly after an acknowledgement.
 fn cuts(workload: &Workload, seed: u64) -> Vec<Cut> {
     let mut random = Random(seed.wrapping_mul(31));
     let operations = workload.disk.operations();
     let promises = workload.world.promises();
     let place = |random: &mut Random| match random.below(10) {
         0..3 if !promises.is_empty() => random.pick(&promises),
-        3 if !promises.is_empty() => random.pick(&promises).saturating_sub(random.below(4)), // or just before
+        3 if !promises.is_empty() => random.pick(&promises).saturating_sub(random.below(4)), // or just before it
         4 => operations,
         _ => random.below(operations + 1),
     };
@@ -56,7 +56,7 @@ fn cuts(workload: &Workload, seed: u64) -> Vec<Cut> {
     places.into_iter().map(|at| Cut { at, survival: survival(&mut random), seed: random.next() }).collect()
 }
 
-/// Tries workloads from `seed` on until `states` were tried, or the first that is wrong.
+/// Checks workloads with consecutive seeds from `seed`, until `states` power cuts have been checked or one fails.
 pub(crate) fn try_many(seed: u64, states: usize, control: Control) -> Outcome {
     let (outcome, next) = (Outcome::default(), AtomicU64::new(seed));
     let is_enough = || outcome.states.load(Ordering::Relaxed) >= states || !outcome.wrong.lock().unwrap().is_empty();
@@ -86,10 +86,10 @@ pub(crate) fn try_many(seed: u64, states: usize, control: Control) -> Outcome {
 }
 
 #[test]
-fn what_was_acknowledged_survives_power_cuts() {
+fn acknowledged_writes_survive_power_cuts() {
     let (seed, states) = (crate::variable(crate::SEED, 1), crate::cuts() as usize);
     println!("{}={seed}", crate::SEED);
-    #[expect(clippy::disallowed_methods, reason = "how long it takes is no matter of the engine")]
+    #[expect(clippy::disallowed_methods, reason = "measures the test's own duration, not engine time")]
     let began = Instant::now();
     let outcome = try_many(seed, states, None);
     let (states, workloads) = (outcome.states.into_inner(), outcome.workloads.into_inner());
@@ -103,7 +103,7 @@ fn what_was_acknowledged_survives_power_cuts() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Backups in the making and deleted directories have random names.
+/// Masks the random ids in the names of backup staging directories and deleted partitions.
 fn without_ids(text: &str) -> String {
     const ID_LEN: usize = 32;
     let is_id = |part: &str| part.len() == ID_LEN && part.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -111,9 +111,9 @@ fn without_ids(text: &str) -> String {
     parts.map(|part| if is_id(&part[..part.len() - 1]) { "?" } else { part }).collect()
 }
 
-/// A seed stands for one list of operations: what it finds can be had again.
+/// Workloads must be deterministic, so that a failure can be reproduced from its seed.
 #[test]
-fn the_same_seed_does_the_same_operations() {
+fn same_seed_produces_same_disk_operations() {
     let history = |seed| {
         let dir = crate::directory();
         let operations = run(&dir, seed, None).disk.history();

@@ -1,4 +1,4 @@
-//! Stories about a log that is compacted: whatever a power cut leaves, the last value of every key is there.
+//! Compaction scenarios. After any power cut, the latest value of every key must still be readable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Broker, CleanupPolicy, ProducerConfig, ProducerRecord, TopicConfig};
 
-use crate::story::{After, Story, read};
+use crate::scenario::{After, Story, read};
 
-/// The last value of every key. Values begin with their key.
+/// The latest value of each key. Every value starts with its key.
 type Latest = BTreeMap<String, String>;
 
 pub(crate) fn create_topic(broker: &Broker, segment_bytes: u64) {
@@ -16,7 +16,7 @@ pub(crate) fn create_topic(broker: &Broker, segment_bytes: u64) {
     broker.create_topic("t", 1, config.delete_retention(Duration::from_secs(1))).unwrap();
 }
 
-/// A batch for each record: a key, with a value if there is a number behind it.
+/// Sends each record in its own batch. The first character is the key, and a record with only a key is a tombstone.
 pub(crate) fn send(broker: &Broker, records: &[&str]) {
     let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
     for record in records {
@@ -29,17 +29,17 @@ pub(crate) fn send(broker: &Broker, records: &[&str]) {
 pub(crate) fn latest(broker: &Broker) -> Result<Latest, String> {
     let seen = read(broker)?;
     if !seen.is_sorted_by(|a, b| a.offset < b.offset) {
-        return Err(format!("offsets go back: {seen:?}"));
+        return Err(format!("offsets are not increasing: {seen:?}"));
     }
     let with_value = seen.into_iter().filter(|seen| !seen.value.is_empty());
     Ok(with_value.map(|seen| (seen.value[..1].to_owned(), seen.value)).collect())
 }
 
-/// As it is found, and after another compaction.
+/// Checks that the latest values equal `expected`, both after recovery and after another compaction.
 pub(crate) fn is_still(after: &After, expected: &Latest) -> Result<(), String> {
     let is_it = |broker: &Broker| {
         let found = latest(broker)?;
-        if found == *expected { Ok(()) } else { Err(format!("there is {found:?}")) }
+        if found == *expected { Ok(()) } else { Err(format!("unexpected latest values: {found:?}")) }
     };
     let broker = after.open()?;
     is_it(&broker)?;
@@ -47,7 +47,7 @@ pub(crate) fn is_still(after: &After, expected: &Latest) -> Result<(), String> {
     is_it(&broker)
 }
 
-/// Three segments become one: of the second nothing is the latest, and nothing of it may come back.
+/// Merges three segments into one. All records of the second are superseded, and none of them may reappear.
 pub(crate) fn a_log_is_compacted(off: Option<SyncPoint>) -> Result<(), String> {
     let story = Story::begin(off);
     let broker = story.open();
@@ -61,7 +61,7 @@ pub(crate) fn a_log_is_compacted(off: Option<SyncPoint>) -> Result<(), String> {
     story.cut(sent, |after| is_still(after, &expected))
 }
 
-/// Nothing but one segment changes from one compaction to the next: no checkpoint makes its name durable in between.
+/// Runs two compactions that each change only one segment, so that no checkpoint syncs the directory between them.
 pub(crate) fn tombstones_go_one_after_the_other(off: Option<SyncPoint>) -> Result<(), String> {
     let story = Story::begin(off);
     let broker = story.open();
@@ -74,16 +74,16 @@ pub(crate) fn tombstones_go_one_after_the_other(off: Option<SyncPoint>) -> Resul
         send(&broker, &[tombstone, value, "z1", "z2", "z3", "z4", "z5", "z6"]);
         compact_later();
     }
-    broker.compact_now().unwrap(); // both are in one segment now
+    broker.compact_now().unwrap(); // both tombstones are now in one segment
     let expected = latest(&broker)?;
-    assert_eq!(compact_later(), 1, "a tombstone");
+    assert_eq!(compact_later(), 1, "the first tombstone should expire");
     let began = story.now();
-    assert_eq!(compact_later(), 1, "the other one");
+    assert_eq!(compact_later(), 1, "the second tombstone should expire");
     story.disk.kill_broker(broker);
     story.cut(began, |after| is_still(after, &expected))
 }
 
-/// What a compaction has done before it failed is taken back.
+/// Fails a compaction partway through, which must be rolled back.
 pub(crate) fn a_compaction_fails(off: Option<SyncPoint>) -> Result<(), String> {
     let story = Story::begin(off);
     let broker = story.open();
@@ -91,7 +91,7 @@ pub(crate) fn a_compaction_fails(off: Option<SyncPoint>) -> Result<(), String> {
     send(&broker, &["a1", "a2", "a3", "b1", "a4"]);
     Background::of(&broker).flush();
     let (sent, expected) = (story.now(), latest(&broker)?);
-    // That of the checkpoint succeeds, that of the new name does not.
+    // The checkpoint's directory sync succeeds, and the one for the new segment's name fails.
     story.disk.fail(Fault::of(OperationKind::SyncDir).after(1));
     broker.compact_now().unwrap_err();
     story.disk.heal();

@@ -1,57 +1,57 @@
-//! Power cuts: workloads on a disk that knows what it would have lost, cut at many places, opened and compared with what
-//! was acknowledged before.
+//! Power cut tests. Workloads run on a simulated disk that tracks unsynced data. The disk state after a power cut at
+//! many points is then opened, and compared with what had been acknowledged.
 //!
-//! | variable | default | |
+//! | variable | default | meaning |
 //! |---|---|---|
-//! | `THALWEG_LONG` | | if it is set, more is tried: 1500 states, and all syncs are left out one after the other instead of some |
-//! | `THALWEG_POWER_CUTS` | 500 | states that are opened |
-//! | `THALWEG_POWER_CUTS_SEED` | 1 | the first workload; a failure names the one that failed |
-//! | `THALWEG_POWER_CUTS_CONTROLS` | 2000 | states in which a sync that is left out has to be missed |
-//! | `THALWEG_POWER_CUTS_ONLY` | | the syncs that are left out, separated by commas, also those that nobody misses |
+//! | `THALWEG_LONG` | | if set, checks 1500 power cuts, and disables every sync point in turn instead of a sample |
+//! | `THALWEG_POWER_CUTS` | 500 | number of power cuts to check |
+//! | `THALWEG_POWER_CUTS_SEED` | 1 | seed of the first workload |
+//! | `THALWEG_POWER_CUTS_CONTROLS` | 2000 | number of power cuts within which a disabled sync must be detected |
+//! | `THALWEG_POWER_CUTS_ONLY` | | comma-separated sync points to disable, including those listed as undetectable |
 //!
-//! A failure names its workload, which `THALWEG_POWER_CUTS_SEED` begins with, and its cuts: the same seed tries the same
-//! states. What every state has to show is in [`world`]: at least what was promised, at most
-//! what was sent, no gap, and a log that goes on.
+//! A failure prints its workload's seed and its power cuts. Set `THALWEG_POWER_CUTS_SEED` to that seed to reproduce it.
+//! [`model`] defines a correct state: it has everything that was acknowledged, nothing that was not sent, and no gap,
+//! and it accepts further appends.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
 mod campaign;
 mod compacted;
-mod controls;
-mod evicted;
-mod failing;
-mod kind;
-mod moves;
+mod crash_state;
+mod evicted_handle;
+mod failed_syncs;
+mod job_transfers;
+mod metadata_files;
+mod model;
+mod negative_controls;
 mod random;
-mod removed;
-mod revived;
+mod removed_segments;
+mod scenario;
+mod scenarios;
 mod scripts;
 mod shares;
-mod small_files;
-mod state;
-mod stories;
-mod story;
+mod stale_data;
 mod workload;
-mod world;
+mod workload_kind;
 
-/// The variable for how many states are opened.
+/// The environment variable for the number of power cuts to check.
 const CUTS: &str = "THALWEG_POWER_CUTS";
 
-/// How many states are opened with a sync left out.
+/// The environment variable for the number of power cuts to check per disabled sync.
 const CONTROLS: &str = "THALWEG_POWER_CUTS_CONTROLS";
 
-/// Which syncs are left out.
+/// The environment variable that selects the sync points to disable.
 const ONLY: &str = "THALWEG_POWER_CUTS_ONLY";
 
-/// The first workload.
+/// The environment variable for the seed of the first workload.
 const SEED: &str = "THALWEG_POWER_CUTS_SEED";
 
-/// Whether there is time for a long search.
+/// Returns whether `THALWEG_LONG` requests the long search.
 fn is_long() -> bool {
     std::env::var("THALWEG_LONG").is_ok_and(|long| !long.is_empty())
 }
 
-/// How many states are opened.
+/// Returns the number of power cuts to check.
 fn cuts() -> u64 {
     variable(CUTS, if is_long() { 1500 } else { 500 })
 }
@@ -60,7 +60,7 @@ fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// A directory in memory, where there is one: nothing in it has to outlive the test.
+/// Creates a temporary directory, in memory if possible.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }

@@ -1,4 +1,4 @@
-//! Short scripts in which a sync matters that is hardly ever missed otherwise, cut at every place.
+//! Short fixed workloads for situations that the random search rarely reaches, with a power cut at every operation.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,14 +7,14 @@ use std::thread;
 use thalweg::simulation::{Cut, Survival, SyncPoint};
 use thalweg::{Durability, TopicConfig, TopicPartition};
 
-use crate::kind::Kind;
-use crate::state::try_cut;
+use crate::crash_state::try_cut;
 use crate::workload::Workload;
+use crate::workload_kind::Kind;
 
-/// What happens.
+/// A fixed sequence of workload steps.
 pub(crate) type Script = fn(&mut Workload);
 
-/// Scripts, and the syncs that each shows to be needed.
+/// The scripts, each with the sync points that it shows to be necessary.
 pub(crate) const SCRIPTS: &[(Script, &[SyncPoint])] =
     &[(killed_with_room_behind, &[]), (backup_that_ends_with_a_segment, &[])];
 
@@ -38,13 +38,14 @@ fn backup_that_ends_with_a_segment(workload: &mut Workload) {
     let name = TopicPartition::new("a", 0);
     workload.send_to(&name, 1200);
     workload.settle();
-    workload.send_to(&name, 1200); // in the next segment, and not synced
+    workload.send_to(&name, 1200); // goes into the next segment, and is not synced
     workload.run_timers();
     workload.back_up();
     workload.settle();
 }
 
-/// Cuts a script at every place, with a few choices each. Returns the number of states and what is wrong.
+/// Checks a power cut at every operation of a script, with three fixed and `choices` random survival patterns. Returns
+/// the number of states checked and the failures.
 pub(crate) fn try_all(script: Script, off: Option<SyncPoint>, choices: u64) -> (usize, Vec<String>) {
     let dir = crate::directory();
     let mut workload = Workload::begin(off, &dir.path().join("data"), 0, Kind::Mixed);
@@ -77,7 +78,7 @@ pub(crate) fn try_all(script: Script, off: Option<SyncPoint>, choices: u64) -> (
 }
 
 #[test]
-fn scripts_hold_wherever_they_are_cut() {
+fn scripted_workloads_survive_a_power_cut_at_every_operation() {
     for (number, (script, _)) in SCRIPTS.iter().enumerate() {
         let (states, wrong) = try_all(*script, None, 1);
         println!("script {number}: {states} states");

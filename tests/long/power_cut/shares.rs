@@ -1,4 +1,4 @@
-//! Share groups: what was accepted stays done, and everything else that is there is delivered.
+//! Share groups after a power cut: accepted records are not redelivered, and all other existing records are delivered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use thalweg::queue::{AcknowledgementMode, ShareConsumer, ShareConsumerConfig};
 use thalweg::{Broker, FetchOptions, Offset, TopicPartition};
 
 use crate::campaign::try_many;
-use crate::kind::Kind;
-use crate::world::World;
+use crate::model::World;
+use crate::workload_kind::Kind;
 
-/// Nothing is ever given up, however often it is delivered, and nothing waits.
+/// Creates a share consumer with limits so high that no record is dead-lettered or held back.
 pub(crate) fn member(broker: &Broker, topics: &[&str], count: usize) -> ShareConsumer {
     let config = ShareConsumerConfig::new()
         .group_id("workers")
@@ -24,15 +24,16 @@ pub(crate) fn member(broker: &Broker, topics: &[&str], count: usize) -> ShareCon
     member
 }
 
-/// Compares what the group is given after a power cut at `at` with what it was promised. The last `new` records of each
-/// partition were sent since: they are delivered, whatever the state said of their offsets.
+/// Compares the records that the group receives after a power cut at `at` with its acknowledgements. The last `new`
+/// records of each partition were sent after the cut, and must be delivered even if their offsets were accepted before
+/// it.
 pub(crate) fn check(at: usize, world: &World, broker: &Broker, new: Offset) -> Result<(), String> {
     let delivered = delivered(broker);
     for topic in broker.topics().iter().filter(|topic| !topic.is_internal()) {
         for number in 0..topic.partitions() {
             let name = TopicPartition::new(topic.name(), number);
             let end = broker.partition(&name).unwrap().log_end().unwrap() - new;
-            let accepted = |is_so: &dyn Fn(&crate::world::Event) -> bool| -> BTreeSet<Offset> {
+            let accepted = |is_so: &dyn Fn(&crate::model::Event) -> bool| -> BTreeSet<Offset> {
                 let log = world.log_at(at, &name);
                 let accepted = log.iter().flat_map(|log| &log.accepted).filter(|(event, _)| is_so(event));
                 accepted.map(|(_, offset)| *offset).filter(|offset| *offset < end).collect()
@@ -42,11 +43,12 @@ pub(crate) fn check(at: usize, world: &World, broker: &Broker, new: Offset) -> R
             for offset in existing(broker, &name) {
                 let is_delivered = delivered.contains(&(name.clone(), offset));
                 if is_delivered && must_be_done.contains(&offset) {
-                    return Err(format!("{name}: record {offset} was accepted, and is delivered again"));
+                    return Err(format!("{name}: record {offset} was accepted, but is delivered again"));
                 }
                 if !is_delivered && !may_be_done.contains(&offset) {
                     return Err(format!(
-                        "{name}: record {offset} was not accepted, and is not delivered; {end}, {new}"
+                        "{name}: record {offset} was not accepted, but is not delivered; recovered log end \
+                         {end}, {new} new records"
                     ));
                 }
             }
@@ -55,7 +57,7 @@ pub(crate) fn check(at: usize, world: &World, broker: &Broker, new: Offset) -> R
     Ok(())
 }
 
-/// Notes what the group is not given as accepted: so it has to stay.
+/// Records in the model that every existing record that is no longer delivered counts as accepted from now on.
 pub(crate) fn note_done(world: &mut World, broker: &Broker) {
     let delivered = delivered(broker);
     for topic in &mut world.topics {
@@ -63,12 +65,12 @@ pub(crate) fn note_done(world: &mut World, broker: &Broker) {
             let name = topic.partition(number);
             let done =
                 existing(broker, &name).into_iter().filter(|offset| !delivered.contains(&(name.clone(), *offset)));
-            topic.logs[number].accepted = done.map(|offset| (crate::world::Event::ALWAYS, offset)).collect();
+            topic.logs[number].accepted = done.map(|offset| (crate::model::Event::ALWAYS, offset)).collect();
         }
     }
 }
 
-/// All that is not done. It is given back.
+/// Returns all records that the group still delivers. They are released again.
 fn delivered(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     let topics = broker.topics();
     let names: Vec<_> = topics.iter().filter(|topic| !topic.is_internal()).map(|topic| topic.name()).collect();
@@ -90,9 +92,9 @@ fn existing(broker: &Broker, name: &TopicPartition) -> Vec<Offset> {
     found
 }
 
-/// The campaign has few workloads of this kind.
+/// The main search generates few share group workloads, so this one runs only those.
 #[test]
-fn what_was_accepted_is_done_after_a_power_cut_and_nothing_else() {
+fn share_group_redelivers_exactly_the_unaccepted_records_after_a_power_cut() {
     let states = crate::cuts() as usize / 6;
     let outcome = try_many(crate::variable(crate::SEED, 1), states, Some((None, Kind::Shared)));
     let wrong = outcome.wrong.into_inner().unwrap();

@@ -1,4 +1,4 @@
-//! Workloads: what an application does, by a seed, with a note of each promise.
+//! Seeded workloads, which record every acknowledgement in the model.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,28 +11,28 @@ use thalweg::{
     TopicPartition,
 };
 
-use crate::kind::{Kind, Step};
+use crate::model::{Backup, Event, GROUP, KEYS, Sent, Topic, World};
 use crate::random::Random;
-use crate::world::{Backup, Event, GROUP, KEYS, Sent, Topic, World};
+use crate::workload_kind::{Kind, Step};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A broker at work.
+/// A broker on a simulated disk, with the model of what it has acknowledged.
 pub(crate) struct Workload {
     kind: Kind,
     pub(crate) disk: SimulatedDisk,
-    /// On this disk and on those after it.
+    /// The sync point that is disabled, both on this disk and on the disks after a power cut.
     pub(crate) switched_off: Option<SyncPoint>,
     pub(crate) dir: PathBuf,
     pub(crate) world: World,
     random: Random,
     open: Option<(Broker, Producer)>,
-    /// Sent and not waited for: topic, partition, acknowledgement.
+    /// The acknowledgements that have not been waited for, with their partitions.
     pending: Vec<(TopicPartition, Ack)>,
     count: usize,
 }
 
-/// A disk on which syncs of one point do nothing.
+/// Creates a simulated disk on which the syncs at `skipped_sync` do nothing.
 pub(crate) fn disk(switched_off: Option<SyncPoint>) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
     if let Some(point) = switched_off {
@@ -50,7 +50,7 @@ fn producer(broker: &Broker) -> Producer {
 }
 
 impl Workload {
-    /// A new broker in `dir`.
+    /// Opens a new broker in `dir`.
     pub(crate) fn begin(switched_off: Option<SyncPoint>, dir: &Path, seed: u64, kind: Kind) -> Self {
         let mut workload = Workload {
             kind,
@@ -68,8 +68,8 @@ impl Workload {
         workload
     }
 
-    /// Does `steps` things in `dir`.
-    pub(crate) fn run(switched_off: Option<SyncPoint>, dir: &Path, seed: u64, (kind, steps): (Kind, usize)) -> Self {
+    /// Runs a workload of `steps` random steps in `dir`, and then closes or kills the broker.
+    pub(crate) fn run(switched_off: Option<SyncPoint>, dir: &Path, seed: u64, kind: Kind, steps: usize) -> Self {
         let mut workload = Workload::begin(switched_off, dir, seed, kind);
         for _ in 0..1 + workload.random.below(2) {
             workload.create_topic();
@@ -148,7 +148,7 @@ impl Workload {
         self.note_visible();
     }
 
-    /// What can be seen of a topic that always promised syncs is durable.
+    /// Records the visible records as durable in topics that have always had the durability `fsync`.
     fn note_visible(&mut self) {
         let now = self.now();
         let Some((broker, _)) = &self.open else { return };
@@ -190,7 +190,8 @@ impl Workload {
         }
     }
 
-    /// A record with a value of `padding` bytes and some; in a compacted topic one of a few keys, which some of them delete.
+    /// Sends a record whose value has a little more than `padding` bytes. In a compacted topic, it has one of a few
+    /// keys and may be a tombstone.
     pub(crate) fn send_to(&mut self, name: &TopicPartition, padding: usize) {
         self.count += 1;
         let value: Arc<str> = format!("{name} {} {}", self.count, "x".repeat(padding)).into();
@@ -204,7 +205,7 @@ impl Workload {
         self.pending.push((name.clone(), ack));
     }
 
-    /// Waits for all that was sent.
+    /// Waits for all pending acknowledgements, and records them in the model.
     pub(crate) fn settle(&mut self) {
         for (name, ack) in std::mem::take(&mut self.pending) {
             let metadata = ack.wait().unwrap();
@@ -266,7 +267,7 @@ impl Workload {
     fn delete_records(&mut self) {
         let Some(name) = self.pick_partition() else { return };
         if is_cleaned(self.topic(name.topic()).config(), CleanupPolicy::Compact) {
-            return; // which allows nobody to
+            return; // a compact-only topic rejects `delete_records`
         }
         let partition = self.broker().partition(&name).unwrap();
         let before = self.random.below(partition.high_watermark().unwrap() as usize + 1);
@@ -310,7 +311,9 @@ impl Workload {
         }
         let event = Event { began, acked: if is_heard { self.now() } else { usize::MAX } };
         let topic = self.topic(&name);
-        done.into_iter().for_each(|(number, offset)| topic.logs[number].accepted.push((event, offset)));
+        for (number, offset) in done {
+            topic.logs[number].accepted.push((event, offset));
+        }
         if self.random.percent(10) {
             let _held = member.poll(Duration::ZERO).unwrap();
             self.disk.kill();
@@ -416,7 +419,7 @@ impl Workload {
         self.world.backups.push(Backup { path, made, world });
     }
 
-    /// Everything is written, and then no file can be created.
+    /// Writes pending records, and then runs one operation while no file can be created.
     fn starve(&mut self) {
         const ENOSPC: i32 = 28;
         self.send(15, false);
@@ -440,7 +443,7 @@ impl Workload {
         self.disk.heal();
     }
 
-    /// More than recovery may have to read.
+    /// Appends enough data to trigger a periodic checkpoint, and then runs the periodic maintenance.
     fn send_much(&mut self) {
         const NAME: &str = "large";
         if self.world.live().all(|topic| topic.name != NAME) {
@@ -464,7 +467,9 @@ impl Workload {
         let (broker, producer) = self.open.take().unwrap();
         drop(producer);
         let closing = self.now();
-        self.world.in_use.iter_mut().for_each(|(_, until)| *until = closing.min(*until));
+        for (_, until) in &mut self.world.in_use {
+            *until = closing.min(*until);
+        }
         broker.close().unwrap();
         let now = self.now();
         for log in self.world.live_mut().flat_map(|topic| &mut topic.logs) {
@@ -473,7 +478,7 @@ impl Workload {
         self.world.closed.push((now, usize::MAX));
     }
 
-    /// The process ends as it is; what it has written stays in the cache.
+    /// Kills the process. Its unsynced writes stay in the page cache.
     pub(crate) fn kill(&mut self) {
         let (broker, producer) = self.open.take().unwrap();
         self.disk.kill();
@@ -494,7 +499,7 @@ impl Workload {
         for topic in self.world.live_mut() {
             for number in 0..topic.logs.len() {
                 let end = broker.partition(&topic.partition(number)).unwrap().log_end().unwrap();
-                topic.logs[number].sent.truncate(end as usize); // the rest was never written
+                topic.logs[number].sent.truncate(end as usize); // later records were never written
             }
         }
         let producer = producer(&broker);
@@ -503,7 +508,7 @@ impl Workload {
     }
 }
 
-/// Settings cannot be asked for one by one.
+/// Returns whether `config` has this durability. `TopicConfig` has no public getter for it.
 fn is_of(config: &TopicConfig, durability: Durability) -> bool {
     config.clone().durability(durability) == *config
 }
@@ -512,7 +517,7 @@ pub(crate) fn is_cleaned(config: &TopicConfig, policy: CleanupPolicy) -> bool {
     config.clone().cleanup_policy(policy) == *config
 }
 
-impl crate::world::Log {
+impl crate::model::Log {
     pub(crate) fn promise(&mut self, now: usize, end: i64) {
         if self.durable.last().is_none_or(|(_, last)| *last < end) {
             self.durable.push((now, end));

@@ -1,4 +1,4 @@
-//! The process that is killed: it does everything at once, and never ends by itself.
+//! The child process, which runs all kinds of operations concurrently until it is killed.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -18,19 +18,19 @@ use thalweg::{
 
 use crate::values::{LANES, Random, id, value};
 
-/// What the group reads; who deletes a topic has another group commit for it.
+/// The topics that the consumer group reads. Offsets of the deletable topic are committed by another group.
 pub(crate) const SUBSCRIBED: [&str; 2] = ["kept", "retained"];
 
-/// The smallest limit that the topic `retained` ever has.
+/// The lowest `retention.bytes` that the topic `retained` ever has.
 pub(crate) const RETENTION_BYTES_MIN: u64 = 50_000;
 
-/// Lanes that the senders share; the others belong to the topic that comes and goes.
+/// The number of lanes that all senders use. The remaining lanes are the partitions of the topic `deletable`.
 const SHARED_LANES: usize = 5;
 
-/// Acknowledgements that are on the way to their collector.
+/// The capacity of the channel that passes acknowledgements to the collector thread.
 const UNCOLLECTED_MAX: usize = 200;
 
-/// Which group commits offsets of a topic.
+/// Returns the group that commits the offsets of `topic`.
 pub(crate) fn group_of(topic: &str) -> &'static str {
     if SUBSCRIBED.contains(&topic) { "readers" } else { "administrators" }
 }
@@ -40,26 +40,27 @@ pub(crate) fn consumer(broker: &Broker, group: &str) -> Consumer {
     broker.consumer(config.enable_auto_commit(false)).unwrap()
 }
 
-/// The settings with this number of the topic `retained`. What they do not name stays as it was in `config`.
+/// Returns version `number` of the settings for the topic `retained`. Settings that it does not vary are taken from
+/// `config`.
 pub(crate) fn retained_config(config: TopicConfig, number: u64) -> TopicConfig {
     let durability = [Durability::Fsync, Durability::Os, Durability::Interval][number as usize % 3];
     let config = if number == 0 { config } else { config.durability(durability).preallocate(number.is_multiple_of(2)) };
     config.index_interval_bytes(1000 + number).retention_bytes(Some(RETENTION_BYTES_MIN + 10_000 * (number % 3)))
 }
 
-/// The inverse of [`retained_config`].
+/// Returns the version number that was passed to [`retained_config`].
 pub(crate) fn settings_number(config: &TopicConfig) -> u64 {
     let properties = config.to_properties();
     let (_, bytes) = properties.iter().find(|(key, _)| *key == "index.interval.bytes").unwrap();
     bytes.parse::<u64>().unwrap() - 1000
 }
 
-/// Works until it is killed.
+/// Runs the child's threads until the process is killed.
 pub(crate) fn work(directory: &Path, run: u64) -> ! {
     let panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         panic(info);
-        std::process::exit(1); // a thread that is missing would not be missed
+        std::process::exit(1); // otherwise a panicked thread would go unnoticed
     }));
     let broker = &Broker::open(directory).unwrap();
     let producer = &broker.producer(ProducerConfig::new().batch_size(2000)).unwrap();
@@ -76,7 +77,7 @@ pub(crate) fn work(directory: &Path, run: u64) -> ! {
     unreachable!("the parent kills this process")
 }
 
-/// Two records in the first lane, and one that was deleted in the second.
+/// Writes two records to the first lane, and writes and deletes one in the second.
 pub(crate) fn work_a_little(directory: &Path) {
     let broker = Broker::open(directory).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -88,12 +89,12 @@ pub(crate) fn work_a_little(directory: &Path) {
     broker.close().unwrap();
 }
 
-/// One thread's way to the producer that all share.
+/// The state of one thread that sends through the shared producer.
 struct Sender<'a> {
     producer: &'a Producer,
     run: u64,
     number: u64,
-    /// Records that it has sent to each lane.
+    /// The number of records that this sender has sent to each lane.
     sequences: [u64; LANES.len()],
     random: Random,
 }
@@ -118,16 +119,18 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Sends some, waits for all of them, and so on.
+/// Repeatedly sends a group of records and waits for all of them.
 fn send_in_rounds(mut sender: Sender<'_>) {
     loop {
         let count = 1 + sender.random.below(30);
         let acks: Vec<_> = (0..count).map(|_| sender.send_anywhere()).collect();
-        acks.into_iter().for_each(|(id, ack)| acknowledged(id, &ack.wait().unwrap()));
+        for (id, ack) in acks {
+            acknowledged(id, &ack.wait().unwrap());
+        }
     }
 }
 
-/// Waits for the oldest of those that are under way.
+/// Sends continuously, and waits for the oldest record whenever more than 60 are in flight.
 fn send_in_a_window(mut sender: Sender<'_>) {
     let mut under_way = VecDeque::new();
     loop {
@@ -139,14 +142,14 @@ fn send_in_a_window(mut sender: Sender<'_>) {
     }
 }
 
-/// Never waits itself, but for a collector that is far behind.
+/// Sends continuously and passes the acknowledgements to the collector. It blocks only if the collector lags.
 fn send_and_hand_over(mut sender: Sender<'_>, to_collector: &SyncSender<(u64, Ack)>) {
     loop {
         to_collector.send(sender.send_anywhere()).unwrap();
     }
 }
 
-/// Awaits acknowledgements: the syncing is done by others.
+/// Awaits acknowledgements as futures, so that other threads perform the syncs.
 fn collect(acks: &Receiver<(u64, Ack)>) {
     for (id, ack) in acks {
         acknowledged(id, &block_on(ack).unwrap());
@@ -157,7 +160,7 @@ fn acknowledged(id: u64, sent: &RecordMetadata) {
     say(&format!("sent {} {} {} {id};", sent.partition.topic(), sent.partition.partition(), sent.offset));
 }
 
-/// Consumes and commits.
+/// Consumes and commits in a loop, and reports each commit.
 fn consume(broker: &Broker) {
     let mut consumer = consumer(broker, group_of(SUBSCRIBED[0]));
     consumer.subscribe(&SUBSCRIBED).unwrap();
@@ -174,7 +177,8 @@ fn consume(broker: &Broker) {
     }
 }
 
-/// Takes records and topics away, and changes settings. In between it sends, so that the senders are not crowded out.
+/// Deletes records, alters settings, and creates or deletes a topic, in a loop. It also sends between these steps, so
+/// that sends are not starved.
 fn administrate(broker: &Broker, mut sender: Sender<'_>) {
     let mut random = Random::new(sender.run);
     loop {
@@ -206,7 +210,7 @@ fn delete_records(broker: &Broker, number: i32, random: &mut Random) {
     say(&format!("deleted kept {number} {start};"));
 }
 
-/// Creates the topic with some records and a committed offset, or deletes it while others are under way to it.
+/// Creates the topic `deletable` with records and a committed offset, or deletes it while records for it are in flight.
 fn create_or_delete(broker: &Broker, sender: &mut Sender<'_>) {
     if broker.topic("deletable").is_ok() {
         for lane in SHARED_LANES..LANES.len() {
@@ -230,15 +234,15 @@ fn create_or_delete(broker: &Broker, sender: &mut Sender<'_>) {
     say("committed deletable 1 2;");
 }
 
-/// A line that is out before the next thing is done.
+/// Prints a line for the parent, and flushes it before returning.
 fn say(line: &str) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {
-        std::process::exit(1); // the parent is gone
+        std::process::exit(1); // the parent has exited
     }
 }
 
-/// Waits for a future, as an application's runtime does.
+/// Blocks on a future, like a minimal async runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {

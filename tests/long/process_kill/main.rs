@@ -1,16 +1,16 @@
-//! Kills a process in the middle of its work, again and again, and looks at what it left.
+//! Process kill tests, which repeatedly kill a busy child process and check its data directory.
 //!
-//! The child does everything at once: threads that send, wait for their acknowledgements or collect them later, consume
-//! and commit, delete records, enforce retention, alter a topic, create and delete another. It prints every promise
-//! after it got it, and what it asks for before it does. The parent reads these lines, kills the child with SIGKILL at a
-//! random moment, opens the directory and compares. This defends the promises of the README for the end of a process, in
-//! all three durability modes, with `preallocate` and without.
+//! The child's threads concurrently send, wait for or collect acknowledgements, consume and commit, delete records,
+//! enforce retention, alter one topic, and create and delete another. The child prints each request before making it,
+//! and each acknowledgement after receiving it. The parent reads these lines, sends SIGKILL at a random moment, opens
+//! the directory and compares. This tests the guarantees for a process crash in all three durability modes, with and
+//! without `preallocate`.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
 mod child;
-mod found;
-mod promised;
+mod expected;
+mod recovered;
 mod shares;
 mod values;
 
@@ -20,26 +20,26 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use found::Found;
-use promised::Promised;
+use expected::Promised;
+use recovered::Found;
 use thalweg::{Broker, Durability, TopicConfig};
 use values::Random;
 
-/// Directories; their number of kills makes the test. All modes come about, each with `preallocate` and without.
+/// The number of data directories. Together they cover every durability mode, with and without `preallocate`.
 const DIRECTORIES: u64 = 30;
 
-/// How many of them lie on the disk, where kills meet threads that wait for it. The others lie in memory, if the system
-/// has a file system for that: a kill takes as little from it, more is done before, and the disk may be busy.
+/// The number of directories on a real disk, where a kill can hit threads that are blocked in I/O. The others are in
+/// memory if possible, which is faster and loses equally little in a kill.
 const DIRECTORIES_ON_DISK: u64 = 6;
 
-/// How often a child is killed at its work in one directory, so that what a kill leaves is met by the next child.
+/// The number of kills per directory. Each child continues with the state that the previous kill left.
 const KILLS_PER_DIRECTORY: u64 = 24;
 
-/// Directories that are worked in at the same time: a child spends much of its time waiting for the disk.
+/// The number of directories that are tested concurrently, because a child mostly waits for the disk.
 const WORKERS: u64 = 3;
 
-/// Microseconds of work before a kill, at most, on the disk and in memory. With more there are more records to compare,
-/// and not more moments.
+/// The maximum delay before a kill in microseconds, on disk and in memory. A longer delay would add records to compare,
+/// but no new situations.
 const LATEST_US: [u64; 2] = [20_000, 8000];
 
 const CHILD: &str = "THALWEG_TEST_CHILD_DIRECTORY";
@@ -48,41 +48,44 @@ const SEED: &str = "THALWEG_TEST_SEED";
 
 /// Defends D3.
 #[test]
-fn nothing_acknowledged_is_lost_by_a_kill() {
+fn acknowledged_writes_survive_process_kills() {
     if let Some(directory) = std::env::var_os(CHILD) {
         child::work(Path::new(&directory), std::env::var(RUN).unwrap().parse().unwrap());
     }
     let seed = std::env::var(SEED).map_or_else(|_| u64::from(std::process::id()), |seed| seed.parse().unwrap());
-    println!("{SEED}={seed} repeats the moments of the kills, as far as a scheduler can");
+    println!("{SEED}={seed} reproduces the kill times, apart from scheduling differences");
     let work = |worker| move || (worker..DIRECTORIES).step_by(WORKERS as usize).map(|at| one_directory(seed, at)).sum();
     let counts: Counts = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|worker| scope.spawn(work(worker))).collect();
         workers.into_iter().map(|worker| worker.join().unwrap()).sum()
     });
     println!("{counts:#?}");
-    assert!(counts.kills >= 500 && counts.kills_with_work > counts.kills / 2, "the kills come too early");
+    assert!(
+        counts.kills >= 500 && counts.kills_with_work > counts.kills / 2,
+        "too many kills happened before the child had done any work"
+    );
     let done = [counts.commits, counts.deletions_of_records, counts.retained, counts.topic_changes];
-    assert!(done.iter().all(|count| *count > 20), "some of the work was never done");
+    assert!(done.iter().all(|count| *count > 20), "some kinds of operations were rarely or never exercised");
 }
 
-/// What the kills of some directories met.
+/// Statistics of the situations that the kills have covered.
 #[derive(Debug, Default)]
 struct Counts {
     kills: u64,
-    /// Kills after at least one acknowledgement of that child.
+    /// Kills after the child had received at least one acknowledgement.
     kills_with_work: u64,
-    /// Kills of a child that had not said yet that it had opened what the child before left.
+    /// Kills before the child had finished opening the directory.
     kills_while_opening: u64,
     acknowledged: usize,
     commits: usize,
     deletions_of_records: usize,
-    /// Kills that were met by a partition whose first records had gone by retention.
+    /// Kills after retention had deleted the first records of a partition.
     retained: usize,
-    /// Topics altered, created and deleted.
+    /// The number of topic alterations, creations and deletions.
     topic_changes: usize,
-    /// Kills in the middle of a change of a topic.
+    /// Kills during a topic change.
     unfinished_changes: usize,
-    /// The room of a segment that was preallocated before the topic's settings forbade it counts as one.
+    /// Logs that recovery truncated. This includes preallocated tails that remained after `preallocate` was disabled.
     torn_ends_cut: usize,
 }
 
@@ -103,7 +106,7 @@ impl std::iter::Sum for Counts {
     }
 }
 
-/// A directory on the disk, also where those for temporary files are in memory.
+/// Creates a temporary directory on a real disk, even if the default one is in memory.
 fn on_disk() -> tempfile::TempDir {
     tempfile::tempdir_in("/var/tmp").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -118,15 +121,15 @@ fn one_directory(seed: u64, number: u64) -> Counts {
     for kill in 0..KILLS_PER_DIRECTORY {
         let before = promised.acknowledged;
         let run = seed ^ (number * 1000 + kill * 2);
-        let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // now and then there is time for everything
+        let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
         run_and_kill(dir.path(), run, Moment::AtWork(Duration::from_micros(after)), &mut promised);
         let had_work = promised.acknowledged > before;
-        // A slow machine gets more time.
+        // Increase the delay on a slow machine.
         latest = if had_work { latest_us.max(latest * 3 / 4) } else { (latest * 2).min(100 * latest_us) };
         counts.kills += 1;
         counts.kills_with_work += u64::from(had_work);
         if kill % 6 == 5 {
-            // The next child is killed when it recovers what this one left, and this kill is not looked at by itself.
+            // Also kill the next child during its recovery. The directory is only checked after both kills.
             let moment = Moment::FromTheStart(Duration::from_micros(random.below(30_000)));
             counts.kills_while_opening += u64::from(!run_and_kill(dir.path(), run + 1, moment, &mut promised));
             counts.kills += 1;
@@ -146,7 +149,8 @@ fn one_directory(seed: u64, number: u64) -> Counts {
     counts
 }
 
-/// What is there before the first child: a topic whose records go by request, one whose records go by its size.
+/// Creates the initial topics: `kept`, whose records are deleted on request, and `retained`, which has size-based
+/// retention.
 fn create(directory: &Path, durability: Durability, preallocate: bool) {
     let broker = Broker::open(directory).unwrap();
     let config = TopicConfig::new().durability(durability).internal_segment_bytes(20_000).preallocate(preallocate);
@@ -155,18 +159,18 @@ fn create(directory: &Path, durability: Durability, preallocate: bool) {
     broker.close().unwrap();
 }
 
-/// When a child is killed.
+/// When to kill a child.
 enum Moment {
-    /// So long after it has opened the directory.
+    /// This long after it has opened the directory.
     AtWork(Duration),
-    /// So long after the system made its process.
+    /// This long after its process was spawned.
     FromTheStart(Duration),
 }
 
-/// Starts a child, kills it, and collects what it was promised. Returns whether it had begun to work.
+/// Starts a child, kills it, and adds its reports to `expected`. Returns whether it had finished opening the directory.
 fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promised) -> bool {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "nothing_acknowledged_is_lost_by_a_kill", "--nocapture"])
+        .args(["--exact", "acknowledged_writes_survive_process_kills", "--nocapture"])
         .env(CHILD, directory)
         .env(RUN, run.to_string())
         .stdout(Stdio::piped())
@@ -181,7 +185,7 @@ fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promi
         tell_started.send(has_started).unwrap();
         (has_started, lines.collect::<Vec<_>>())
     });
-    // Nobody unparks: the moment of the kill is the point.
+    // These parks are plain sleeps, which determine the moment of the kill.
     match moment {
         Moment::AtWork(after) if started.recv().unwrap() => std::thread::park_timeout(after),
         Moment::AtWork(_) => {}
@@ -189,16 +193,18 @@ fn run_and_kill(directory: &Path, run: u64, moment: Moment, promised: &mut Promi
     }
     kill(child);
     let (has_started, lines) = reader.join().unwrap();
-    lines.iter().for_each(|line| promised.take(line));
+    for line in &lines {
+        promised.take(line);
+    }
     has_started
 }
 
-/// Kills a child, which has not ended by itself before.
+/// Kills a child, and asserts that it had not already exited.
 fn kill(mut child: Child) {
     child.kill().unwrap();
     let output = child.wait_with_output().unwrap();
     let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(was_killed(output.status), "the child was not killed, but ended: {complaint}");
+    assert!(was_killed(output.status), "the child exited before it was killed: {complaint}");
 }
 
 #[cfg(unix)]
@@ -221,14 +227,15 @@ fn has_aborted(status: ExitStatus) -> bool {
     status.code() == Some(0xc000_0409_u32 as i32)
 }
 
-/// The comparison finds what it is there for: a directory that is as promised is compared with other promises.
+/// A negative control: the comparison must report each fabricated acknowledgement that a valid directory does not
+/// fulfill.
 #[test]
-fn a_broken_promise_is_noticed() {
+fn violated_guarantee_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     create(dir.path(), Durability::Os, false);
     child::work_a_little(dir.path());
     let found = Found::in_directory(dir.path());
-    let (first, second) = (values::id(1, 0, 0, 0), values::id(1, 0, 0, 1)); // what lies at kept-0
+    let (first, second) = (values::id(1, 0, 0, 0), values::id(1, 0, 0, 1)); // the records in kept-0
     for (promise, complaint) in [
         (format!("sent kept 0 0 {first};"), None),
         (format!("sent kept 0 1 {second};"), None),
@@ -252,5 +259,5 @@ fn a_broken_promise_is_noticed() {
         assert!(complaint.is_none_or(|complaint| wrong[0].contains(complaint)), "{promise} {wrong:?}");
     }
     let wrong = found.compare(&Promised::default());
-    assert!(wrong.len() == 1 && wrong[0].contains("nobody asked"), "{wrong:?}");
+    assert!(wrong.len() == 1 && wrong[0].contains("deletion was only requested"), "{wrong:?}");
 }

@@ -1,4 +1,4 @@
-//! Workers of a share group whose process is killed, or ends itself.
+//! Share group workers whose process is killed or aborts.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -16,7 +16,7 @@ use crate::{has_aborted, was_killed};
 
 const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
 
-/// Kills of workers, one after the other in the same directory.
+/// The number of consecutive kills in the same directory.
 const KILLS: u64 = 25;
 
 fn pool(broker: &Broker, limit: i32) -> Deliveries {
@@ -30,11 +30,11 @@ fn partition() -> TopicPartition {
     TopicPartition::new("t", 0)
 }
 
-/// A line that is out before the next thing is done.
+/// Prints a line for the parent, and flushes it before returning.
 fn say(line: &str) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line};").and_then(|()| out.flush()).is_err() {
-        std::process::exit(1); // the parent is gone
+        std::process::exit(1); // the parent has exited
     }
 }
 
@@ -44,7 +44,7 @@ fn start(test: &str, directory: &Path) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-/// Sends records, and takes, accepts and fails them in four threads, until it is killed.
+/// Sends records while four threads take them and accept or postpone them, until the process is killed.
 fn work(directory: &Path) -> ! {
     let broker = &Broker::open(directory).unwrap();
     let producer = &broker.producer(ProducerConfig::new()).unwrap();
@@ -71,17 +71,17 @@ fn work(directory: &Path) -> ! {
         loop {
             let sent = producer.send(ProducerRecord::new("t", "job")).unwrap().wait().unwrap();
             say(&format!("sent {}", sent.offset));
-            thread::park_timeout(Duration::from_millis(1)); // the workers are what this is about
+            thread::park_timeout(Duration::from_millis(1)); // leaves most of the time to the workers
         }
     })
 }
 
-/// Whoever was told that a record is accepted does not see it again, and every other record comes again.
+/// A record is not redelivered once `accept` has returned, and every other record is.
 ///
 /// Defends D21 and D23.
 #[test]
-fn what_workers_have_done_survives_their_kill_and_nothing_else_is_lost() {
-    const NAME: &str = "shares::what_workers_have_done_survives_their_kill_and_nothing_else_is_lost";
+fn kill_redelivers_only_unaccepted_records() {
+    const NAME: &str = "shares::kill_redelivers_only_unaccepted_records";
     if let Some(directory) = std::env::var_os(CHILD) {
         work(Path::new(&directory));
     }
@@ -101,10 +101,10 @@ fn what_workers_have_done_survives_their_kill_and_nothing_else_is_lost() {
             tell_started.send(lines.by_ref().any(|line| line.contains("started;"))).unwrap();
             lines.collect::<Vec<_>>()
         });
-        assert!(started.recv().unwrap(), "the child could not begin");
+        assert!(started.recv().unwrap(), "the child failed to start");
         thread::park_timeout(Duration::from_micros(random.below(latest_us)));
         child.kill().unwrap();
-        assert!(was_killed(child.wait().unwrap()), "it was not killed, but ended");
+        assert!(was_killed(child.wait().unwrap()), "the child exited before it was killed");
         let lines = reader.join().unwrap();
         let before = done.clone();
         for line in lines.iter().filter_map(|line| line.strip_suffix(';')) {
@@ -112,14 +112,14 @@ fn what_workers_have_done_survives_their_kill_and_nothing_else_is_lost() {
             let offset: Offset = offset.parse().unwrap();
             match what {
                 "taken" => {
-                    assert!(!before.contains(&offset), "kill {kill}: record {offset} was accepted, and comes again")
+                    assert!(!before.contains(&offset), "kill {kill}: record {offset} was accepted, but is redelivered")
                 }
                 "done" => assert!(done.insert(offset), "kill {kill}: record {offset} was accepted twice"),
                 _ => end = end.max(offset + 1),
             }
         }
         if done.len() == before.len() {
-            latest_us = (2 * latest_us).min(2_000_000); // a slow machine gets more time
+            latest_us = (2 * latest_us).min(2_000_000); // increase the delay on a slow machine
         }
     }
     let broker = Broker::open(dir.path()).unwrap();
@@ -132,18 +132,18 @@ fn what_workers_have_done_survives_their_kill_and_nothing_else_is_lost() {
     })
     .collect();
     assert!(left.is_disjoint(&done));
-    // A record whose end was not told may be done or not: one for each worker and kill.
+    // Each worker may have accepted one record per kill without reporting it.
     let missing = (0..end).filter(|offset| !left.contains(offset) && !done.contains(offset)).count() as u64;
     assert!(missing <= 4 * KILLS, "{missing} records were neither accepted nor delivered again");
-    assert!(done.len() as u64 > KILLS, "the kills come too early: {} done, {end} sent", done.len());
+    assert!(done.len() as u64 > KILLS, "the kills happened too early: {} done, {end} sent", done.len());
 }
 
-/// Eight workers take 20 records, one of which ends the process.
+/// Eight workers process 20 records, one of which aborts the process.
 ///
 /// Defends D21 and D24.
 #[test]
-fn a_record_that_aborts_the_process_is_found_and_its_neighbours_survive() {
-    const NAME: &str = "shares::a_record_that_aborts_the_process_is_found_and_its_neighbours_survive";
+fn only_the_record_that_aborts_the_process_is_dead_lettered() {
+    const NAME: &str = "shares::only_the_record_that_aborts_the_process_is_dead_lettered";
     const RECORDS: Offset = 20;
     if let Some(directory) = std::env::var_os(CHILD) {
         let broker = Broker::open(directory).unwrap();
@@ -180,9 +180,9 @@ fn a_record_that_aborts_the_process_is_found_and_its_neighbours_survive() {
         if status.success() {
             break;
         }
-        assert!(has_aborted(status), "it did not abort, but ended");
+        assert!(has_aborted(status), "the child failed without aborting");
         aborts += 1;
-        assert!(aborts <= 5, "the record is delivered for ever");
+        assert!(aborts <= 5, "the record is still delivered after the delivery limit");
     }
     let broker = Broker::open(dir.path()).unwrap();
     assert_eq!((aborts, broker.partition(&partition()).unwrap().log_end().unwrap()), (5, RECORDS));

@@ -1,4 +1,4 @@
-//! One state: a power cut, what is found after it, and what follows.
+//! The checks for one power cut: recovery, comparison with the model, further appends, and possibly a second power cut.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -6,19 +6,19 @@ use std::path::Path;
 use thalweg::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival, Survived, SyncPoint};
 use thalweg::{Broker, ConsumerConfig, Finding, ProducerConfig, Severity};
 
+use crate::metadata_files;
+use crate::model::{Event, GROUP, KEYS, Sent, Topic, World};
 use crate::random::Random;
 use crate::shares;
-use crate::small_files;
 use crate::workload::{self, Workload, broker_config};
-use crate::world::{Event, GROUP, KEYS, Sent, Topic, World};
 
-/// Tries one cut of a workload. `Err` says what is wrong and how to have it again.
+/// Checks one power cut of a workload. The error describes the failure and how to reproduce it.
 pub(crate) fn try_cut(workload: &Workload, seed: u64, cut: Cut) -> Result<(), String> {
     let tried = catch_unwind(AssertUnwindSafe(|| try_in(workload, cut, &crate::directory().path().join("data"))));
     let outcome = tried.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        Err(format!("a panic: {}", text.unwrap_or_default()))
+        Err(format!("panic: {}", text.unwrap_or_default()))
     });
     outcome.map_err(|wrong| format!("workload {seed}, {cut}: {wrong}"))
 }
@@ -29,15 +29,15 @@ fn try_in(workload: &Workload, cut: Cut, to: &Path) -> Result<(), String> {
     let mut random = Random(cut.seed ^ cut.at as u64);
     if !is_there {
         let promises_nothing = workload.world.promises_nothing(cut.at);
-        return if promises_nothing { Ok(()) } else { Err("the data directory is gone".to_owned()) };
+        return if promises_nothing { Ok(()) } else { Err("the data directory is missing".to_owned()) };
     }
-    // All are laid out before anything is opened: they may share files.
+    // Write out all directories before opening any, because they may share hard-linked files.
     let mut backups = Vec::new();
     for (number, backup) in workload.world.backups.iter().enumerate().filter(|(_, backup)| backup.made.acked <= cut.at)
     {
         let to = to.with_file_name(format!("backup-{number}"));
         if !survived.write(&backup.path, &to).unwrap() {
-            return Err("a backup is gone".to_owned());
+            return Err("a backup is missing".to_owned());
         }
         backups.push((to, backup));
     }
@@ -52,7 +52,7 @@ fn try_in(workload: &Workload, cut: Cut, to: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// What was promised until a power cut.
+/// The guarantees that the model gives for a power cut at operation `at`.
 #[derive(Clone, Copy)]
 struct Promised<'a> {
     world: &'a World,
@@ -60,7 +60,8 @@ struct Promised<'a> {
 }
 
 impl Promised<'_> {
-    /// Opens what is left and goes on; with choices, the power is cut once more meanwhile.
+    /// Recovers the directory and continues using it. If `second_cut` is given, also checks a random second power cut
+    /// during that.
     fn try_out(
         self,
         off: Option<SyncPoint>,
@@ -93,44 +94,45 @@ impl Promised<'_> {
         if disk.cut(&cut).write(dir, &after).unwrap() {
             let promised = if at < opened { self } else { Promised { world: &next, at } };
             let outcome = promised.open_and_go_on(&workload::disk(off), &after, false);
-            outcome.map_err(|wrong| format!("then {cut} (open took {opened}): {wrong}"))?;
+            outcome.map_err(|wrong| format!("second cut {cut} (the open took {opened} operations): {wrong}"))?;
         } else if !self.world.promises_nothing(self.at) {
-            return Err(format!("then {cut}: the data directory is gone"));
+            return Err(format!("second cut {cut}: the data directory is missing"));
         }
         Ok(())
     }
 
-    /// Opens what is left, which was closed in order or may not have been, compares it, appends to it, and opens it once
-    /// more. Returns what was promised by then, and the number of operations that opening took.
+    /// Opens the directory, compares it with the model, appends to it, closes it and checks it again. `is_closed` is
+    /// whether it must count as cleanly closed. Returns the updated model, and the number of disk operations of the
+    /// first open.
     fn open_and_go_on(self, disk: &SimulatedDisk, dir: &Path, is_closed: bool) -> Result<(World, usize), String> {
-        let open = || disk.open_broker(dir, broker_config()).map_err(|error| format!("it does not open: {error}"));
-        small_files::check(dir)?;
-        if self.world.is_in_use(self.at) && !small_files::are_there(dir) {
-            return Err("nothing says any more whose directory it is".to_owned());
+        let open = || disk.open_broker(dir, broker_config()).map_err(|error| format!("open failed: {error}"));
+        metadata_files::check(dir)?;
+        if self.world.is_in_use(self.at) && !metadata_files::are_there(dir) {
+            return Err("meta.properties is missing".to_owned());
         }
         let broker = open()?;
         let opened = disk.operations();
         if self.world.is_in_use(self.at) && broker.recovery().clean {
-            return Err("it was in use, and opens as if it had been closed in order".to_owned());
+            return Err("the directory was in use, but is reported as cleanly closed".to_owned());
         }
         if is_closed && !broker.recovery().clean {
-            return Err("it was closed in order, and opens as if it had not been".to_owned());
+            return Err("the directory was closed cleanly, but is reported as unclean".to_owned());
         }
         self.world.check(self.at, &broker)?;
         let mut world = self.world.found(self.at, &broker);
-        append(disk, &broker, self.world, &mut world).map_err(|error| format!("it takes no append: {error}"))?;
+        append(disk, &broker, self.world, &mut world).map_err(|error| format!("append failed: {error}"))?;
         world.check(usize::MAX, &broker).map_err(|wrong| format!("after an append: {wrong}"))?;
         if self.world.is_shared() {
             shares::check(self.at, self.world, &broker, 1)?;
             shares::note_done(&mut world, &broker);
         }
         if world.topics.iter().any(Topic::is_compacted) {
-            broker.compact_now().map_err(|error| format!("it cannot be compacted: {error}"))?;
-            world.check(usize::MAX, &broker).map_err(|wrong| format!("compacted: {wrong}"))?;
+            broker.compact_now().map_err(|error| format!("compaction failed: {error}"))?;
+            world.check(usize::MAX, &broker).map_err(|wrong| format!("after compaction: {wrong}"))?;
         }
         world.in_use.push((opened, disk.operations()));
-        broker.close().map_err(|error| format!("it does not close: {error}"))?;
-        // A share of them, and each backup: it takes as long as all the rest.
+        broker.close().map_err(|error| format!("close failed: {error}"))?;
+        // Verify only a quarter of the states, and every backup, because it takes as long as all other checks together.
         if self.at % 4 == 3 {
             verify(dir, &world)?;
         }
@@ -139,41 +141,41 @@ impl Promised<'_> {
         }
         let broker = open()?;
         if !broker.recovery().clean {
-            return Err("it was closed in order, and opens as if it had not been".to_owned());
+            return Err("the directory was closed cleanly, but is reported as unclean".to_owned());
         }
-        world.check(usize::MAX, &broker).map_err(|wrong| format!("opened once more: {wrong}"))?;
+        world.check(usize::MAX, &broker).map_err(|wrong| format!("after the second open: {wrong}"))?;
         if world.is_shared() {
-            shares::check(usize::MAX, &world, &broker, 0).map_err(|wrong| format!("opened once more: {wrong}"))?;
+            shares::check(usize::MAX, &world, &broker, 0).map_err(|wrong| format!("after the second open: {wrong}"))?;
         }
         Ok((world, opened))
     }
 }
 
-/// What the checker says about a directory that was closed in order. Nothing that a crash explains is left by then, but
-/// for indexes and producer snapshots, which nothing makes durable: those that nobody needs again are as the power cut left
-/// them, and are looked at before they are used.
+/// Runs `verify` on the cleanly closed directory, which must show no trace of the crash. Indexes and producer snapshots
+/// are exempt: they are never synced, stay as the power cut left them until needed, and are validated before use.
 fn verify(dir: &Path, world: &World) -> Result<(), String> {
-    let found = thalweg::verify(dir).map_err(|error| format!("it cannot be checked: {error}"))?;
+    let found = thalweg::verify(dir).map_err(|error| format!("verify failed: {error}"))?;
     let is_hint = |finding: &Finding| {
         finding.file.extension().is_some_and(|kind| ["index", "timeindex", "snapshot"].iter().any(|hint| kind == *hint))
     };
     let is_wrong =
         |finding: &&Finding| finding.severity > Severity::Note && !is_hint(finding) && !is_below_start(world, finding);
     match found.findings.iter().find(is_wrong) {
-        Some(wrong) => Err(format!("closed in order, it is found wrong: {wrong}")),
-        None if !found.clean => Err("closed in order, it is found not to be".to_owned()),
+        Some(wrong) => Err(format!("verify reports a problem after a clean close: {wrong}")),
+        None if !found.clean => Err("verify reports a cleanly closed directory as unclean".to_owned()),
         None => Ok(()),
     }
 }
 
-/// Whether nobody can read what a finding is about any more: it was not synced, and was deleted before the power went.
+/// Returns whether a finding concerns unsynced records that were deleted before the power cut, and so can never be
+/// read.
 fn is_below_start(world: &World, finding: &Finding) -> bool {
     let log = finding.partition.as_ref().and_then(|name| world.log_of(name));
     let start = log.and_then(|log| log.starts.last()).map(|(_, start)| *start);
     finding.offset.zip(start).is_some_and(|(offset, start)| offset < start)
 }
 
-/// Something fails while it is opened; what was done by then stays.
+/// Opens the directory with an injected fault and kills the broker, which leaves a partial recovery.
 fn fail_to_open(disk: &SimulatedDisk, dir: &Path, random: &mut Random) {
     const EIO: i32 = 5;
     const ENOSPC: i32 = 28;
@@ -191,7 +193,7 @@ fn fail_to_open(disk: &SimulatedDisk, dir: &Path, random: &mut Random) {
     disk.heal();
 }
 
-/// A record in every partition, and a commit.
+/// Appends a record to every partition, and commits one offset.
 fn append(disk: &SimulatedDisk, broker: &Broker, before: &World, world: &mut World) -> thalweg::Result<()> {
     let producer = broker.producer(ProducerConfig::new())?;
     let mut consumer = broker.consumer(ConsumerConfig::new().group_id(GROUP).enable_auto_commit(false))?;
@@ -200,7 +202,8 @@ fn append(disk: &SimulatedDisk, broker: &Broker, before: &World, world: &mut Wor
         for number in 0..topic.logs.len() {
             let name = topic.partition(number);
             let log = &mut topic.logs[number];
-            // As long as what stood there, if anything did: what comes back behind it fits.
+            // Match the length of the lost record at this offset, so that stale batches after it would line up if they
+            // reappeared.
             let offset = log.sent.len();
             let stood_there = before.log_of(&name).and_then(|log| log.sent.get(offset));
             let len = stood_there.and_then(|sent| sent.value.as_ref()).map_or(0, |value| value.len());

@@ -1,4 +1,4 @@
-//! What a kill left, and whether it is what was promised.
+//! The state of a directory after a kill, and its comparison with the child's acknowledgements.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -7,26 +7,26 @@ use std::time::Duration;
 use thalweg::{Broker, Offset, OffsetAndMetadata, TopicPartition};
 
 use crate::child;
-use crate::promised::{LogPromise, Presence, Promised};
+use crate::expected::{LogPromise, Presence, Promised};
 use crate::values::{id_of, lane_name, sender_and_sequence};
 
-/// A directory as it opens.
+/// The contents of a data directory after recovery.
 pub(crate) struct Found {
     pub(crate) logs: BTreeMap<TopicPartition, FoundLog>,
-    /// Number of the settings of the topic `retained`.
+    /// The version number of the settings of the topic `retained`.
     pub(crate) settings: u64,
     pub(crate) torn_ends_cut: usize,
-    /// What is wrong whatever was promised.
+    /// Inconsistencies that are errors regardless of what was acknowledged.
     wrong: Vec<String>,
 }
 
-/// One partition as it can be read.
+/// The readable contents of one partition.
 pub(crate) struct FoundLog {
     pub(crate) start: Offset,
-    /// Numbers of its records, without a gap from `start` on.
+    /// The ids of the records at consecutive offsets from `start`.
     pub(crate) ids: Vec<u64>,
     pub(crate) committed: Option<Offset>,
-    /// Bytes of its batches.
+    /// The total size of the partition's batches in bytes.
     size: u64,
 }
 
@@ -37,12 +37,13 @@ impl FoundLog {
 }
 
 impl Found {
-    /// Opens what the child left, reads all of it by offset and the rest as the group, and closes it in order.
+    /// Opens the directory, reads all records by offset, consumes the uncommitted ones as the group, and closes it
+    /// cleanly.
     pub(crate) fn in_directory(directory: &Path) -> Self {
         let broker = Broker::open(directory).unwrap();
         let report = broker.recovery();
         let mut wrong = Vec::new();
-        assert!(report.is_whole(), "{report}"); // more cannot be said about what cannot be read
+        assert!(report.is_whole(), "{report}"); // the other checks need readable logs
         if report.clamped_offsets > 0 || !report.ignored.is_empty() {
             wrong.push(report.to_string());
         }
@@ -58,7 +59,7 @@ impl Found {
         let config = broker.topic("retained").unwrap().config().clone();
         let settings = child::settings_number(&config);
         if config != child::retained_config(config.clone(), settings) {
-            wrong.push(format!("the topic's settings are a mixture: {config:?}"));
+            wrong.push(format!("the topic's settings mix two versions: {config:?}"));
         }
         if let Err(complaint) = consume_the_rest(&broker, &logs) {
             wrong.push(complaint);
@@ -75,16 +76,16 @@ impl Found {
         self.logs.iter().any(|(name, log)| name.topic() == "retained" && log.start > 0)
     }
 
-    /// What is not as it was promised.
+    /// Returns a description of every violated guarantee.
     pub(crate) fn compare(&self, promised: &Promised) -> Vec<String> {
         let mut wrong = self.wrong.clone();
         let (altered, asked) = promised.settings;
         if !(altered..=asked).contains(&self.settings) {
-            wrong.push(format!("settings {altered} to {asked} were asked for, {} are there", self.settings));
+            wrong.push(format!("expected settings version {altered} to {asked}, but found {}", self.settings));
         }
         match (promised.deletable, self.has_deletable()) {
-            (Presence::There, false) => wrong.push("the topic was created, and is not there".to_owned()),
-            (Presence::Gone, true) => wrong.push("the topic was deleted, and is there".to_owned()),
+            (Presence::There, false) => wrong.push("the topic was created, but is missing".to_owned()),
+            (Presence::Gone, true) => wrong.push("the topic was deleted, but exists".to_owned()),
             _ => {}
         }
         for (name, promise) in &promised.logs {
@@ -101,7 +102,7 @@ impl Found {
                     wrong.push(format!("{name}: retention left only {} bytes", log.size));
                 }
             } else if asked < log.start {
-                wrong.push(format!("{name} starts at {}, nobody asked for more than {asked}", log.start));
+                wrong.push(format!("{name} starts at {}, but deletion was only requested up to {asked}", log.start));
             }
         }
         wrong
@@ -111,24 +112,31 @@ impl Found {
 fn compare_log(name: &TopicPartition, log: &FoundLog, promise: &LogPromise, wrong: &mut Vec<String>) {
     let end = log.end();
     if let Some((last, _)) = promise.records.last_key_value().filter(|(last, _)| end <= **last) {
-        wrong.push(format!("{name}: offset {last} was acknowledged, the log ends at {end}"));
+        wrong.push(format!("{name}: offset {last} was acknowledged, but the log ends at {end}"));
     }
     let others =
         promise.records.range(log.start..end).find(|(offset, id)| log.ids[(**offset - log.start) as usize] != **id);
     if let Some((offset, id)) = others {
         let there = log.ids[(offset - log.start) as usize];
-        wrong.push(format!("{name}: at offset {offset} is another record than was acknowledged, {there:x} for {id:x}"));
+        wrong.push(format!(
+            "{name}: offset {offset} has another record than was acknowledged: {there:x} instead of {id:x}"
+        ));
     }
     if log.start < promise.deleted.0 {
-        wrong.push(format!("{name}: what is below {} was deleted, and it starts at {}", promise.deleted.0, log.start));
+        wrong.push(format!(
+            "{name}: the records below {} were deleted, but it starts at {}",
+            promise.deleted.0, log.start
+        ));
     }
     if log.committed < promise.committed || log.committed.is_some_and(|committed| end < committed) {
         let (was, is) = (promise.committed, log.committed);
-        wrong.push(format!("{name}: {was:?} was committed, {is:?} is there, the log ends at {end}"));
+        wrong.push(format!(
+            "{name}: {was:?} was committed, but the committed offset is {is:?} and the log ends at {end}"
+        ));
     }
 }
 
-/// Reads a log by offset.
+/// Reads a whole log by offset, and checks that offsets and each sender's sequence numbers are consecutive.
 fn read(broker: &Broker, name: &TopicPartition, wrong: &mut Vec<String>) -> FoundLog {
     let log = broker.partition(name).unwrap();
     let (start, end) = (log.log_start().unwrap(), log.high_watermark().unwrap());
@@ -138,7 +146,7 @@ fn read(broker: &Broker, name: &TopicPartition, wrong: &mut Vec<String>) -> Foun
         let records = log.fetch(offset, &Default::default()).unwrap().decode(true).unwrap();
         for record in &records {
             if record.offset() != offset {
-                wrong.push(format!("{name}: {} follows on {offset}", record.offset()));
+                wrong.push(format!("{name}: found offset {} instead of {offset}", record.offset()));
             }
             let id = record.value().and_then(id_of).filter(|id| lane_name(*id).as_ref() == Some(name)).unwrap_or(0);
             let (sender, sequence) = sender_and_sequence(id);
@@ -146,7 +154,9 @@ fn read(broker: &Broker, name: &TopicPartition, wrong: &mut Vec<String>) -> Foun
             if id == 0 {
                 wrong.push(format!("{name}: the record at {offset} was never sent to it"));
             } else if last.is_some_and(|last| last + 1 != sequence) {
-                wrong.push(format!("{name}: at {offset} {sequence} of sender {sender:x} follows on its {last:?}"));
+                wrong.push(format!(
+                    "{name}: at offset {offset}, sequence {sequence} of sender {sender:x} follows {last:?}"
+                ));
             }
             ids.push(id);
             offset = record.offset() + 1;
@@ -158,7 +168,7 @@ fn read(broker: &Broker, name: &TopicPartition, wrong: &mut Vec<String>) -> Foun
     FoundLog { start, ids, committed, size: log.size().unwrap() }
 }
 
-/// The group goes on where it has committed, and gets everything behind.
+/// Checks that the group resumes at its committed offsets and receives every later record.
 fn consume_the_rest(broker: &Broker, logs: &BTreeMap<TopicPartition, FoundLog>) -> Result<(), String> {
     let subscribed = logs.iter().filter(|(name, _)| child::SUBSCRIBED.contains(&name.topic()));
     let mut next: BTreeMap<_, _> =
@@ -169,14 +179,14 @@ fn consume_the_rest(broker: &Broker, logs: &BTreeMap<TopicPartition, FoundLog>) 
     while next.iter().any(|(name, next)| *next < logs[name].end()) {
         let records = consumer.poll(patience).unwrap();
         if records.is_empty() && !patience.is_zero() {
-            return Err(format!("the group resumed, but got nothing behind {next:?}"));
+            return Err(format!("the group resumed, but received no records from {next:?}"));
         }
         patience = Duration::from_secs(10);
         for (name, records) in records.partitions() {
             let next = next.get_mut(name).ok_or_else(|| format!("{name} was not subscribed to"))?;
             for record in records {
                 if record.offset() != *next {
-                    return Err(format!("{name}: the group got {} in place of {next}", record.offset()));
+                    return Err(format!("{name}: the group received offset {} instead of {next}", record.offset()));
                 }
                 *next += 1;
             }

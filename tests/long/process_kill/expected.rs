@@ -1,18 +1,18 @@
-//! What the children of one directory have been told, and what they had asked for.
+//! The requests and acknowledgements that the children of one directory have reported.
 
 use std::collections::BTreeMap;
 
 use thalweg::{Offset, TopicPartition};
 
-use crate::found::Found;
+use crate::recovered::Found;
 
-/// Promises that hold when the child was killed. What was asked for and not answered may be done or not.
+/// The guarantees that apply after a kill. A request without an acknowledgement may or may not have taken effect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promised {
     pub(crate) logs: BTreeMap<TopicPartition, LogPromise>,
-    /// The topic that comes and goes.
+    /// Whether the topic `deletable` must exist.
     pub(crate) deletable: Presence,
-    /// Number of the settings of the topic `retained` that hold, and of those that were asked for last.
+    /// The settings versions of the topic `retained`: the last acknowledged one, and the last requested one.
     pub(crate) settings: (u64, u64),
     pub(crate) acknowledged: usize,
     pub(crate) commits: usize,
@@ -20,28 +20,28 @@ pub(crate) struct Promised {
     pub(crate) topic_changes: usize,
 }
 
-/// Whether something is there.
+/// Whether a topic must exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Presence {
     #[default]
     Gone,
     There,
-    /// Its creation or deletion was asked for, and not answered.
+    /// Its creation or deletion was requested, but not acknowledged.
     Unknown,
 }
 
-/// Promises about one partition.
+/// The guarantees for one partition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogPromise {
-    /// Numbers of the records that were acknowledged, or have been seen after a kill.
+    /// The ids of the records that were acknowledged or were found after an earlier kill, by offset.
     pub(crate) records: BTreeMap<Offset, u64>,
     pub(crate) committed: Option<Offset>,
-    /// Largest offset below which records were deleted, and below which their deletion was asked for.
+    /// The highest acknowledged and the highest requested offset of `delete_records`.
     pub(crate) deleted: (Offset, Offset),
 }
 
 impl Promised {
-    /// Takes over a line of the child. One that the kill cut has no end mark.
+    /// Applies a line of the child's output. A line without the final `;` was cut off by the kill, and is ignored.
     pub(crate) fn take(&mut self, line: &str) {
         let Some(line) = line.strip_suffix(';') else { return };
         let words: Vec<_> = line.split(' ').collect();
@@ -49,7 +49,7 @@ impl Promised {
             ["sent", topic, partition, offset, id] => {
                 let log = self.log(topic, partition);
                 let former = log.records.insert(offset.parse().unwrap(), id.parse().unwrap());
-                assert_eq!(former, None, "an offset was given twice: {line}");
+                assert_eq!(former, None, "an offset was assigned twice: {line}");
                 self.acknowledged += 1;
             }
             ["committed", topic, partition, offset] => {
@@ -71,7 +71,7 @@ impl Promised {
             }
             ["creating"] => {
                 assert_ne!(self.deletable, Presence::There, "a child did not find the topic that was created");
-                self.forget_deletable(); // a deletion that an earlier child had begun has come to its end
+                self.forget_deletable(); // an earlier child's deletion must have completed
                 self.deletable = Presence::Unknown;
             }
             ["deleting"] => {
@@ -103,7 +103,7 @@ impl Promised {
         self.deletable == Presence::Unknown || self.settings.0 < self.settings.1
     }
 
-    /// What was found and opened is as good as promised: no later kill may take it.
+    /// Adopts the recovered state as the new expectation, because no later kill may lose it.
     pub(crate) fn goes_on_from(&mut self, found: &Found) {
         self.deletable = if found.has_deletable() { Presence::There } else { Presence::Gone };
         self.settings = (found.settings, found.settings);

@@ -1,17 +1,20 @@
-//! A file handle that is needed elsewhere is closed with bytes that no sync has covered. They fail to be written back,
-//! another process is told, and whoever opens the file next hears nothing of it.
+//! Eviction of a file handle with unsynced data. If writeback then fails and another process consumes the error, a
+//! later sync through a new handle would wrongly succeed. The data must therefore be synced before the handle is
+//! closed.
 
 use std::time::Duration;
 
 use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-/// Whether a record that was acknowledged is there after a power cut.
+/// Returns whether an acknowledged record survives a power cut after its file handle was evicted and writeback failed.
 fn survives(switched_off: Option<SyncPoint>) -> bool {
     let dir = crate::directory();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     let disk = SimulatedDisk::new();
-    switched_off.into_iter().for_each(|point| disk.switch_off(point));
+    if let Some(point) = switched_off {
+        disk.switch_off(point);
+    }
     let broker = disk.open_broker(&data, BrokerConfig::new().max_open_files(Some(1))).unwrap();
     broker.create_topic("t", 4, TopicConfig::new()).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -19,11 +22,11 @@ fn survives(switched_off: Option<SyncPoint>) -> bool {
     let evicted = disk.count(SyncPoint::EvictedSegment);
     let ack = send(0);
     disk.clock().advance(Duration::from_secs(1));
-    Background::of(&broker).run_timers(); // it is written
+    Background::of(&broker).run_timers(); // writes the batch
     for partition in [1, 2, 3, 1, 2, 3] {
         send(partition).wait().unwrap();
     }
-    assert!(disk.count(SyncPoint::EvictedSegment) > evicted, "its handle is still open");
+    assert!(disk.count(SyncPoint::EvictedSegment) > evicted, "the file handle was not evicted");
     let file = data.join("t-0/00000000000000000000.log");
     disk.fail_writeback(&file).unwrap();
     disk.sync_elsewhere(&file).unwrap_err();
@@ -35,7 +38,7 @@ fn survives(switched_off: Option<SyncPoint>) -> bool {
 }
 
 #[test]
-fn bytes_are_synced_before_their_handle_is_closed() {
+fn evicted_handle_is_synced_before_it_is_closed() {
     assert!(survives(None));
-    assert!(!survives(Some(SyncPoint::EvictedSegment)), "and that is what saves them");
+    assert!(!survives(Some(SyncPoint::EvictedSegment)), "omitting the sync on eviction should lose the record");
 }

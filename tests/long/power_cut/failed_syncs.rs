@@ -1,8 +1,8 @@
-//! Syncs and writes that fail, processes that end and begin again on the same disk, and then a power cut: what was
-//! acknowledged, by whichever process, is there.
+//! Failed syncs and writes, followed by process restarts on the same disk and then a power cut. Every record that any
+//! of the processes acknowledged must survive.
 //!
-//! After a failed sync the cache has what the device lacks, and the next process reads the cache. It must not take that
-//! for durable.
+//! After a failed sync, the page cache holds data that the device lacks. The next process reads from that cache, and
+//! must not treat its contents as durable.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,48 +14,53 @@ use thalweg::{Broker, Durability, FetchOptions, ProducerConfig, ProducerRecord, 
 use crate::random::Random;
 use crate::workload::broker_config;
 
-/// How a disk drops the cache.
+/// When the simulated disk honors a request to drop a file's cached pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DropsCache {
     Always,
-    /// Not while a file is mapped by the process that has it open.
+    /// Except while the current process has the file mapped.
     UnlessMapped,
-    /// Nor while somebody holds a map of it from before: an application its records, or another process that reads.
+    /// Also except while an older map exists, held by fetched records or by another reading process.
     UnlessHeld,
     Never,
 }
 
-/// The seeds of the stories that are tried.
+/// Returns the seeds of the scenarios to run.
 fn seeds() -> Range<u64> {
     let first = crate::variable(crate::SEED, 1);
     first..first + crate::cuts() / 12
 }
 
-/// Enough of them for a control, which ends with the first that is wrong.
+/// Returns enough seeds for a negative control, which stops at the first failure.
 fn seeds_of_controls() -> Range<u64> {
     let first = seeds().start;
     first..first + 200
 }
 
 #[test]
-fn what_was_acknowledged_after_a_failed_sync_survives() {
+fn records_acknowledged_after_a_failed_sync_survive() {
     println!("{}={}", crate::SEED, seeds().start);
     for drops in [DropsCache::Always, DropsCache::UnlessMapped, DropsCache::UnlessHeld] {
         let wrong: Vec<_> = seeds().filter_map(|seed| story(seed, drops).err()).collect();
-        assert!(wrong.is_empty(), "{drops:?}: {} wrong: {:#?}", wrong.len(), wrong.iter().take(5).collect::<Vec<_>>());
+        assert!(
+            wrong.is_empty(),
+            "{drops:?}: {} failures: {:#?}",
+            wrong.len(),
+            wrong.iter().take(5).collect::<Vec<_>>()
+        );
     }
 }
 
 #[test]
-fn a_cache_that_is_not_dropped_is_missed() {
+fn omitting_the_cache_drop_is_detected() {
     let wrong = seeds_of_controls().find_map(|seed| story(seed, DropsCache::Never).err());
     println!("{wrong:?}");
     assert!(wrong.is_some());
 }
 
-/// Where the cache cannot be dropped a copy is made, and made durable.
+/// If the cache cannot be dropped, recovery copies the file instead, and must sync that copy.
 #[test]
-fn a_copy_that_is_not_synced_is_missed() {
+fn omitting_the_sync_of_the_recovery_copy_is_detected() {
     let wrong = seeds_of_controls()
         .find_map(|seed| story_without(seed, DropsCache::UnlessHeld, Some(SyncPoint::RecoveredCopy)).err());
     println!("{wrong:?}");
@@ -65,9 +70,9 @@ fn a_copy_that_is_not_synced_is_missed() {
 struct Story {
     disk: SimulatedDisk,
     random: Random,
-    /// Everything that was tried, in order.
+    /// Every value that was sent, in order, whether or not it was acknowledged.
     sent: Vec<String>,
-    /// By offset: what was acknowledged, and how many operations there were by then.
+    /// The acknowledged records by offset, each with the number of disk operations at its acknowledgement.
     acked: BTreeMap<i64, (usize, String)>,
 }
 
@@ -79,7 +84,7 @@ fn story(seed: u64, drops: DropsCache) -> Result<(), String> {
     story_without(seed, drops, None)
 }
 
-/// As [`story`], with one sync left out.
+/// Like [`story`], but with the sync `point` disabled.
 fn story_without(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Result<(), String> {
     let dir = crate::directory();
     let data = dir.path().join("data");
@@ -102,9 +107,9 @@ fn story_without(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Resu
         story.send_with_faults(broker.take().unwrap(), &data, drops == DropsCache::UnlessHeld);
         let open = || story.disk.open_broker(&data, broker_config());
         let opened = open();
-        let opened = opened.map_err(|error| format!("story {seed}: it does not open again: {error}"))?;
-        story.look(&opened, usize::MAX).map_err(|wrong| format!("story {seed}: opened again: {wrong}"))?;
-        story.send(&opened, 4); // nothing fails
+        let opened = opened.map_err(|error| format!("seed {seed}: reopening failed: {error}"))?;
+        story.look(&opened, usize::MAX).map_err(|wrong| format!("seed {seed}: after reopening: {wrong}"))?;
+        story.send(&opened, 4); // without faults
         broker = Some(opened);
     }
     let broker = broker.unwrap();
@@ -115,7 +120,7 @@ fn story_without(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Resu
         let survival = story.random.pick(&[Survival::Nothing, Survival::Some, Survival::Entries]);
         let cut = Cut { at, survival, seed: story.random.next() };
         let to = dir.path().join(format!("after-{number}"));
-        let wrong = |wrong: String| format!("story {seed}, {cut}: {wrong}");
+        let wrong = |wrong: String| format!("seed {seed}, {cut}: {wrong}");
         assert!(story.disk.cut(&cut).write(&data, &to).unwrap());
         let after = SimulatedDisk::new().open_broker(&to, broker_config());
         story.look(&after.map_err(|error| wrong(error.to_string()))?, at).map_err(wrong)?;
@@ -125,7 +130,7 @@ fn story_without(seed: u64, drops: DropsCache, point: Option<SyncPoint>) -> Resu
 }
 
 impl Story {
-    /// Sends while one to three things fail, until the process ends: as it likes, or as if killed.
+    /// Sends records with one to three injected faults, and then closes or kills the broker.
     fn send_with_faults(&mut self, broker: Broker, data: &Path, is_held: bool) {
         self.send(&broker, 3);
         for _ in 0..1 + self.random.below(3) {
@@ -166,10 +171,11 @@ impl Story {
         }
     }
 
-    /// What was acknowledged by `at` is there; the rest is what was sent, in order.
+    /// Checks that all records acknowledged by operation `at` exist, and that the log holds only sent records, in
+    /// order.
     fn look(&self, broker: &Broker, at: usize) -> Result<(), String> {
         if !broker.recovery().is_whole() {
-            return Err(format!("it is not whole: {:?}", broker.recovery()));
+            return Err(format!("recovery found corruption: {:?}", broker.recovery()));
         }
         let partition = broker.partition(&name()).map_err(|error| error.to_string())?;
         let (mut next, end) = (0, partition.log_end().unwrap());
@@ -178,13 +184,15 @@ impl Story {
             let fetched = partition.fetch(next, &FetchOptions::new()).map_err(|error| format!("at {next}: {error}"))?;
             let records = fetched.decode(true).map_err(|error| format!("at {next}: {error}"))?;
             if records.is_empty() {
-                return Err(format!("nothing can be read at {next} of {end}"));
+                return Err(format!("no record is readable at offset {next}, below the log end {end}"));
             }
             for record in records.iter() {
                 let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
                 let place = self.sent.iter().position(|sent| *sent == value);
                 if place.is_none() || place <= last || record.offset() != next {
-                    return Err(format!("at {next} there is {value:.20}, sent as {place:?}, after {last:?}"));
+                    return Err(format!(
+                        "offset {next} has the value {value:.20} with send index {place:?}, after send index {last:?}"
+                    ));
                 }
                 last = place;
                 found.insert(next, value);
@@ -194,7 +202,7 @@ impl Story {
         for (offset, (_, value)) in self.acked.iter().filter(|(_, (acked, _))| *acked <= at) {
             if found.get(offset) != Some(value) {
                 return Err(format!(
-                    "offset {offset}, {value:.20}, was acknowledged and is not there; the end is {end}"
+                    "the acknowledged record at offset {offset}, {value:.20}, is missing; the log ends at {end}"
                 ));
             }
         }

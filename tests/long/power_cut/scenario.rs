@@ -1,5 +1,5 @@
-//! Short stories about one log, cut at every place: what somebody laid into the directory, what was promised since, and
-//! what has to be there.
+//! The harness for scenarios: short hand-written sequences on one log, checked after a power cut at every disk
+//! operation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use thalweg::{
     Broker, BrokerConfig, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
-/// The first segment of a log.
+/// The file name of a log's first segment.
 pub(crate) const FIRST: &str = "00000000000000000000.log";
 
-/// A data directory on a disk of its own.
+/// A data directory on its own simulated disk.
 pub(crate) struct Story {
     off: Option<SyncPoint>,
     dir: TempDir,
@@ -21,7 +21,7 @@ pub(crate) struct Story {
     pub(crate) data: PathBuf,
 }
 
-/// A record as a reader sees it.
+/// A record as read from the log, with its leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) offset: Offset,
@@ -29,9 +29,9 @@ pub(crate) struct Seen {
     pub(crate) value: String,
 }
 
-/// A directory after a power cut, on a disk of its own.
+/// The state of a data directory after a power cut, on a new simulated disk.
 pub(crate) struct After {
-    /// Where it was cut.
+    /// The disk operation at which the power was cut.
     pub(crate) at: usize,
     pub(crate) disk: SimulatedDisk,
     pub(crate) data: PathBuf,
@@ -47,16 +47,18 @@ impl Story {
         self.disk.open_broker(&self.data, BrokerConfig::new()).unwrap()
     }
 
-    /// Another disk with the same directory: all that is there now is durable.
+    /// Switches to a new simulated disk, so that all current files count as durable.
     pub(crate) fn is_settled(&mut self) {
         self.disk = crate::workload::disk(self.off);
     }
 
-    /// The directory of a log with a batch for each value, closed in order.
+    /// Creates a cleanly closed log with one batch per value, and returns its directory.
     pub(crate) fn log(&mut self, config: TopicConfig, values: &[&str]) -> PathBuf {
         let broker = self.open();
         broker.create_topic("t", 1, config).unwrap();
-        values.iter().for_each(|value| drop(send(&broker, value)));
+        for value in values {
+            drop(send(&broker, value));
+        }
         broker.close().unwrap();
         self.is_settled();
         self.data.join("t-0")
@@ -66,9 +68,9 @@ impl Story {
         self.disk.operations()
     }
 
-    /// Cuts at every place, and has `check` look at each state.
+    /// Simulates power cuts at every operation starting at `from`, and runs `check` on each resulting state.
     pub(crate) fn cut(&self, from: usize, check: impl Fn(&After) -> Result<(), String>) -> Result<(), String> {
-        let choices = if self.off.is_some() { 100 } else { 3 }; // the first that is wrong is enough
+        let choices = if self.off.is_some() { 100 } else { 3 }; // a negative control stops at its first failure
         let special = [Survival::Nothing, Survival::Entries, Survival::Content].map(|survival| (survival, 0));
         for (survival, seed) in special.into_iter().chain((1..=choices).map(|seed| (Survival::Some, seed))) {
             for at in from..=self.now() {
@@ -85,13 +87,14 @@ impl Story {
 }
 
 impl After {
-    /// Opens what is left.
+    /// Opens the directory, and fails if recovery finds corruption.
     pub(crate) fn open(&self) -> Result<Broker, String> {
         let broker = self.disk.open_broker(&self.data, BrokerConfig::new()).map_err(|error| error.to_string())?;
         if broker.recovery().is_whole() { Ok(broker) } else { Err(broker.recovery().to_string()) }
     }
 
-    /// All that can be read of the one log, twice: as it is found, and with a record more after another open.
+    /// Returns all values of the log after recovery. Also checks that they stay the same after another append, a kill
+    /// and a reopen.
     pub(crate) fn values(&self) -> Result<Vec<String>, String> {
         let broker = self.open()?;
         let mut found = read(&broker)?;
@@ -100,7 +103,7 @@ impl After {
         let again = read(&self.open()?)?;
         let of = |seen: &[Seen]| seen.iter().map(|seen| (seen.offset, seen.value.clone())).collect::<Vec<_>>();
         if of(&found) != of(&again) {
-            return Err(format!("opened again there is {again:?}, not {found:?}"));
+            return Err(format!("after reopening, the log has {again:?} instead of {found:?}"));
         }
         found.pop();
         Ok(found.into_iter().map(|seen| seen.value).collect())
@@ -111,15 +114,15 @@ pub(crate) fn name() -> TopicPartition {
     TopicPartition::new("t", 0)
 }
 
-/// Sends and waits.
+/// Sends one record and waits for its acknowledgement.
 pub(crate) fn send(broker: &Broker, value: &str) -> Result<Seen, String> {
     let producer = broker.producer(ProducerConfig::new()).map_err(|error| error.to_string())?;
     let sent = producer.send(ProducerRecord::new("t", value).partition(0)).map_err(|error| error.to_string())?;
-    let metadata = sent.wait().map_err(|error| format!("it takes no append: {error}"))?;
+    let metadata = sent.wait().map_err(|error| format!("append failed: {error}"))?;
     Ok(Seen { offset: metadata.offset, epoch: -1, value: value.to_owned() })
 }
 
-/// All that can be read of the one log.
+/// Returns all readable records of the log.
 pub(crate) fn read(broker: &Broker) -> Result<Vec<Seen>, String> {
     let text = |error: thalweg::Error| error.to_string();
     let partition = broker.partition(&name()).map_err(text)?;
@@ -136,14 +139,14 @@ pub(crate) fn read(broker: &Broker) -> Result<Vec<Seen>, String> {
             seen.push(Seen { offset, epoch, value });
         }
         if records.next_offset() <= next {
-            return Err(format!("nothing can be read at {next} of {end}"));
+            return Err(format!("no record is readable at offset {next}, below the high watermark {end}"));
         }
         next = records.next_offset();
     }
     Ok(seen)
 }
 
-/// The first offset of each batch, and its leader epoch.
+/// Returns the base offset and leader epoch of each batch.
 fn epochs(mut batches: &[u8]) -> Vec<(Offset, i32)> {
     let mut epochs = Vec::new();
     while let (Some(base), Some(len), Some(epoch)) = (batches.get(..8), batches.get(8..12), batches.get(12..16)) {
@@ -154,7 +157,7 @@ fn epochs(mut batches: &[u8]) -> Vec<(Offset, i32)> {
     epochs
 }
 
-/// Files of a directory by name, with what is in them.
+/// Returns the name and content of each file in a directory, sorted by name.
 pub(crate) fn contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let entries = fs::read_dir(dir).into_iter().flatten().map(Result::unwrap);
     let files = entries.filter(|entry| entry.path().is_file());

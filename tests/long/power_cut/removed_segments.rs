@@ -1,4 +1,4 @@
-//! Segments that were removed and come back with a power cut.
+//! Deleted segments that reappear after a power cut.
 
 use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{
@@ -6,17 +6,18 @@ use thalweg::{
     TopicPartition, repair, verify,
 };
 
-/// A log whose records were deleted in order, and the power goes: nothing is damaged, and a repair that is asked to cut at
-/// damage takes nothing away. Without the sync some segments come back, with others missing in between, and go with the next open.
+/// After `delete_records` and a power cut, `verify` must find no gap, and a truncating repair must remove no record.
+/// Without the directory sync, some segments reappear with gaps between them, and the next open removes them.
 #[test]
-fn what_comes_back_of_removed_segments_is_no_damage() {
+fn reappearing_deleted_segments_are_not_treated_as_corruption() {
     assert_eq!(first_wrong(None), (None, 0));
     let (wrong, came_back) = first_wrong(Some(SyncPoint::RemovedSegment));
     assert_eq!(wrong, None);
-    assert!(came_back > 0, "nobody misses the sync of the names");
+    assert!(came_back > 0, "omitting the directory sync should make segments reappear");
 }
 
-/// What is wrong after the first power cut after which something is, with one sync left out; and how many segments came back.
+/// Checks power cuts with the sync `skipped_sync` disabled. Returns the first failure, if any, and the number of
+/// segments that reappeared.
 fn first_wrong(off: Option<SyncPoint>) -> (Option<String>, usize) {
     const COUNT: i64 = 40;
     const START: i64 = 30;
@@ -39,15 +40,15 @@ fn first_wrong(off: Option<SyncPoint>) -> (Option<String>, usize) {
         let after = dir.path().join(seed.to_string());
         disk.cut(&Cut { at: disk.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
         let found = verify(&after).unwrap();
-        // Index files are never synced, and opening looks at them; what is asked is whether the log has holes.
+        // Only check for gaps in the log. Index files are never synced, so findings about them are expected.
         let is_hole =
-            |found: &&Finding| found.severity == Severity::Error && found.what.contains("the next one begins");
+            |found: &&Finding| found.severity == Severity::Error && found.what.contains("the next one starts");
         let errors: Vec<_> = found.findings.iter().filter(is_hole).collect();
-        came_back += found.findings.iter().filter(|found| found.what.contains("below the log's start")).count();
+        came_back += found.findings.iter().filter(|found| found.what.contains("below the log start")).count();
         let repaired = repair(&after, &RepairOptions::new().cut_damage(true)).unwrap();
         let partition = Broker::open(&after).unwrap().partition(&name).unwrap();
         let ends = (partition.log_start().unwrap(), partition.log_end().unwrap());
-        let is_left = verify(&after).unwrap().findings.iter().any(|found| found.what.contains("below the log's start"));
+        let is_left = verify(&after).unwrap().findings.iter().any(|found| found.what.contains("below the log start"));
         if ends != (START, COUNT) || !errors.is_empty() || is_left {
             return (Some(format!("seed {seed}: {ends:?}, {errors:?}\n{repaired}")), came_back);
         }

@@ -1,31 +1,37 @@
-//! Can the cuts find anything? Each sync of the engine is left out once, and something has to be lost.
+//! Negative controls. Each sync point is disabled in turn, and the power cut search must then detect a loss.
 
 use thalweg::simulation::SyncPoint;
 
 use crate::campaign::try_many;
-use crate::kind::Kind;
+use crate::scenarios::STORIES;
 use crate::scripts::{SCRIPTS, try_all};
-use crate::stories::STORIES;
+use crate::workload_kind::Kind;
 
-/// Syncs whose loss the workloads cannot show, and why.
+/// Sync points whose omission the workloads cannot detect, with the reason.
 const NOT_SHOWN: &[(SyncPoint, &str)] = &[
-    (SyncPoint::EvictedSegment, "a test of its own has what it takes: see the module `evicted`"),
-    (SyncPoint::RecoveredCopy, "it takes syncs that fail: see the module `failing`"),
+    (SyncPoint::EvictedSegment, "covered by its own test in the module `evicted_handle`"),
+    (SyncPoint::RecoveredCopy, "needs failing syncs: see the module `failed_syncs`"),
     (
         SyncPoint::SegmentName,
-        "every checkpoint syncs the names as well, and comes before anything in a new segment counts",
+        "every checkpoint also syncs the directory, before any record of a new segment counts as durable",
     ),
-    (SyncPoint::RemovedSegment, "what comes back lies below the log start, and goes again: see the module `removed`"),
-    (SyncPoint::TopicFileRemoved, "what comes back goes again, unless somebody puts a topic of the name there first"),
-    (SyncPoint::FollowedSegment, "a broker that only reads works on the real disk"),
-    (SyncPoint::FollowedSegmentName, "a broker that only reads works on the real disk"),
-    (SyncPoint::ProducerIds, "without its content the file is damaged, and then ids begin at a random number"),
-    (SyncPoint::ProducerIdsName, "a test of its own has what it takes: see the module `producer_ids`"),
-    (SyncPoint::Clocks, "a test of its own sets the clock: see the module `clock_watch`"),
-    (SyncPoint::ClocksName, "a test of its own sets the clock: see the module `clock_watch`"),
-    (SyncPoint::AbortedIndex, "only Kafka reads it: see the module `transactions` of the tests `engine`"),
-    (SyncPoint::Repair, "a repair works on the real disk"),
-    (SyncPoint::RepairName, "a repair works on the real disk"),
+    (
+        SyncPoint::RemovedSegment,
+        "reappearing segments are below the log start and are removed again: see the module `removed_segments`",
+    ),
+    (
+        SyncPoint::TopicFileRemoved,
+        "a reappearing topic file is removed again, unless a topic with that name is imported first",
+    ),
+    (SyncPoint::FollowedSegment, "a read-only broker uses the real disk"),
+    (SyncPoint::FollowedSegmentName, "a read-only broker uses the real disk"),
+    (SyncPoint::ProducerIds, "an unsynced file is detected as corrupt, and ids then start at a random number"),
+    (SyncPoint::ProducerIdsName, "covered by a unit test in the module `producer_ids`"),
+    (SyncPoint::Clocks, "covered by a unit test in the module `clock_jump`"),
+    (SyncPoint::ClocksName, "covered by a unit test in the module `clock_jump`"),
+    (SyncPoint::AbortedIndex, "only Kafka reads this file: see the transaction tests of `engine`"),
+    (SyncPoint::Repair, "a repair uses the real disk"),
+    (SyncPoint::RepairName, "a repair uses the real disk"),
 ];
 
 fn kind(point: SyncPoint) -> Kind {
@@ -40,12 +46,12 @@ fn kind(point: SyncPoint) -> Kind {
 }
 
 #[test]
-fn a_sync_that_is_left_out_is_missed() {
+fn omitting_any_sync_point_is_detected() {
     let states = crate::variable(crate::CONTROLS, 2000) as usize;
     let only = std::env::var(crate::ONLY).ok();
     let mut unnoticed = Vec::new();
     if !crate::is_long() {
-        println!("every third of {} syncs; with THALWEG_LONG all of them", SyncPoint::ALL.len());
+        println!("checking every third of {} sync points; set THALWEG_LONG to check all", SyncPoint::ALL.len());
     }
     for (at, point) in SyncPoint::ALL.iter().enumerate() {
         if !at.is_multiple_of(3) && only.is_none() && !crate::is_long() {
@@ -61,8 +67,8 @@ fn a_sync_that_is_left_out_is_missed() {
         if stories.peek().is_some() {
             for (number, (tell, _)) in stories.enumerate() {
                 match tell(Some(*point)) {
-                    Err(wrong) => println!("{point}, story {number} of it: {wrong:.300}"),
-                    Ok(()) => unnoticed.push(format!("{point}, story {number} of it")),
+                    Err(wrong) => println!("{point}, scenario {number}: {wrong:.300}"),
+                    Ok(()) => unnoticed.push(format!("{point}, scenario {number}")),
                 }
             }
             continue;
@@ -80,5 +86,5 @@ fn a_sync_that_is_left_out_is_missed() {
             unnoticed.push(point.to_string());
         }
     }
-    assert!(unnoticed.is_empty(), "nobody misses {unnoticed:?}");
+    assert!(unnoticed.is_empty(), "omitting these syncs was not detected: {unnoticed:?}");
 }

@@ -1,5 +1,5 @@
-//! The small files that a Kafka broker reads, too: each is whole or not there, whenever the power went. A broker refuses a
-//! directory in which one of them is cut short.
+//! Checks of the metadata files that a Kafka broker also reads. After any power cut, each must be complete or absent,
+//! because Kafka rejects a directory with a truncated one.
 
 use std::fs;
 use std::io;
@@ -8,19 +8,19 @@ use std::path::Path;
 const META_PROPERTIES: &str = "meta.properties";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
-/// What is wrong with the small files of a data directory that nobody has opened since the power went.
+/// Checks the metadata files of a data directory that has not been opened since the power cut.
 pub(crate) fn check(dir: &Path) -> Result<(), String> {
     let lacks =
         |text: &str, key: &str| !text.lines().any(|line| line.strip_prefix(key).is_some_and(|id| id.len() == 22));
     if let Some(text) = read(&dir.join(META_PROPERTIES))?
         && (!text.starts_with("version=1\nnode.id=0\n") || lacks(&text, "cluster.id=") || lacks(&text, "directory.id="))
     {
-        return Err(format!("{META_PROPERTIES} is cut short: {text:?}"));
+        return Err(format!("{META_PROPERTIES} is truncated: {text:?}"));
     }
     if let Some(text) = read(&dir.join(CLEAN_SHUTDOWN))?
         && text != "{\"version\":0,\"brokerEpoch\":-1}"
     {
-        return Err(format!("{CLEAN_SHUTDOWN} is cut short: {text:?}"));
+        return Err(format!("{CLEAN_SHUTDOWN} is truncated: {text:?}"));
     }
     for entry in fs::read_dir(dir).map_err(|error| error.to_string())? {
         let name = entry.map_err(|error| error.to_string())?.file_name().into_string().unwrap_or_default();
@@ -32,23 +32,25 @@ pub(crate) fn check(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the directory has what says whose it is.
+/// Returns whether the directory has its `meta.properties`.
 pub(crate) fn are_there(dir: &Path) -> bool {
     dir.join(META_PROPERTIES).exists()
 }
 
-/// The directories of a topic that is being created or deleted are not a broker's business.
+/// Checks a topic file and its partitions' metadata files. Partitions of a topic that is being created or deleted are
+/// skipped.
 fn check_topic(dir: &Path, topic: &str, text: &str) -> Result<(), String> {
-    let value =
-        |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).ok_or_else(|| format!("it has no {key}"));
+    let value = |key: &str| {
+        text.lines().find_map(|line| line.strip_prefix(key)).ok_or_else(|| format!("the key {key} is missing"))
+    };
     if value("crc32=")?.len() != 8 || !text.ends_with('\n') {
-        return Err(format!("it is cut short: {text:?}"));
+        return Err(format!("the file is truncated: {text:?}"));
     }
     if value("state=").is_ok() {
         return Ok(());
     }
     let (id, count) = (value("topic.id=")?, value("partitions=")?.parse::<i32>().map_err(|error| error.to_string())?);
-    // The partitions of the offsets topic are made when they are needed, and the file speaks of those that have been.
+    // Only check the partitions that the topic file lists as materialized.
     let made = text.lines().find_map(|line| line.strip_prefix("made:"));
     let is_made = |number: &i32| made.is_none_or(|made| made.split_whitespace().any(|made| made == number.to_string()));
     for number in (0..count).filter(is_made) {
@@ -60,16 +62,16 @@ fn check_topic(dir: &Path, topic: &str, text: &str) -> Result<(), String> {
             ),
             ("leader-epoch-checkpoint", |text, _| are_epochs(text).is_some()),
         ] {
-            let text = read(&dir.join(name))?.ok_or_else(|| format!("{name} of partition {number} is not there"))?;
+            let text = read(&dir.join(name))?.ok_or_else(|| format!("{name} of partition {number} is missing"))?;
             if !is_whole(&text, id) {
-                return Err(format!("{name} of partition {number} is cut short: {text:?}"));
+                return Err(format!("{name} of partition {number} is truncated: {text:?}"));
             }
         }
     }
     Ok(())
 }
 
-/// A version, a number of entries, and as many entries.
+/// Returns `Some` if `text` is a complete leader epoch file: a version, an entry count, and that many entries.
 fn are_epochs(text: &str) -> Option<()> {
     let entries = text.strip_prefix("0\n")?.strip_suffix('\n')?;
     let mut lines = entries.lines();

@@ -1,4 +1,5 @@
-//! Power cuts that revive old names or old bytes. Each search has a control which shows that it finds the fault.
+//! Power cuts that bring back old file names or stale data. Each search has a negative control which shows that it
+//! detects the fault.
 
 use std::fs;
 use std::path::Path;
@@ -7,13 +8,13 @@ use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
 use thalweg::{BrokerConfig, Durability, TopicConfig};
 
 use crate::compacted;
-use crate::story::{After, Story, read, send};
+use crate::scenario::{After, Story, read, send};
 
 #[test]
-fn compacted_records_survive_resurrected_names() {
+fn compacted_records_survive_reappearing_file_names() {
     search_compactions(|_| {}).unwrap();
     let lost = search_compactions(delete_leftovers_by_name);
-    assert!(lost.is_err(), "the search misses a recovery that goes by names alone");
+    assert!(lost.is_err(), "the search should detect a recovery that decides by file names alone");
 }
 
 /// Cuts the power throughout the second of two compactions. `prepare` runs on the partition's directory before each open.
@@ -38,7 +39,8 @@ fn search_compactions(prepare: fn(&Path)) -> Result<(), String> {
     Ok(())
 }
 
-/// Applies Kafka's rule: every `.cleaned` is deleted, and every `.swap` from the first of them on.
+/// Applies Kafka's recovery rule: deletes every `.cleaned` file, and every `.swap` file from the first `.cleaned` one
+/// onward.
 fn delete_leftovers_by_name(dir: &Path) {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();

@@ -1,4 +1,5 @@
-//! Stories in which a sync matters that chance hardly ever meets. Each is told once with it and once without.
+//! Scenarios for syncs whose omission the random search rarely detects. Each runs with all syncs, and again without the
+//! sync that it covers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,13 +9,13 @@ use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Durability, OnCorruption, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::compacted::{a_compaction_fails, a_log_is_compacted, tombstones_go_one_after_the_other};
-use crate::small_files;
-use crate::story::{After, FIRST, Seen, Story, contents, read, send};
+use crate::metadata_files;
+use crate::scenario::{After, FIRST, Seen, Story, contents, read, send};
 
-/// What happens, with a sync left out or with none: an error says what is lost.
+/// Runs a scenario, optionally with one sync point disabled. The error describes what was lost.
 pub(crate) type Tell = fn(Option<SyncPoint>) -> Result<(), String>;
 
-/// Stories, and the syncs that each shows to be needed.
+/// The scenarios, each with the sync points that it shows to be necessary.
 pub(crate) const STORIES: &[(Tell, &[SyncPoint])] = &[
     (
         a_directory_is_opened_and_closed,
@@ -33,24 +34,24 @@ pub(crate) const STORIES: &[(Tell, &[SyncPoint])] = &[
     (a_topic_is_created, &[SyncPoint::PartitionName]),
     (a_topic_is_deleted, &[SyncPoint::PartitionRenamed]),
     (a_creation_fails, &[SyncPoint::CreationTakenBack]),
-    (a_replacement_is_taken_back, &[SyncPoint::ReplacementStep]), // the first of them
-    (a_replacement_is_finished, &[SyncPoint::ReplacementStep]),   // the second
+    (a_replacement_is_taken_back, &[SyncPoint::ReplacementStep]), // covers the first of these syncs
+    (a_replacement_is_finished, &[SyncPoint::ReplacementStep]),   // covers the second
     (a_shared_segment_is_appended_to, &[SyncPoint::UnsharedSegment, SyncPoint::UnsharedSegmentName]),
     (damage_is_kept, &[SyncPoint::SideFile, SyncPoint::SideFileName]),
     (there_is_no_room_for_a_copy, &[SyncPoint::CutSegment]),
     (
         a_log_is_compacted,
-        &[SyncPoint::CleanedSegment, SyncPoint::CleanedSegmentName, SyncPoint::ReplacementStep], // after files are removed
+        &[SyncPoint::CleanedSegment, SyncPoint::CleanedSegmentName, SyncPoint::ReplacementStep], // the step after files are removed
     ),
-    (tombstones_go_one_after_the_other, &[SyncPoint::ReplacementStep]), // after the last name
+    (tombstones_go_one_after_the_other, &[SyncPoint::ReplacementStep]), // the step after the last rename
     (a_compaction_fails, &[]),
 ];
 
 #[test]
-fn stories_end_well() {
+fn scenarios_survive_a_power_cut_at_every_operation() {
     let mut wrong = Vec::new();
     for (number, (tell, points)) in STORIES.iter().enumerate() {
-        wrong.extend(tell(None).err().map(|wrong| format!("story {number}, of {points:?}: {wrong}")));
+        wrong.extend(tell(None).err().map(|wrong| format!("scenario {number}, covering {points:?}: {wrong}")));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -58,7 +59,7 @@ fn stories_end_well() {
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 const CHECKPOINT: &str = "thalweg-checkpoint";
 
-/// Bytes of a batch of one record beside its value, of 64 to 8191 bytes.
+/// The size in bytes of a one-record batch without its value, for values of 64 to 8191 bytes.
 const OVERHEAD: usize = 70;
 
 fn config() -> TopicConfig {
@@ -66,7 +67,7 @@ fn config() -> TopicConfig {
 }
 
 fn is_one_of(found: &[String], allowed: &[&[&str]]) -> Result<(), String> {
-    if allowed.iter().any(|allowed| found == *allowed) { Ok(()) } else { Err(format!("there is {found:?}")) }
+    if allowed.iter().any(|allowed| found == *allowed) { Ok(()) } else { Err(format!("unexpected values: {found:?}")) }
 }
 
 fn a_directory_is_opened_and_closed(off: Option<SyncPoint>) -> Result<(), String> {
@@ -81,21 +82,25 @@ fn a_directory_is_opened_and_closed(off: Option<SyncPoint>) -> Result<(), String
     story.disk.kill_broker(broker);
     story.cut(0, |after| {
         if after.data.exists() {
-            small_files::check(&after.data)?;
+            metadata_files::check(&after.data)?;
         }
-        if opened <= after.at && !small_files::are_there(&after.data) {
-            return Err("nothing says any more whose directory it is".to_owned());
+        if opened <= after.at && !metadata_files::are_there(&after.data) {
+            return Err("meta.properties is missing".to_owned());
         }
         let broker = after.open()?;
         match broker.recovery().clean {
-            true if opened_again <= after.at => Err("it was in use, and is taken for closed".to_owned()),
-            false if after.at == closed => Err("it was closed, and is not taken for it".to_owned()),
+            true if opened_again <= after.at => {
+                Err("the directory was in use, but is reported as cleanly closed".to_owned())
+            }
+            false if after.at == closed => {
+                Err("the directory was closed cleanly, but is reported as unclean".to_owned())
+            }
             _ => Ok(()),
         }
     })
 }
 
-/// A topic that is there has its partitions.
+/// Creates a topic. If it exists after the power cut, all its partitions must open.
 fn a_topic_is_created(off: Option<SyncPoint>) -> Result<(), String> {
     let story = Story::begin(off);
     let broker = story.open();
@@ -105,7 +110,7 @@ fn a_topic_is_created(off: Option<SyncPoint>) -> Result<(), String> {
     story.cut(opened, |after| after.open().map(drop))
 }
 
-/// Whoever has seen a record at an offset can tell by the epoch that another one has come in its place.
+/// Recovers a torn log. A record that reuses a lost record's offset must have a different leader epoch.
 fn a_torn_log_is_cut(off: Option<SyncPoint>) -> Result<(), String> {
     let mut story = Story::begin(off);
     let broker = story.open();
@@ -114,7 +119,8 @@ fn a_torn_log_is_cut(off: Option<SyncPoint>) -> Result<(), String> {
     let mut seen = read(&broker)?;
     story.disk.kill_broker(broker);
     story.is_settled();
-    // The end of the last batch is lost. A side file for what is behind would have its name synced, and the list's with it.
+    // Tear the last batch by truncation. Corrupting it would create a `.corrupt` file, whose directory sync would hide
+    // a missing one for the epoch file.
     let path = story.data.join("t-0").join(FIRST);
     let mut content = fs::read(&path).unwrap();
     let end = content.iter().rposition(|byte| *byte != 0).unwrap();
@@ -134,7 +140,7 @@ fn a_torn_log_is_cut(off: Option<SyncPoint>) -> Result<(), String> {
         let mut seen = seen.clone();
         let broker = after.open()?;
         if sent <= after.at && !read(&broker)?.iter().any(|seen| seen.value == "d") {
-            return Err("what was acknowledged is gone".to_owned());
+            return Err("an acknowledged record is missing".to_owned());
         }
         if after.at < sent {
             seen.retain(|seen| seen.value != "d");
@@ -144,7 +150,7 @@ fn a_torn_log_is_cut(off: Option<SyncPoint>) -> Result<(), String> {
     })
 }
 
-/// No offset and epoch together are those of two records.
+/// Adds `more` to `seen`, and fails if two different records have the same offset and leader epoch.
 fn differ(seen: &mut Vec<Seen>, more: &[Seen]) -> Result<(), String> {
     for new in more {
         let same = seen.iter().find(|seen| (seen.offset, seen.epoch) == (new.offset, new.epoch));
@@ -157,7 +163,7 @@ fn differ(seen: &mut Vec<Seen>, more: &[Seen]) -> Result<(), String> {
     Ok(())
 }
 
-/// Those of another broker's topic, one of them empty.
+/// Imports a topic from two partition directories without a topic file, one of them empty.
 fn directories_are_adopted(off: Option<SyncPoint>) -> Result<(), String> {
     let mut story = Story::begin(off);
     let dir = story.log(config(), &["a", "b"]);
@@ -174,16 +180,16 @@ fn directories_are_adopted(off: Option<SyncPoint>) -> Result<(), String> {
         is_one_of(&found, if sent <= after.at { &[&["a", "b", "c"]] } else { &[&["a", "b"], &["a", "b", "c"]] })?;
         let broker = after.open()?;
         let other = broker.partition(&TopicPartition::new("t", 1)).and_then(|partition| partition.log_end());
-        if other.is_ok_and(|end| end == 0) { Ok(()) } else { Err("the other partition is not there".to_owned()) }
+        if other.is_ok_and(|end| end == 0) { Ok(()) } else { Err("the empty partition is missing".to_owned()) }
     })
 }
 
-/// What it has written and not synced is shown by the next one.
+/// Kills a process with an unsynced record. Once the next process has exposed that record, it must be durable.
 fn a_process_is_killed(off: Option<SyncPoint>) -> Result<(), String> {
     const SEGMENT: usize = 1000;
     let story = Story::begin(off);
     let broker = story.open();
-    // There is no room behind: giving it back would sync the file.
+    // Fill the segment exactly, because trimming a preallocated tail would sync the file.
     broker.create_topic("t", 1, config().internal_segment_bytes(SEGMENT as u64)).unwrap();
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_millis(5))).unwrap();
     let value = "a".repeat(SEGMENT - OVERHEAD);
@@ -195,7 +201,7 @@ fn a_process_is_killed(off: Option<SyncPoint>) -> Result<(), String> {
     story.disk.restart();
     let broker = story.open();
     let found = read(&broker)?;
-    assert_eq!(found.len(), 1, "it was written, and is shown");
+    assert_eq!(found.len(), 1, "the written record should be visible");
     let seen = story.now();
     story.disk.kill_broker(broker);
     story.cut(seen, |after| is_one_of(&after.values()?, &[&[&value]]))
@@ -212,8 +218,8 @@ fn a_topic_is_deleted(off: Option<SyncPoint>) -> Result<(), String> {
     story.cut(began, |after| {
         let broker = after.open()?;
         match (broker.topics().len(), &broker.recovery().adopted) {
-            (_, adopted) if !adopted.is_empty() => Err("what is left of it is taken for a topic".to_owned()),
-            (1, _) if deleted <= after.at => Err("it is there again".to_owned()),
+            (_, adopted) if !adopted.is_empty() => Err("the topic's remains were imported as a topic".to_owned()),
+            (1, _) if deleted <= after.at => Err("the deleted topic has reappeared".to_owned()),
             _ => Ok(()),
         }
     })
@@ -230,19 +236,24 @@ fn a_creation_fails(off: Option<SyncPoint>) -> Result<(), String> {
         story.disk.heal();
         story.disk.kill_broker(broker);
         if is_created {
-            continue; // it was an index
+            continue; // the failed file was an index, which is not required
         }
         failed += 1;
         story.cut(began, |after| {
             let broker = after.open()?;
-            if broker.topics().is_empty() { Ok(()) } else { Err("what is left of it is taken for a topic".to_owned()) }
+            if broker.topics().is_empty() {
+                Ok(())
+            } else {
+                Err("the topic's remains were imported as a topic".to_owned())
+            }
         })?;
     }
     assert!(failed > 2);
     Ok(())
 }
 
-/// A log with segments at 0, 10, 20 and 30, all of old records, and what makes a batch of new ones.
+/// Creates a log with segments at offsets 0, 10, 20 and 30, whose records all have the value `old`. Also returns a
+/// function that builds a segment of `old` or `new` records.
 fn old_log(story: &mut Story) -> (PathBuf, impl Fn(&mut dyn Iterator<Item = i64>, bool) -> Vec<u8> + use<>) {
     let dir = story.log(config(), &["old", "new"]);
     let batches = fs::read(dir.join(FIRST)).unwrap();
@@ -250,7 +261,7 @@ fn old_log(story: &mut Story) -> (PathBuf, impl Fn(&mut dyn Iterator<Item = i64>
     let [old, new] = [batches.0.to_vec(), batches.1.to_vec()];
     let segment = move |offsets: &mut dyn Iterator<Item = i64>, is_new: bool| -> Vec<u8> {
         let batch = if is_new { &new } else { &old };
-        offsets.flat_map(|offset| [&offset.to_be_bytes(), &batch[8..]].concat()).collect() // outside the checksum
+        offsets.flat_map(|offset| [&offset.to_be_bytes(), &batch[8..]].concat()).collect() // the checksum does not cover the base offset
     };
     for (file, _) in contents(&dir).iter().filter(|(file, _)| file.contains("index") || file == CHECKPOINT) {
         fs::remove_file(dir.join(file)).unwrap();
@@ -267,10 +278,10 @@ fn are_all(after: &After, value: &str) -> Result<(), String> {
     if replaced.len() > 10 && replaced.iter().all(|found| found == value) && others.iter().all(|found| found == "old") {
         return Ok(());
     }
-    Err(format!("there is {values:?}"))
+    Err(format!("unexpected values: {values:?}"))
 }
 
-/// Of two segments only the second one was finished.
+/// Recovers a replacement in which only the second of two new segments was finished, so that both are rolled back.
 fn a_replacement_is_taken_back(off: Option<SyncPoint>) -> Result<(), String> {
     let mut story = Story::begin(off);
     let (dir, segment) = old_log(&mut story);
@@ -291,7 +302,7 @@ fn a_replacement_is_finished(off: Option<SyncPoint>) -> Result<(), String> {
     story.cut(0, |after| are_all(after, "new"))
 }
 
-/// The last segment is lost, and the log goes on in one that a backup has, too.
+/// Loses the last segment, so that appends continue in a segment that is hard-linked into a backup.
 fn a_shared_segment_is_appended_to(off: Option<SyncPoint>) -> Result<(), String> {
     let mut story = Story::begin(off);
     let (long, backup) = ("a".repeat(1500), story.data.with_file_name("backup"));
@@ -311,7 +322,7 @@ fn a_shared_segment_is_appended_to(off: Option<SyncPoint>) -> Result<(), String>
     let sent = story.now();
     story.disk.kill_broker(broker);
     if contents(&backup.join("t-0")) != before {
-        return Err("the backup is not what it was".to_owned());
+        return Err("the backup was modified".to_owned());
     }
     let both = [long.as_str(), "c"];
     story.cut(0, |after| {
@@ -320,7 +331,7 @@ fn a_shared_segment_is_appended_to(off: Option<SyncPoint>) -> Result<(), String>
     })
 }
 
-/// The bytes that are cut off are in their place or in a side file, never nowhere.
+/// Quarantines corrupt data. The removed bytes must always exist, either in their segment or in a `.corrupt` file.
 fn damage_is_kept(off: Option<SyncPoint>) -> Result<(), String> {
     let mut story = Story::begin(off);
     let config = config().internal_segment_bytes(1000).on_corruption(OnCorruption::Quarantine);
@@ -340,7 +351,10 @@ fn damage_is_kept(off: Option<SyncPoint>) -> Result<(), String> {
         let is_cut = files.iter().any(|(name, content)| name == FIRST && content.starts_with(&damaged[..first_end]));
         match has(&behind) && (has(&damaged) || (is_cut && has(&damaged[first_end..]))) {
             true => Ok(()),
-            false => Err(format!("bytes are nowhere: {:?}", files.iter().map(|(name, _)| name).collect::<Vec<_>>())),
+            false => Err(format!(
+                "the removed bytes are in none of these files: {:?}",
+                files.iter().map(|(name, _)| name).collect::<Vec<_>>()
+            )),
         }
     };
     let broker = story.open();
@@ -355,12 +369,13 @@ fn damage_is_kept(off: Option<SyncPoint>) -> Result<(), String> {
     })
 }
 
-/// A segment, or a side file.
+/// Returns whether this is the name of a segment or a `.corrupt` file.
 fn is_log(name: &str) -> bool {
     name.ends_with(".log") || name.contains(".corrupt")
 }
 
-/// A file is cut in place, and what stood there does not come back behind what is appended.
+/// Truncates a segment in place because the disk is too full for a copy. The removed batches must not reappear after
+/// new appends.
 fn there_is_no_room_for_a_copy(off: Option<SyncPoint>) -> Result<(), String> {
     const ENOSPC: i32 = 28;
     const SECTOR: usize = 512;
@@ -368,7 +383,7 @@ fn there_is_no_room_for_a_copy(off: Option<SyncPoint>) -> Result<(), String> {
     let broker = story.open();
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
     let file = story.data.join("t-0").join(FIRST);
-    // Each batch is a sector, so that one can be lost without the next.
+    // Make each batch one sector long, so that they can be lost independently.
     let value = |name: &str| format!("{name}{}", "x".repeat(SECTOR - OVERHEAD - name.len()));
     ["a", "b", "c"].iter().for_each(|name| drop(send(&broker, &value(name))));
     story.disk.kill_broker(broker);
@@ -377,10 +392,10 @@ fn there_is_no_room_for_a_copy(off: Option<SyncPoint>) -> Result<(), String> {
     assert_eq!(content.len(), 3 * SECTOR);
     content[2 * SECTOR - 9] ^= 1;
     fs::write(&file, &content).unwrap();
-    // The list of epochs and the side file are written, the copy is not.
+    // Let the epoch file and the `.corrupt` file be created, and fail the segment's copy.
     story.disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).after(2));
     let broker = story.open();
-    assert!(story.disk.count(SyncPoint::CutSegment) > 0, "it was cut in place");
+    assert!(story.disk.count(SyncPoint::CutSegment) > 0, "the segment should have been truncated in place");
     send(&broker, &value("d"))?;
     story.disk.kill_broker(broker);
     let [a, d] = [value("a"), value("d")];

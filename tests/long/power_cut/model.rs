@@ -1,5 +1,5 @@
-//! What was asked for and what was acknowledged, each with its place among the operations of the disk; and what a directory
-//! has to show for it after a power cut at some place.
+//! The model of a workload: every request and acknowledgement, timed by the count of disk operations. It determines
+//! what a directory must and may contain after a power cut at any operation.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::workload::is_cleaned;
 
 pub(crate) const GROUP: &str = "g";
 
-/// Keys of the records in compacted topics.
+/// The keys of the records in compacted topics.
 pub(crate) const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// A call: how many operations there were when it began, and when it returned.
+/// The duration of one call, as the number of disk operations at its start and at its return.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Event {
     pub(crate) began: usize,
@@ -25,15 +25,15 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// Before the first operation.
+    /// A call that completed before the first disk operation.
     pub(crate) const ALWAYS: Event = Event { began: 0, acked: 0 };
 
-    /// It must be there after a cut at `at`.
+    /// Returns whether the call's effect must survive a power cut at `at`.
     pub(crate) fn is_done(self, at: usize) -> bool {
         self.acked <= at
     }
 
-    /// It may be.
+    /// Returns whether the call's effect may exist after a power cut at `at`.
     pub(crate) fn has_begun(self, at: usize) -> bool {
         self.began < at || self.is_done(at)
     }
@@ -43,19 +43,19 @@ impl Event {
 pub(crate) struct World {
     pub(crate) topics: Vec<Topic>,
     pub(crate) backups: Vec<Backup>,
-    /// When it was closed in order, and opened again.
+    /// The periods during which the directory was cleanly closed, in disk operations.
     pub(crate) closed: Vec<(usize, usize)>,
-    /// When an open had returned, and when the close that followed began.
+    /// The periods from the end of an open to the start of the next close, in disk operations.
     pub(crate) in_use: Vec<(usize, usize)>,
 }
 
-/// A topic from its creation to its deletion; another one may have the name later.
+/// The history of one topic, from its creation to its deletion. A later topic may reuse the name.
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) created: Event,
     pub(crate) deleted: Option<Event>,
-    /// The last number of partitions that was asked for is the length of `logs`.
+    /// The requested partition counts. The last one equals the length of `logs`.
     pub(crate) counts: Vec<(Event, i32)>,
     pub(crate) configs: Vec<(Event, TopicConfig)>,
     pub(crate) logs: Vec<Log>,
@@ -63,23 +63,23 @@ pub(crate) struct Topic {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
-    /// By offset.
+    /// The records that were sent, indexed by offset.
     pub(crate) sent: Vec<Sent>,
-    /// From which place on the records below which offset survive.
+    /// Pairs of an operation count and the offset below which records are durable from then on.
     pub(crate) durable: Vec<(usize, Offset)>,
     pub(crate) starts: Vec<(Event, Offset)>,
     pub(crate) commits: Vec<(Event, Offset)>,
-    /// Records that a share group is done with.
+    /// The offsets that the share group has accepted or rejected.
     pub(crate) accepted: Vec<(Event, Offset)>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
-    /// How many operations there were.
+    /// The number of disk operations when the record was sent.
     pub(crate) began: usize,
-    /// In compacted topics.
+    /// The record's key, which is only set in compacted topics.
     pub(crate) key: Option<&'static str>,
-    /// `None` deletes the key.
+    /// The record's value, or `None` for a tombstone.
     pub(crate) value: Option<Arc<str>>,
 }
 
@@ -103,7 +103,7 @@ impl Sent {
 pub(crate) struct Backup {
     pub(crate) path: PathBuf,
     pub(crate) made: Event,
-    /// What is in it.
+    /// The expected content of the backup.
     pub(crate) world: World,
 }
 
@@ -134,14 +134,14 @@ impl Topic {
     }
 }
 
-/// What may be found after a cut at `at`: the last thing that was acknowledged, and what was begun since.
+/// Returns the values that are valid after a power cut at `at`: the last acknowledged one, and all requested since.
 fn possible<T: Clone>(list: &[(Event, T)], at: usize) -> Vec<T> {
     let last = list.iter().rposition(|(event, _)| event.is_done(at)).unwrap_or(0);
     list.iter().skip(last).filter(|(event, _)| event.has_begun(at)).map(|(_, value)| value.clone()).collect()
 }
 
 impl World {
-    /// Topics that are there now.
+    /// Returns the topics that have not been deleted.
     pub(crate) fn live(&self) -> impl Iterator<Item = &Topic> {
         self.topics.iter().filter(|topic| topic.deleted.is_none())
     }
@@ -150,7 +150,7 @@ impl World {
         self.topics.iter_mut().filter(|topic| topic.deleted.is_none())
     }
 
-    /// The places where something was acknowledged.
+    /// Returns the sorted operation counts at which an acknowledgement was given.
     pub(crate) fn promises(&self) -> Vec<usize> {
         let logs = || self.topics.iter().flat_map(|topic| &topic.logs);
         let durable = logs().flat_map(|log| log.durable.iter().map(|(at, _)| *at));
@@ -166,43 +166,43 @@ impl World {
         all
     }
 
-    /// The log of the last topic of this name.
+    /// Returns the log of this partition in the most recent topic with its name.
     pub(crate) fn log_of(&self, name: &TopicPartition) -> Option<&Log> {
         let topic = self.topics.iter().rev().find(|topic| topic.name == name.topic())?;
         topic.logs.get(name.partition() as usize)
     }
 
-    /// The log of the topic that has this name after a cut at `at`.
+    /// Returns the log of this partition in the topic that may have its name after a power cut at `at`.
     pub(crate) fn log_at(&self, at: usize, name: &TopicPartition) -> Option<&Log> {
         let topic = self.topics.iter().find(|topic| topic.name == name.topic() && topic.may_exist(at))?;
         topic.logs.get(name.partition() as usize)
     }
 
-    /// Whether a directory that is not there at all breaks a promise.
+    /// Returns whether no topic creation was acknowledged by `at`, so that the whole directory may be missing.
     pub(crate) fn promises_nothing(&self, at: usize) -> bool {
         !self.topics.iter().any(|topic| topic.created.is_done(at))
     }
 
-    /// Whether a share group has done something.
+    /// Returns whether a share group has completed any record.
     pub(crate) fn is_shared(&self) -> bool {
         self.topics.iter().flat_map(|topic| &topic.logs).any(|log| !log.accepted.is_empty())
     }
 
-    /// Whether it was closed in order and not opened since.
+    /// Returns whether the directory was cleanly closed at operation `at`.
     pub(crate) fn is_closed(&self, at: usize) -> bool {
         self.closed.iter().any(|(closed, opened)| *closed <= at && at <= *opened)
     }
 
-    /// Whether it was open, or its process had been killed.
+    /// Returns whether the directory was open at operation `at`, or left open by a killed process.
     pub(crate) fn is_in_use(&self, at: usize) -> bool {
         self.in_use.iter().any(|(opened, closing)| *opened <= at && at <= *closing)
     }
 
-    /// What is wrong with what `broker` shows after a power cut at `at`.
+    /// Checks the state of `broker` against the model, for a power cut at `at`.
     pub(crate) fn check(&self, at: usize, broker: &Broker) -> Result<(), String> {
         let recovery = broker.recovery();
         if !recovery.is_whole() || !recovery.adopted.is_empty() {
-            return Err(format!("it is not whole: {recovery:?}"));
+            return Err(format!("recovery found corruption or imported a topic: {recovery:?}"));
         }
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {
             return Err(format!("segments are missing: {moved:?}"));
@@ -211,12 +211,12 @@ impl World {
         for topic in found.iter().filter(|topic| !topic.is_internal()) {
             let known = self.topics.iter().any(|known| known.name == topic.name() && known.may_exist(at));
             if !known {
-                return Err(format!("topic {} should not be there", topic.name()));
+                return Err(format!("topic {} should not exist", topic.name()));
             }
         }
         for topic in self.topics.iter().filter(|topic| topic.may_exist(at)) {
             match found.iter().find(|found| found.name() == topic.name) {
-                None if topic.must_exist(at) => return Err(format!("topic {} is not there", topic.name)),
+                None if topic.must_exist(at) => return Err(format!("topic {} is missing", topic.name)),
                 None => {}
                 Some(found) => topic.check(at, found, broker)?,
             }
@@ -224,7 +224,7 @@ impl World {
         Ok(())
     }
 
-    /// The same with what was found as all that was ever promised: what follows is counted on another disk, or from now on.
+    /// Returns a new model in which the recovered state of `broker` counts as acknowledged before the first operation.
     pub(crate) fn found(&self, at: usize, broker: &Broker) -> World {
         let topics = broker.topics().into_iter().filter(|topic| !topic.is_internal()).map(|found| {
             let known = self.topics.iter().find(|known| known.name == found.name() && known.may_exist(at)).unwrap();
@@ -279,7 +279,7 @@ impl Log {
         let promised = self.durable.iter().filter(|(from, _)| *from <= at).map(|(_, end)| *end).max().unwrap_or(0);
         let sent = self.sent.iter().filter(|sent| sent.began < at || sent.began == 0).count() as Offset;
         if !(promised..=sent).contains(&end) {
-            return Err(format!("the log ends at {end}; promised were {promised}, sent {sent}"));
+            return Err(format!("the log ends at {end}, but {promised} records were durable and {sent} were sent"));
         }
         if high_watermark != end {
             return Err(format!("after opening, the high watermark is {high_watermark} and not the log end {end}"));
@@ -292,40 +292,45 @@ impl Log {
                 "the log starts at {start} and ends at {end}; it should start within {first}..={last}"
             ));
         }
-        self.check_records(partition, (start, end))?;
+        self.check_records(partition, start, end)?;
         let possible_commits = possible(&self.commits, at);
         let none_is_possible = !self.commits.iter().any(|(event, _)| event.is_done(at));
         match committed {
             None if none_is_possible => Ok(()),
             Some(offset) if possible_commits.iter().any(|commit| (*commit).min(end) == offset) => Ok(()),
-            other => Err(format!("committed is {other:?}, not one of {possible_commits:?}; the log ends at {end}")),
+            other => Err(format!(
+                "the committed offset is {other:?}, not one of {possible_commits:?}; the log ends at {end}"
+            )),
         }
     }
 
-    fn check_records(&self, partition: &Partition, (start, end): (Offset, Offset)) -> Result<(), String> {
+    fn check_records(&self, partition: &Partition, start: Offset, end: Offset) -> Result<(), String> {
         let (mut next, mut found) = (start, BTreeSet::new());
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new()).map_err(|error| format!("at {next}: {error}"))?;
             let records = fetched.decode(true).map_err(|error| format!("at {next}: {error}"))?;
             if records.next_offset() <= next {
-                return Err(format!("nothing can be read at {next}, and the log ends at {end}"));
+                return Err(format!("no record is readable at offset {next}, below the log end {end}"));
             }
             for record in records.iter() {
                 let offset = record.offset();
                 if offset < next || !self.sent.get(offset as usize).is_some_and(|sent| sent.is(&record)) {
                     let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-                    return Err(format!("at {next} there is record {offset} with {value:.30}"));
+                    return Err(format!(
+                        "expected the record sent at offset {next} or later, but found offset {offset} with \
+                     {value:.30}"
+                    ));
                 }
                 found.insert(offset);
                 next = offset + 1;
             }
             next = records.next_offset();
         }
-        self.check_missing(&found, (start, end))
+        self.check_missing(&found, start, end)
     }
 
-    /// Compaction takes what has a later record of its key, and tombstones once nothing is left that they delete.
-    fn check_missing(&self, found: &BTreeSet<Offset>, (start, end): (Offset, Offset)) -> Result<(), String> {
+    /// Checks that only superseded records are missing, and tombstones whose key has no older record left.
+    fn check_missing(&self, found: &BTreeSet<Offset>, start: Offset, end: Offset) -> Result<(), String> {
         let mut later = BTreeSet::new();
         for offset in (start..end).rev() {
             let sent = &self.sent[offset as usize];
@@ -335,8 +340,13 @@ impl Log {
             }
             let older = found.range(..offset).find(|older| self.sent[**older as usize].key == sent.key);
             match (&sent.value, older) {
-                (Some(_), _) => return Err(format!("record {offset} of {:?} is missing", sent.key)),
-                (None, Some(older)) => return Err(format!("{:?} was deleted, and {older} is back", sent.key)),
+                (Some(_), _) => return Err(format!("record {offset} with key {:?} is missing", sent.key)),
+                (None, Some(older)) => {
+                    return Err(format!(
+                        "key {:?} was deleted, but its record at offset {older} has reappeared",
+                        sent.key
+                    ));
+                }
                 (None, None) => {}
             }
         }

@@ -1,8 +1,8 @@
-//! Kinds of workloads: which steps they take, and how often.
+//! The kinds of workloads, each a weighted mix of steps.
 
 use crate::random::Random;
 
-/// What an application does.
+/// One action of the simulated application or its environment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Send,
@@ -21,38 +21,38 @@ pub(crate) enum Step {
     BackUp,
     Reopen,
     Kill,
-    /// The system could not write back something, and has told somebody else.
+    /// Fails a writeback, lets another process consume the error, and then kills the broker.
     KillUnheard,
     Tick,
     Compact,
     Starve,
     Large,
-    /// A member of a share group takes records, and accepts some.
+    /// A share group member acquires records and accepts some of them.
     Share,
 }
 
-/// What it does most of the time.
+/// The focus of a workload, which determines the weights of its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Everything.
+    /// A mix of most steps.
     Mixed,
-    /// Topics come and go.
+    /// Frequent creation, alteration and deletion of topics.
     Topics,
-    /// The process is killed again and again.
+    /// Frequent process kills.
     Kills,
-    /// The same, in topics that promise no syncs: what stands in the cache is believed.
+    /// Frequent process kills with topics that do not sync on append, so that recovery trusts the page cache.
     Believed,
-    /// It is closed and opened again and again.
+    /// Frequent clean restarts.
     Reopens,
-    /// Backups are made and used.
+    /// Frequent backups.
     Backups,
-    /// No file can be created at times.
+    /// Periods in which no file can be created.
     Starved,
-    /// Much is written to a segment that is not full.
+    /// Large appends to a segment that does not roll.
     Large,
-    /// Topics are compacted.
+    /// Mostly compacted topics.
     Compacted,
-    /// A share group works on the records.
+    /// A share group consumes the records.
     Shared,
 }
 
@@ -70,7 +70,7 @@ impl Kind {
         Kind::Shared,
     ];
 
-    /// How many topics of a hundred are compacted.
+    /// Returns the percentage of topics that are compacted.
     pub(crate) fn compacted_percent(self) -> usize {
         match self {
             Kind::Mixed => 30,
@@ -79,7 +79,7 @@ impl Kind {
         }
     }
 
-    /// Each step, and how often it is taken.
+    /// Returns the possible steps with their weights.
     fn steps(self) -> &'static [(Step, usize)] {
         use Step::*;
         match self {
@@ -173,7 +173,7 @@ impl Kind {
         }
     }
 
-    /// A step.
+    /// Picks a random step according to the weights.
     pub(crate) fn pick(self, random: &mut Random) -> Step {
         let weights: usize = self.steps().iter().map(|(_, weight)| weight).sum();
         let mut at = random.below(weights);

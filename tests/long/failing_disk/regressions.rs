@@ -1,5 +1,5 @@
-//! The smallest ways to what these tests have found, each as it should be. Who mends one takes `should_panic` away here, and
-//! its line in [`known`](crate::known).
+//! Minimal regression tests for defects that the fault search has found. A defect that is not fixed yet gets
+//! `should_panic` here, and an entry in [`known_defects`](crate::known_defects).
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ fn send(producer: &Producer, count: usize) -> thalweg::Result<()> {
     (0..count).try_for_each(|_| producer.send(ProducerRecord::new("t", "value").partition(0))?.wait().map(drop))
 }
 
-/// A broker with a topic of one partition that has ten records in a few segments.
+/// Opens a broker with a single-partition topic that has ten records in several segments.
 fn begin(dir: &Path, durability: Durability) -> (SimulatedDisk, Broker, Producer) {
     let disk = SimulatedDisk::new();
     let broker = open(&disk, dir);
@@ -43,10 +43,10 @@ fn log_start(broker: &Broker) -> Offset {
     broker.partition(&name()).unwrap().log_start().unwrap()
 }
 
-/// A handle is missing once while a directory is opened whose committed offset has to be set back to the end of a partition
-/// that lost its tail. Either the broker does not open, or the group passes over nothing.
+/// One file open fails while a committed offset must be clamped to a log that lost its tail. Either the broker fails to
+/// open, or the group skips no record.
 #[test]
-fn a_group_passes_over_nothing_after_a_replay_that_failed() {
+fn failed_offsets_replay_does_not_make_group_skip_records() {
     let dir = crate::directory();
     let data = dir.path().join("data");
     let (disk, broker, producer) = begin(&data, Durability::Os);
@@ -67,32 +67,33 @@ fn a_group_passes_over_nothing_after_a_replay_that_failed() {
         let broker = whole.unwrap_or_else(|| open(&disk, &after_cut));
         send(&broker.producer(ProducerConfig::new().retries(0)).unwrap(), 3).unwrap();
         let (end, committed) = (3, committed(&broker, &name()).unwrap().unwrap());
-        assert!(committed <= end, "the group passes over records: it is at {committed}, and the log ends at {end}");
+        assert!(committed <= end, "the group skips records: its offset is {committed}, but the log ends at {end}");
         broker.close().unwrap();
     }
     assert!(refused > 1, "the replay never failed");
 }
 
-/// There is no room to sync the directory of a checkpoint that has been renamed into its place. It is then written there
-/// once more and synced, and taken for durable; but its name is not.
+/// The directory sync after a checkpoint's rename fails with ENOSPC. Rewriting the file in place then does not make its
+/// name durable, so the deletion must not be reported as successful unless it survives.
 #[test]
-fn a_checkpoint_is_durable_when_its_directory_could_not_be_synced_for_want_of_room() {
+fn record_deletion_is_durable_or_fails_when_directory_sync_hits_enospc() {
     let dir = crate::directory();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     let (disk, broker, producer) = begin(&data, Durability::Fsync);
     disk.fail(Fault::of(OperationKind::SyncDir).errno(ENOSPC));
-    let deleted = delete_records(&broker, 1); // no segment goes, whose removal would sync the directory
+    let deleted = delete_records(&broker, 1); // removes no segment, whose removal would sync the directory
     let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
     disk.heal();
     drop((broker, producer));
     disk.cut(&cut).write(&data, &after).unwrap();
     let start = log_start(&open(&SimulatedDisk::new(), &after));
-    assert!(deleted.is_err() || start == 1, "deleted records are there again: the log starts at {start}");
+    assert!(deleted.is_err() || start == 1, "deleted records have reappeared: the log starts at {start}");
 }
 
-/// On a full disk a checkpoint is written over the one before. If that fails, too, the second copy has what it said.
+/// On a full disk, a checkpoint is overwritten in place. If that also fails, its redundant copy must preserve the old
+/// state.
 #[test]
-fn a_checkpoint_stays_when_the_next_one_cannot_be_written_on_a_full_disk() {
+fn previous_checkpoint_survives_failed_overwrite_on_full_disk() {
     let dir = crate::directory();
     let data = dir.path().join("data");
     let (disk, broker, producer) = begin(&data, Durability::Fsync);
@@ -106,13 +107,13 @@ fn a_checkpoint_stays_when_the_next_one_cannot_be_written_on_a_full_disk() {
     drop((broker, producer));
     disk.restart();
     let start = log_start(&open(&disk, &data));
-    assert!((5..=6).contains(&start), "deleted records are there again: the log starts at {start}");
+    assert!((5..=6).contains(&start), "deleted records have reappeared: the log starts at {start}");
 }
 
-/// The first write of an empty segment fails: nothing was written, and no other error would be an end. The partition takes
-/// no more records until the broker is opened again, and does not say so.
+/// If a failed first write to an empty segment makes the partition reject appends, the error must tell the user to
+/// reopen the broker.
 #[test]
-fn a_partition_that_fails_for_good_says_what_to_do() {
+fn permanently_failed_partition_advises_reopening() {
     let dir = crate::directory();
     let disk = SimulatedDisk::new();
     let broker = open(&disk, &dir.path().join("data"));
@@ -121,17 +122,17 @@ fn a_partition_that_fails_for_good_says_what_to_do() {
     disk.fail(Fault::of(OperationKind::Write).errno(EINTR));
     send(&producer, 1).unwrap_err();
     let Err(error) = send(&producer, 1) else { return };
-    assert!(error.to_string().contains("open the broker again"), "it does not say what to do: {error}");
+    assert!(error.to_string().contains("open the broker again"), "the error does not advise reopening: {error}");
 }
 
-/// The same call works as soon as there is a handle again.
+/// The same call succeeds as soon as a file handle is available.
 #[test]
-fn an_error_for_want_of_a_file_handle_is_retriable() {
+fn file_handle_exhaustion_is_retriable() {
     let dir = crate::directory();
     let (disk, broker, _producer) = begin(&dir.path().join("data"), Durability::Fsync);
     disk.fail(Fault::of(OperationKind::Create).errno(EMFILE));
     let create = || broker.create_topic("new", 1, TopicConfig::new());
     let error = create().unwrap_err();
     create().unwrap();
-    assert!(error.is_retriable(), "it is not retriable: {error}");
+    assert!(error.is_retriable(), "the error is not retriable: {error}");
 }

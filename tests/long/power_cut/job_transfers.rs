@@ -1,4 +1,5 @@
-//! Jobs that move between logs: from the schedule to a queue, to its dead letters, and back, in every durability mode.
+//! Power cuts while jobs move between logs: from the schedule to a queue, to its dead letters, and back, in every
+//! durability mode.
 //!
 //! After a cut, every job whose push was durable and that no worker has accepted must be delivered or be a dead letter.
 
@@ -19,10 +20,12 @@ fn open(disk: &SimulatedDisk, path: &Path, mode: Durability) -> (Broker, Queue) 
     (broker, queue)
 }
 
-/// Lets time pass and runs the timers, but not the flusher, which would hide a missing sync.
+/// Advances the clock and runs the timers, but not the flusher, which would hide a missing sync.
 fn pass(disk: &SimulatedDisk, broker: &Broker, time: Duration) {
     disk.clock().advance(time);
-    (0..20).for_each(|_| Background::of(broker).run_timers());
+    for _ in 0..20 {
+        Background::of(broker).run_timers();
+    }
 }
 
 fn reject_all(disk: &SimulatedDisk, broker: &Broker, queue: &Queue) {
@@ -74,7 +77,7 @@ fn survivors(path: &Path, mode: Durability) -> BTreeSet<String> {
 }
 
 #[test]
-fn no_job_is_lost_while_it_moves_between_logs() {
+fn power_cut_loses_no_job_moving_between_logs() {
     for mode in [Durability::Os, Durability::Interval, Durability::Fsync] {
         let (disk, dir) = (SimulatedDisk::new(), crate::directory());
         let data = dir.path().join("data");
