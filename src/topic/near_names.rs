@@ -32,6 +32,6 @@ impl Topics {
         let mut near: Vec<_> = others.filter_map(|other| Some((mistakes(name, other)?, other))).collect();
         near.sort_unstable();
         let names: Vec<_> = near.iter().take(COUNT_MAX).map(|(_, other)| *other).collect();
-        if names.is_empty() { String::new() } else { format!("; similar topics: {}", names.join(", ")) }
+        if names.is_empty() { String::new() } else { format!(" (similar topics: {})", names.join(", ")) }
     }
 }

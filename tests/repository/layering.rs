@@ -30,7 +30,8 @@ const GROUND: &[(&str, &[&str])] = &[
 ];
 
 /// Modules that threads may be started in, and those that may ask the system for the time or hold `unsafe`.
-const THREADS: &[&str] = &["broker/tasks.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync/sync_pool.rs"];
+const THREADS: &[&str] =
+    &["broker/background/threads.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync/sync_pool.rs"];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",

@@ -70,7 +70,7 @@ mod tests {
         let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(1)))?;
         (0..count).for_each(|_| _ = producer.send(ProducerRecord::new(topic, "v")).unwrap().wait().unwrap_err());
         let error = producer.send(ProducerRecord::new(topic, "v"))?.wait().unwrap_err();
-        let near = if topic == "Ordres" { ", but there is orders" } else { "" };
+        let near = if topic == "Ordres" { " (similar topics: orders)" } else { "" };
         let expected =
             format!("timed out: the topic or partition was not created within 1ms{near}: unknown topic {topic}");
         assert_eq!(error.to_string(), expected);
@@ -84,14 +84,15 @@ mod tests {
         for topic in ["orders", "ordered", "bills"] {
             broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
         }
-        let expected = "WARN topic Ordres does not exist, but there is orders: its records wait up to 1ms";
+        let expected = "WARN topic Ordres does not exist (similar topics: orders): its records wait up to 1ms";
         let lines = logged(|| send(&broker, "Ordres", 3));
         assert!(lines.len() == 1 && lines[0].starts_with(expected), "{lines:?}");
         let lines = logged(|| send(&broker, "something-else", 0));
         assert!(lines.len() == 1 && lines[0].starts_with("WARN topic something-else does not exist: "), "{lines:?}");
         assert_eq!(logged(|| broker.producer(ProducerConfig::new()).map(drop)), Vec::<String>::new());
 
-        let expected = "topic orders has no partition 7: it has 1, numbered from 0";
+        let expected =
+            "topic orders has no partition 7: the topic's partition count is 1, and partitions are numbered from 0";
         let send_beyond = || {
             let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(1)))?;
             let record = || ProducerRecord::new("orders", "v").partition(7);
@@ -109,14 +110,14 @@ mod tests {
             let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_millis(1)))?;
             producer.partitions_for("bill").map(drop).or(Ok(()))
         };
-        assert!(logged(ask)[0].starts_with("WARN topic bill does not exist, but there is bills"));
+        assert!(logged(ask)[0].starts_with("WARN topic bill does not exist (similar topics: bills)"));
 
         let subscribe = |topics: &[&str]| {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
             consumer.subscribe(topics)?;
             consumer.subscribe(topics)
         };
-        let expected = "WARN subscribed to topic bill, which does not exist, but there is bills";
+        let expected = "WARN subscribed to topic bill, which does not exist (similar topics: bills)";
         assert_eq!(logged(|| subscribe(&["orders", "bill"])), [expected]);
     }
 }

@@ -362,7 +362,7 @@ fn unrepairable_segment_does_not_block_repair_of_other_partitions() {
     fs::write(store.dir.path().join("t-1/thalweg-checkpoint"), "damaged").unwrap();
     let report = repair(store.dir.path(), &RepairOptions::new()).unwrap();
     assert_eq!((report.steps.len(), report.left.len()), (1, 1), "{report}");
-    assert!(report.left[0].file == long && report.left[0].what.contains("less than 2^31 bytes"), "{report}");
+    assert!(report.left[0].file == long && report.left[0].what.contains("maximum size of 2^31 bytes"), "{report}");
     assert_eq!(report.steps[0].partition, Some(tp(1)));
 }
 

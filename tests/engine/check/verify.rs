@@ -137,7 +137,7 @@ fn verify_reports_corruption_in_each_segment() {
     assert_eq!(found.count(Severity::Error), 2, "{found}");
     for log in [&logs[1], &logs[3]] {
         let [(Severity::Error, what)] = &found_in(&found, log)[..] else { panic!("{found}") };
-        assert!(what.contains("the checksum is") && what.contains("a whole batch follows at byte"), "{what}");
+        assert!(what.contains("the checksum is") && what.contains("an intact batch follows at byte"), "{what}");
     }
     let first = found.findings.first().unwrap();
     assert_eq!((first.file_pos, first.offset.is_some()), (Some(0), true));
@@ -201,12 +201,12 @@ fn verify_notes_unknown_files_and_reports_missing_partition() {
     let store = store(40);
     let root = store.dir.path();
     for (name, text) in [
-        (root.join("letter.txt"), "a name that is not known here"),
-        (root.join("thalweg.tmp"), "left by a write that was cut short"),
-        (store.file("00000000000000000000.log.61.corrupt"), "4 bytes that were taken out of the log"),
-        (store.file("letter.swap"), "left by a write or removal that was cut short"),
-        (store.file("00000000000000000999.index"), "it belongs to no segment"),
-        (store.file("notes"), "a file that is not known here"),
+        (root.join("letter.txt"), "an unrecognized file or directory"),
+        (root.join("thalweg.tmp"), "a temporary file left by an interrupted write"),
+        (store.file("00000000000000000000.log.61.corrupt"), "4 bytes that recovery or repair removed from the log"),
+        (store.file("letter.swap"), "a temporary file left by an interrupted write or deletion"),
+        (store.file("00000000000000000999.index"), "the index has no matching segment"),
+        (store.file("notes"), "an unrecognized file"),
     ] {
         fs::write(&name, "text").unwrap();
         assert_eq!(found_in(&check(&store), &name), [(Severity::Note, text.to_owned())]);
@@ -256,10 +256,10 @@ fn torn_tail_past_recovery_point_is_warning_that_predicts_truncation() {
     let found = check(&store);
     assert!(!found.clean);
     let [(Severity::Warning, what)] = &found_in(&found, &log)[..] else { panic!("{found}") };
-    assert!(what.contains("the next open cuts"), "{what}");
+    assert!(what.contains("the next open truncates"), "{what}");
     let broker = store.open();
     let cut = broker.recovery().cut_bytes();
-    assert!(what.contains(&format!("cuts {cut} bytes off")), "{what}, {cut}");
+    assert!(what.contains(&format!("truncates {cut} bytes")), "{what}, {cut}");
     broker.close().unwrap();
     assert!(check(&store).worst() < Some(Severity::Warning));
 }
@@ -430,7 +430,7 @@ fn verify_live_checks_only_sealed_segments() {
     fs::write(&finished[1], whole).unwrap();
     fs::remove_file(&finished[2]).unwrap();
     let found = verify_live(store.dir.path()).unwrap();
-    assert!(found.findings.iter().any(|finding| finding.what.contains("the next one begins at")), "{found}");
+    assert!(found.findings.iter().any(|finding| finding.what.contains("the next one starts at")), "{found}");
     drop(broker);
     assert!(matches!(
         verify_live(store.dir.path().join("t-0")).unwrap_err().kind(),

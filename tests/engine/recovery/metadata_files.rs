@@ -74,7 +74,7 @@ fn damaged_checkpoint_without_copy_is_reported() {
     fs::remove_file(&copy).unwrap();
     SPOIL[0].1(&file);
     let broker = store.open();
-    assert!(broker.recovery().to_string().contains("deleted records may be back"), "{}", broker.recovery());
+    assert!(broker.recovery().to_string().contains("deleted records may reappear"), "{}", broker.recovery());
     assert_eq!(all_values(&broker).len(), 20);
 }
 
@@ -215,10 +215,10 @@ fn topic_file_of_another_topic_is_not_trusted() {
     fs::copy(store.dir.path().join("other.topic"), store.dir.path().join("t.topic")).unwrap();
     let broker = store.open();
     assert_eq!(broker.topic("t").unwrap().partitions(), 2);
-    assert!(broker.recovery().to_string().contains("another topic's"), "{}", broker.recovery());
+    assert!(broker.recovery().to_string().contains("belongs to a different topic"), "{}", broker.recovery());
     broker.close().unwrap();
     assert!(
-        !store.open().recovery().to_string().contains("another topic's"),
+        !store.open().recovery().to_string().contains("belongs to a different topic"),
         "the topic file should have been restored"
     );
 }

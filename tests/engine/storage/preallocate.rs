@@ -46,7 +46,7 @@ fn verify_dump_and_repair_recognize_preallocated_tail() {
     let found = verify(left.dir.path()).unwrap();
     assert_eq!((found.worst(), found.records, found.clean), (Some(Severity::Note), 10, false), "{found}");
     let size = broker.partition(&tp(0)).unwrap().size().unwrap();
-    assert!(found.to_string().contains(&format!("{} bytes are reserved", CAPACITY - size)), "{found}");
+    assert!(found.to_string().contains(&format!("{} bytes are preallocated", CAPACITY - size)), "{found}");
 
     let mut out = Vec::new();
     dump(&log, &DumpOptions::new(), &mut out).unwrap();
@@ -86,7 +86,7 @@ fn backup_omits_preallocated_tail() {
     assert!(report.linked_segments > 1, "{report}");
     send_each(&broker, values(40));
     let found = verify(&target).unwrap();
-    assert!(found.worst() < Some(Severity::Warning) && !found.to_string().contains("reserved"), "{found}");
+    assert!(found.worst() < Some(Severity::Warning) && !found.to_string().contains("preallocated"), "{found}");
     let other = open(&target).unwrap();
     assert!(other.recovery().clean && other.recovery().scanned_bytes() == 0);
     assert_eq!(all_values(&other), values(80));
