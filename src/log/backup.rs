@@ -1,19 +1,19 @@
-//! Copying a log while it is in use: what readers see at one moment becomes a log in another directory.
+//! Online backup of a log: the records that are visible at one moment become a log in another directory.
 //!
-//! Segments that nothing is appended to are hard-linked, which takes neither time nor space. What makes that safe:
+//! Sealed segments are hard-linked, which takes neither time nor space. This is safe for the following reasons:
 //!
-//! - A log writes to the file of its active segment only. The last segment of a copy, which would be its active one, is
-//!   therefore always a real copy, on both sides.
-//! - Recovery cuts a segment file in place only at or behind the recovery point, so what is linked lies below it, in a
-//!   checkpoint that is on the disk. Damage below it is refused and not cut.
-//! - A repair that was asked for cuts a copy and renames it over the segment's name; the linked file stays what it is.
-//! - Retention and recovery remove and rename names; the other name keeps the bytes.
+//! - A log writes only to the file of its active segment. The last segment of a backup would be its active one, so it
+//!   is always copied and never linked.
+//! - Recovery truncates a segment file in place only at or after the recovery point. Linked segments lie below the
+//!   recovery point of a durable checkpoint, where damage is reported and not truncated.
+//! - An explicit repair truncates a copy and renames it over the segment, which leaves the linked file unchanged.
+//! - Retention and recovery only unlink and rename these files, so the other link keeps the data.
 //!
-//! Index files are rewritten in place when a segment is sealed once more, so they are copied and never linked.
+//! Index files are rewritten in place when a segment is sealed again, so they are copied and never linked.
 //!
-//! Nothing that happens at the same time breaks the copy: it holds the view, so a segment whose name is gone is copied
-//! from its map, or from its open file; where it has none, the copy begins again with what readers see by then. The log start
-//! is read after the view and kept within what was copied.
+//! Concurrent retention does not break the backup. The backup holds the segment list, so a deleted segment is copied
+//! from its memory map or open file. If it has neither, the backup restarts from the current segment list. The log
+//! start offset is read after the segment list, and is clamped to the copied range.
 
 use std::io;
 use std::path::Path;
@@ -32,30 +32,29 @@ use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset};
 
-/// Bytes that are copied with one write.
+/// Bytes per write when a segment is copied.
 const PIECE: FilePos = 1 << 20;
 
-/// What was copied of a log.
+/// The number and size of the segments that a backup linked or copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copied {
-    /// Segments that share their bytes with the log.
+    /// Number of segments that were hard-linked.
     pub(crate) linked: usize,
-    /// Segments that were copied.
+    /// Number of segments that were copied.
     pub(crate) copied: usize,
-    /// Bytes of record batches in the former.
+    /// Bytes of record batches in the hard-linked segments.
     pub(crate) linked_bytes: u64,
-    /// Bytes of record batches in the latter.
+    /// Bytes of record batches in the copied segments.
     pub(crate) copied_bytes: u64,
 }
 
 impl Log {
-    /// Makes `target`, an empty directory, a log with what readers see now, closed in order. Durable when it returns, but
-    /// for the name of `target`.
+    /// Writes the currently visible records to the empty directory `target`, as a cleanly closed log. On return the
+    /// backup is durable, except for the directory entry of `target` itself.
     ///
     /// # Errors
     ///
-    /// The one that keeps this log from being appended to, since nobody knows what is in its files then; what the disk
-    /// answers.
+    /// The error that made this log fail, because the content of its files is then unknown, or an I/O error.
     pub(crate) fn copy_to(&self, target: &Path) -> Result<Copied> {
         self.check_failure()?;
         let _copying = self.copying.lock();
@@ -98,8 +97,8 @@ impl Log {
         Ok(())
     }
 
-    /// Copies what `view` shows, or, if segments of it are gone, what a later one does. Each time the log begins later, so
-    /// it comes to an end.
+    /// Backs up the segments of `view`, and retries with the current list if retention has deleted some of them. Each
+    /// retry starts at a later offset, so the loop terminates.
     fn copy_latest(&self, mut view: Arc<View>, recovery_point: Offset, target: &Path) -> Result<Copied> {
         loop {
             let copied = self.copy_view(&view, recovery_point, target);
@@ -108,7 +107,7 @@ impl Log {
             match copied {
                 Err(error) if error.is_not_found() && first_base(&view) < first_base(&latest) => {
                     remove_segments(&*self.place.disk, target).map_err(|error| {
-                        Error::io("begin the copy again in", target, error).in_partition(self.partition())
+                        Error::io("restart the backup in", target, error).in_partition(self.partition())
                     })?;
                     view = latest;
                 }
@@ -134,8 +133,9 @@ impl Log {
                     Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
                 })?;
         }
-        self.copy_snapshot(target, first_base, end.offset)
-            .map_err(|error| Error::io("copy the producers to", target, error).in_partition(self.partition()))?;
+        self.copy_snapshot(target, first_base, end.offset).map_err(|error| {
+            Error::io("copy the producer snapshot to", target, error).in_partition(self.partition())
+        })?;
         self.write_checkpoint_of_copy(target, log_start, end_base, end)
             .map_err(|error| Error::io("write the checkpoint", target, error).in_partition(self.partition()))?;
         Ok(copied)
@@ -163,16 +163,16 @@ impl Log {
             for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
                 let [from, to] = [&*self.place.dir, target].map(|dir| segment_path(dir, segment.base(), index));
                 if copy_file(disk, &from, &to).is_err() {
-                    let _ = disk.remove_file(&to); // a cache: built again where it is missing
+                    let _ = disk.remove_file(&to); // a missing index is rebuilt
                 }
             }
         }
         Ok(())
     }
 
-    /// What is known of producers comes along as the newest snapshot that the copy's end allows; the rest is in the copy's
-    /// batches. Where there is none, one without a producer says that all of the copy has to be read. Its name becomes
-    /// durable with the checkpoint, and a checksum tells whether the content has.
+    /// Copies the newest producer snapshot within the backup's offsets; later state is replayed from the batches. If
+    /// the log has producers but no such snapshot, writes an empty snapshot at `first_base`, which forces a full
+    /// replay. The directory entry becomes durable with the checkpoint, and the checksum detects torn content.
     fn copy_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
         let disk = &*self.place.disk;
         let (newest, is_needed) = self.writer.lock().producers().snapshot_of_copy(first_base, end);
@@ -189,7 +189,7 @@ impl Log {
         disk.open(&target.join(snapshot_name(first_base)), OpenMode::Create)?.write_at(&nothing, 0)
     }
 
-    /// The last thing that is written, as for every log.
+    /// Writes the checkpoint of the backup. It must be the last file written, because it declares the segments durable.
     fn write_checkpoint_of_copy(&self, dir: &Path, log_start: Offset, base: Offset, end: End) -> io::Result<()> {
         let checkpoint = Checkpoint {
             recovery_point: end.offset,
@@ -204,16 +204,17 @@ impl Log {
     }
 }
 
-/// End of what readers see, and the base of the segment in which a copy ends there.
+/// Returns the base offset of the backup's last segment, and the end of the visible data in that segment.
 ///
-/// Behind a gap it has to be the next segment, without a record: only its name says where the log ends.
+/// If an empty segment starts at the high watermark, it becomes the last one: after an offset gap, only its file name
+/// records the log end offset.
 fn end_of_copy(view: &View) -> (Offset, End) {
     let (base, end) = view.high_watermark();
     let has_next = view.segments().iter().any(|segment| base < segment.base() && segment.base() == end.offset);
     if has_next { (end.offset, End { offset: end.offset, file_pos: 0 }) } else { (base, end) }
 }
 
-/// Removes the files of segments in a directory.
+/// Deletes all segment and index files in `dir`.
 fn remove_segments(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let files = [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex];
     for name in disk.names(dir)? {
@@ -224,11 +225,11 @@ fn remove_segments(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the segment file a second name; durable with the directory. False if that cannot be done here, or if the name
-/// stands for something else by now.
+/// Hard-links a segment file; the link is durable once the directory is synced. Returns `false` if linking fails, or if
+/// `from` no longer names a file of `len` bytes.
 fn link(disk: &dyn Disk, from: &Path, to: &Path, len: FilePos) -> io::Result<bool> {
     if disk.hard_link(from, to).is_err() {
-        return Ok(false); // another file system, or gone: a copy will tell
+        return Ok(false); // another file system, or deleted: the caller falls back to copying
     }
     let file = disk.open(to, OpenMode::Read)?;
     if file.len()? == u64::from(len) {
@@ -239,7 +240,8 @@ fn link(disk: &dyn Disk, from: &Path, to: &Path, len: FilePos) -> io::Result<boo
     Ok(false)
 }
 
-/// Copies the first `len` bytes of a segment, whatever has become of its name; durable with the directory.
+/// Copies the first `len` bytes of a segment, even if its file has been unlinked. The copy is durable once the
+/// directory is synced.
 fn copy_content(disk: &dyn Disk, segment: &Arc<Segment>, len: FilePos, to: &Path) -> io::Result<()> {
     if len == 0 {
         return disk.open(to, OpenMode::Create)?.sync(SyncPoint::Backup); // there is nothing to map
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_whose_segments_go_meanwhile_has_those_that_stay() {
+    fn backup_restarts_when_retention_deletes_its_segments() {
         let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let log = open(dir.path());
         for _ in 0..30 {
@@ -289,9 +291,9 @@ mod tests {
             log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
         }
         log.close().unwrap();
-        let log = open(dir.path()); // nothing is mapped
+        let log = open(dir.path()); // reopened, so that no segment is mapped
         let (view, recovery_point) = (log.view.load_full(), log.checkpointer.recovery_point());
-        std::fs::write(segment_path(target.path(), 0, SegmentFile::Log), "of the first attempt").unwrap();
+        std::fs::write(segment_path(target.path(), 0, SegmentFile::Log), "left by the first attempt").unwrap();
         log.delete_records(20, 0).unwrap();
         assert!(log.copy_view(&view, recovery_point, target.path()).unwrap_err().is_not_found());
         let copied = log.copy_latest(view, recovery_point, target.path()).unwrap();
@@ -301,6 +303,6 @@ mod tests {
         assert!(!segment_path(target.path(), 0, SegmentFile::Log).exists());
         let error = log.copy_view(&log.view.load_full(), recovery_point, Path::new("/nowhere/at/all")).unwrap_err();
         assert!(error.is_not_found(), "{error}");
-        log.copy_to(Path::new("/nowhere/at/all")).unwrap_err(); // and does not try for ever
+        log.copy_to(Path::new("/nowhere/at/all")).unwrap_err(); // must not retry forever
     }
 }

@@ -1,17 +1,17 @@
-//! What a log has, in numbers.
+//! Statistics of a log, for metrics.
 
 use crate::types::Offset;
 
-/// The numbers of one log at one moment.
+/// A snapshot of the statistics of one log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogCounts {
     pub(crate) segments: usize,
-    /// Segments of these whose bytes are mapped, those that are appended to included.
+    /// Number of segments that are memory-mapped, including the active one.
     pub(crate) mapped: usize,
     /// Bytes of record batches.
     pub(crate) bytes: u64,
-    /// End (exclusive) of what was appended.
+    /// The log end offset.
     pub(crate) end: Offset,
-    /// Whether nothing is appended any more.
+    /// Whether the log rejects all appends.
     pub(crate) is_read_only: bool,
 }

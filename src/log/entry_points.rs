@@ -52,7 +52,7 @@ impl Log {
         self.syncing.has_forming_group()
     }
 
-    /// Syncs the logs of all `turns` concurrently, and returns one result for each, in the same order.
+    /// Syncs the logs of all `leaders` concurrently, and returns one result for each, in the same order.
     #[inline]
     pub(crate) fn sync_together(turns: &[Turn<'_>]) -> Vec<Result<()>> {
         Turn::sync_together(turns)
@@ -100,7 +100,7 @@ impl Log {
         self.retention.delete_records(self, before, now)
     }
 
-    /// Deletes the segments that exceed `retention.bytes` or, if `ages_count` is set, `retention.ms`.
+    /// Deletes the segments that exceed `retention.bytes` or, if `expire_by_age` is set, `retention.ms`.
     #[inline]
     pub(crate) fn enforce_retention(&self, now: Timestamp, ages_count: bool) -> Result<Removed> {
         self.retention.enforce_retention(self, now, ages_count)

@@ -1,18 +1,19 @@
-//! Reading a log that another process writes.
+//! Read-only access to a log that another process writes.
 //!
-//! Nothing is locked and nothing is changed. What the owner has written is found by looking at the directory again: a
-//! batch counts when all of it is there and its checksum holds. With durability `fsync` it is synced before it is shown,
-//! here as there, so that no reader sees what a power cut can take. Segments that the owner removes stay readable for
-//! those who hold slices of them.
+//! The reader takes no file lock and modifies nothing. It finds new data by listing the directory again, and accepts a
+//! batch once it is complete and its checksum is valid. With durability `fsync`, it syncs a batch before exposing it,
+//! as the owner does, so that no reader sees data that a power cut could lose. Slices of a segment stay readable after
+//! the owner deletes it.
 //!
-//! Where a file ends is not where its batches end while room is reserved behind them, and the owner gives that room back: a
-//! byte in it must never be touched. So of segments that the checkpoint does not call finished the batches are counted.
+//! A segment file can have a preallocated tail after its batches, which the owner later truncates, so the reader must
+//! never access a byte of it. Segments that the checkpoint does not declare sealed are therefore scanned to find where
+//! their batches end.
 //!
-//! Segments that the owner compacts change their content under their names. Each is known by its inode, and opened only if it
-//! is still the file that it was; where it is not, the directory is looked at once more. While a replacement of segments is
-//! under way, or was when its owner ended, it counts instead of those that it stands for, as it does for recovery.
+//! Compaction by the owner replaces the file behind a segment's name. Each segment is therefore identified by its
+//! inode, and is opened only if it is still the same file; otherwise the directory is listed again. A replacement that
+//! is in progress, or was when the owner stopped, takes precedence over the segments that it covers, as in recovery.
 //!
-//! The settings are those that the topic had when the partition was opened here.
+//! The topic settings are those from the time when the partition was opened in this process.
 
 use std::io;
 
@@ -26,72 +27,74 @@ use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{Durability, FilePos, Offset};
 
-/// What a log that follows another process remembers.
+/// The state of a log that another process writes.
 #[derive(Debug)]
 pub(super) struct Following {
-    /// Follows the active segment.
+    /// Tracks the growth of the active segment.
     follower: SegmentFollower,
-    /// The files that there were when the view was made.
+    /// The segment files that existed when the segment list was built.
     known: Vec<FileId>,
-    /// What tells the directory from another one that has its name later.
+    /// The content of `partition.metadata`, which distinguishes this directory from a later one with the same name.
     identity: Vec<u8>,
 }
 
-/// A `.log` file in the directory.
+/// A segment file in a directory listing.
 #[derive(Clone, Copy)]
 struct Found {
     id: FileId,
     len: FilePos,
 }
 
-/// What tells a file from another one that has its name later.
+/// The identity of a segment file, which distinguishes it from a later file with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileId {
     base: Offset,
     inode: u64,
-    /// Whether it has the name with which it takes the place of others.
+    /// Whether the file has the `.swap` suffix of a replacement.
     is_swap: bool,
 }
 
 impl Log {
-    /// Opens the log in `place` for reading, whoever has it open for writing.
+    /// Opens a log for reading, even if another process has it open for writing.
     ///
     /// # Errors
     ///
-    /// What the system refuses.
+    /// An I/O error if the directory or a segment cannot be read.
     pub(crate) fn open_read_only(mut place: LogPlace) -> Result<Self> {
         let identity = identity(&place)?;
         let (looked, known, gaps_below) = Looking::look_until_it_holds(&place, None)?;
         place.gaps_below = gaps_below;
         let (view, Some(follower)) = looked else {
-            return Err(Error::illegal_state("nobody follows the log").in_partition(&place.partition));
+            return Err(Error::illegal_state("internal error: the read-only log has no active segment to follow")
+                .in_partition(&place.partition));
         };
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         let active = Arc::clone(view.active());
-        let mut log = Log::new(place, sealed, active, Start::of_an_empty_log()); // the rest is seen by each look
+        let mut log = Log::new(place, sealed, active, Start::of_an_empty_log()); // `refresh` loads the rest
         log.following = Some(Following { follower, known, identity }.into());
         log.fail(Error::illegal_state("the directory was opened for reading only"));
         log.refresh()?;
         if let Err(error) = log.check_end() {
             tracing::warn!(
-                "the end of the partition is unknown, and only the records before the damage are shown: {error}"
+                "the end of the partition is unknown, so only the records before the damage can be read: {error}"
             );
         }
         Ok(log)
     }
 
-    /// Shows nothing below `offset`: for a log whose start is written down elsewhere.
+    /// Raises the log start offset for readers to `offset`, for a log whose start is recorded outside its checkpoint.
     pub(crate) fn hide_below(&self, offset: Offset) {
         self.view.raise_log_start(offset.min(self.high_watermark()));
     }
 
-    /// Where the segment begins that is appended to, as of the last look. Compaction leaves alone what lies behind.
+    /// Returns the base offset of the active segment as of the last refresh. Compaction does not touch later offsets.
     pub(crate) fn active_base(&self) -> Offset {
         self.view.load().active().base()
     }
 
-    /// Refuses a log that ends where something is damaged, or before what was durable: for whoever needs all of it. A batch that is
-    /// being written, or that its process did not come to finish, is no damage. Does nothing for a log that this process owns.
+    /// Fails if the log ends at corrupt data or before its recovery point, for callers that need all records. A last
+    /// batch that is still being written, or that its process never finished, is not an error. Does nothing for a log
+    /// that this process owns.
     pub(crate) fn check_end(&self) -> Result<()> {
         let Some(following) = &self.following else { return Ok(()) };
         let durable = checkpoint(&self.place).map_or(0, |checkpoint| checkpoint.recovery_point);
@@ -101,9 +104,9 @@ impl Log {
         let is_damaged = is_damaged.map_err(|error| refused(&self.place, follower.segment().base(), error))?;
         let offset = self.log_end();
         let reason = if is_damaged {
-            "the batch there does not hold, and it is not the last one".to_owned()
+            "the batch at this offset is invalid, and more data follows it".to_owned()
         } else if offset.max(self.log_start()) < durable {
-            format!("nothing holds from there on, and there were records up to offset {durable}")
+            format!("there is no valid batch from this offset on, although the log had records up to offset {durable}")
         } else {
             return Ok(());
         };
@@ -111,15 +114,17 @@ impl Log {
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
-    /// Looks at what the owner did since the last look. Does nothing for a log that this process owns.
+    /// Picks up the changes that the owning process has made since the last refresh. Does nothing for a log that this
+    /// process owns.
     ///
     /// # Errors
     ///
-    /// What the system refuses. What was seen before can be read all the same.
+    /// An I/O error. The records that were visible before remain readable.
     pub(crate) fn refresh(&self) -> Result<()> {
         let Some(following) = &self.following else { return Ok(()) };
         let following = &mut *following.lock();
-        // Before the files are looked at: what it calls finished was finished then.
+        // Read before the listing, so that the segments which it declares sealed were already sealed when they were
+        // listed.
         let checkpoint = checkpoint(&self.place);
         let found = list(&self.place)?;
         let view = self.view.load_full();
@@ -128,14 +133,14 @@ impl Log {
         } else {
             let ((view, follower), known, gaps_below) =
                 Looking::look_until_it_holds(&self.place, Some((&view, following)))?;
-            // All of it or nothing, and nothing of another log that has the directory's name by now.
+            // Apply all changes or none, and none from another log that has since taken the directory's name.
             check_identity(&self.place, following)?;
             following.known = known;
             match follower {
                 Some(follower) => following.follower = follower,
                 None => catch_up(&self.place, &mut following.follower, checkpoint)?,
             }
-            self.view.allow_gaps_below(gaps_below); // before the segments that have them
+            self.view.allow_gaps_below(gaps_below); // before publishing segments with gaps
             self.view.replace(&self.writer.lock(), view);
         }
         let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
@@ -144,40 +149,40 @@ impl Log {
         Ok(())
     }
 
-    /// Whether the directory is still that of the log that was opened, and not one of its name that was made after it was
-    /// deleted: segments are opened by name when they are read.
+    /// Checks that the directory still belongs to this log, and not to a recreated topic. Segments are opened by name
+    /// on first read, so they could otherwise come from the new topic.
     pub(super) fn check_followed(&self) -> Result<()> {
         self.following.as_ref().map_or(Ok(()), |following| check_identity(&self.place, &following.lock()))
     }
 }
 
 impl Following {
-    /// The segment of the view that a file is, if it is one.
+    /// Returns the segment in `view` that corresponds to a listed file, if there is one.
     fn segment(&self, found: &Found, view: &View) -> Option<Arc<Segment>> {
         let same = view.segments().iter().find(|segment| segment.base() == found.id.base);
         same.filter(|_| self.known.contains(&found.id)).map(Arc::clone)
     }
 
-    /// Whether the last file has become larger than its map.
+    /// Returns whether the last file has outgrown its memory map.
     fn is_outgrown(&self, found: &[Found]) -> bool {
         found.last().is_some_and(|last| self.follower.is_too_small_for(last.len))
     }
 }
 
-/// A look at the directory.
+/// One pass that builds a segment list from a directory listing.
 struct Looking<'a> {
     place: &'a LogPlace,
-    /// From before the look: what it calls finished was finished then.
+    /// The checkpoint from before the listing, so that the segments which it declares sealed were already sealed then.
     checkpoint: Option<Checkpoint>,
 }
 
-/// The segments that are there, and what follows the last one, if that is another one than before.
+/// The segment list, and a new follower for the last segment if the previous follower cannot be reused.
 type Looked = (View, Option<SegmentFollower>);
 
 impl Looking<'_> {
-    /// Looks at the directory until nothing has come into the middle of it meanwhile: it takes several system calls, and
-    /// files that are renamed during a listing can be missing in it. Also returns the files that there were, and below which
-    /// offset there may be gaps.
+    /// Scans the directory, and repeats if a file has appeared before its last segment meanwhile. A listing takes
+    /// several system calls, and can miss files that are renamed during it. Also returns the listed files, and the
+    /// offset below which there may be gaps.
     fn look_until_it_holds(
         place: &LogPlace,
         before: Option<(&View, &Following)>,
@@ -185,7 +190,7 @@ impl Looking<'_> {
         loop {
             let checkpoint = checkpoint(place);
             let found = list(place)?;
-            // After the listing: there is no gap before it is allowed.
+            // Read after the listing, because the owner allows a gap in the checkpoint before it creates one.
             let gaps_below = self::checkpoint(place).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
             let place = LogPlace { gaps_below, ..place.clone() };
             let Some(files) = without_replaced(&place, &found, checkpoint)? else { continue };
@@ -199,7 +204,7 @@ impl Looking<'_> {
         }
     }
 
-    /// The segments of these files. What is known from `before` keeps what is open of it.
+    /// Builds the segment list for these files, and reuses the open segments from `before`.
     fn look(&self, found: &[Found], before: Option<(&View, &Following)>) -> Result<Looked> {
         let Some((last, others)) = found.split_last() else {
             let reason = "the directory of the partition has no segment";
@@ -220,7 +225,7 @@ impl Looking<'_> {
         if let Some(active) = followed {
             return Ok((View::new(sealed, active), None));
         }
-        // A file that outgrew the owner's setting gets twice the room, so that this does not happen with each append.
+        // Map twice the size of a file that exceeds `segment.bytes`, so that it is not remapped after every append.
         let capacity = self.place.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
         let mut follower = SegmentFollower::new(self.place.segment(last.id.base), capacity, durable_below)
@@ -229,7 +234,7 @@ impl Looking<'_> {
         Ok((View::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
 
-    /// A segment that another one follows: all of it was written before that was made.
+    /// Opens a segment that has a successor. It was completely written before the successor was created.
     fn open_sealed(&self, found: &Found, next_base: Offset) -> Result<Arc<Segment>> {
         let FileId { base, inode, is_swap } = found.id;
         let place = self.place.segment(base);
@@ -237,9 +242,9 @@ impl Looking<'_> {
         let path = if is_swap { with_suffix(&path, SWAP) } else { path };
         let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_base);
         let measure = || -> io::Result<FilePos> {
-            let len = FilePos::try_from(disk.entry(&path)?.len).unwrap_or(FilePos::MAX); // now, not as it was listed
+            let len = FilePos::try_from(disk.entry(&path)?.len).unwrap_or(FilePos::MAX); // the listed size may be outdated
             if is_swap || base < finished_below {
-                return Ok(len); // durable, and as long as its batches
+                return Ok(len); // durable, and without a preallocated tail
             }
             let file = disk.open(&path, OpenMode::Read)?;
             let offsets = ScanOffsets { base: place.base, from: place.base, gaps_below: place.gaps_below };
@@ -251,15 +256,15 @@ impl Looking<'_> {
             Ok(batches.valid_end)
         };
         let file_pos = match measure() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => found.len, // removed meanwhile: it cannot be opened
+            Err(error) if error.kind() == io::ErrorKind::NotFound => found.len, // deleted meanwhile, so reads will fail
             measured => measured.map_err(|error| refused(self.place, base, error))?,
         };
-        // Where its batches end before the next segment begins, reading says that something is missing.
+        // If its batches end before the next base offset, a fetch reports the missing records.
         Ok(Arc::new(Segment::open_file(place, End { offset: next_base, file_pos }, inode, is_swap)))
     }
 }
 
-/// Shows what was appended by now. Of a topic with durability `fsync` it is made durable first.
+/// Exposes the batches that the owner has appended so far. With durability `fsync`, syncs them first.
 fn catch_up(place: &LogPlace, follower: &mut SegmentFollower, checkpoint: Option<Checkpoint>) -> Result<()> {
     let base = follower.segment().base();
     follower.set_durable_end(checkpoint.filter(|known| known.active_base == base).and_then(|known| known.anchor()));
@@ -279,19 +284,19 @@ fn checkpoint(place: &LogPlace) -> Option<Checkpoint> {
     Checkpoint::load(&*place.disk, &place.dir).ok()?.0
 }
 
-/// Kafka's file with the topic id, which a partition keeps for life.
+/// Name of Kafka's file with the topic id, which never changes during the life of a partition.
 pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
 
 fn identity(place: &LogPlace) -> Result<Vec<u8>> {
     let read = || -> io::Result<Vec<u8>> {
         let file = place.disk.open(&place.dir.join(PARTITION_METADATA), OpenMode::Read)?;
-        let mut content = vec![0; 256]; // longer than any such file
+        let mut content = vec![0; 256]; // longer than any `partition.metadata`
         let read = file.read_at(&mut content, 0)?;
         content.truncate(read);
         Ok(content)
     };
     match read() {
-        // A partition that somebody put here may come without; one that was deleted has not even a directory.
+        // An imported partition may lack the file, whereas a deleted partition has no directory either.
         Err(error) if error.kind() == io::ErrorKind::NotFound => place.disk.list(&place.dir).map(|_| Vec::new()),
         content => content,
     }
@@ -305,7 +310,7 @@ fn check_identity(place: &LogPlace, following: &Following) -> Result<()> {
     Err(unknown(place))
 }
 
-/// What becomes of an error about the directory: one that is gone was deleted.
+/// Converts an error about the directory. A missing directory means that the partition was deleted.
 fn not_there(place: &LogPlace, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => unknown(place),
@@ -339,7 +344,7 @@ fn without_replaced(place: &LogPlace, found: &[Found], checkpoint: Option<Checkp
     }
     let entries = place.disk.list(&place.dir).map_err(|error| not_there(place, error))?;
     let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
-    // The plan has to be about the same files as `found`.
+    // The plan must be based on the same files as the listing.
     let is_listed = |file: &Found| {
         let name = format!("{:020}.log{}", file.id.base, if file.id.is_swap { SWAP } else { "" });
         names.binary_search(&name).is_ok()

@@ -1,8 +1,8 @@
 //! The leader epochs of a partition: Kafka's file `leader-epoch-checkpoint`.
 //!
-//! Every batch carries the epoch in which it was appended. thalweg has one writer and one epoch, until recovery cuts off
-//! what may have been acknowledged: then the epoch goes up, so that a reader who saw what is gone can tell that other
-//! records have the same offsets now.
+//! Every batch carries the leader epoch in which it was appended. thalweg has a single writer, so the epoch changes
+//! only when recovery truncates records that may have been acknowledged. The new epoch lets a reader that saw those
+//! records detect that their offsets have been reused.
 
 use std::fmt::Write;
 use std::io;
@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use crate::sys::{Disk, OpenMode, SyncPoint, write_atomically};
 use crate::types::Offset;
 
-/// Name of the file in a partition's directory.
+/// Name of the leader epoch file in a partition's directory.
 pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 
-/// Bytes that are read: more than the file of any log has that was not cut hundreds of thousands of times.
+/// Maximum number of bytes to read, which suffices for hundreds of thousands of truncations.
 const LEN_MAX: usize = 1 << 24;
 
-/// Leader epochs and the first offset of each: both strictly increase (Kafka's `LeaderEpochCheckpointFile`).
+/// The leader epochs and the first offset of each. Both strictly increase, as in Kafka's `LeaderEpochCheckpointFile`.
 ///
 /// ```text
 /// 0
@@ -30,12 +30,12 @@ pub(crate) struct LeaderEpochs {
     entries: Vec<(i32, Offset)>,
 }
 
-/// What is wrong with a file as Kafka makes it, before there is an epoch.
+/// The problem reported for an empty file, which Kafka creates before the first epoch.
 pub(super) const EMPTY: &str = "it is empty";
 
 impl LeaderEpochs {
-    /// Reads the file. What is missing or cannot be read right is the first epoch: nothing that a log holds depends on it. The
-    /// other value says what is wrong with a file that is there, if anything is.
+    /// Reads the file. A missing or invalid file yields the first epoch, because no record depends on it. The second
+    /// value describes the problem with an invalid file.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<String>)> {
         let file = match disk.open(&path(dir), OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((LeaderEpochs::default(), None)),
@@ -50,13 +50,13 @@ impl LeaderEpochs {
         })
     }
 
-    /// Writes the file; durable when it returns.
+    /// Writes the file atomically. It is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let points = [SyncPoint::LeaderEpochs, SyncPoint::LeaderEpochsName];
         write_atomically(disk, &path(dir), self.to_text().as_bytes(), points)
     }
 
-    /// Reads the content of the file, or says what is wrong with it.
+    /// Parses the content of the file, or describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err(EMPTY.to_owned());
@@ -70,46 +70,49 @@ impl LeaderEpochs {
         for line in lines {
             let entry =
                 line.split_once(' ').and_then(|(epoch, offset)| Some((epoch.parse().ok()?, offset.parse().ok()?)));
-            let (epoch, offset) = entry.ok_or_else(|| format!("\"{}\" is no epoch", line.escape_default()))?;
+            let (epoch, offset) =
+                entry.ok_or_else(|| format!("\"{}\" is not an epoch entry", line.escape_default()))?;
             if epoch < 0 || offset < 0 || entries.last().is_some_and(|last| epoch <= last.0 || offset <= last.1) {
-                return Err(format!("epoch {epoch} at offset {offset} does not follow the one before"));
+                return Err(format!(
+                    "epoch {epoch} at offset {offset} is negative or does not follow the previous entry"
+                ));
             }
             entries.push((epoch, offset));
         }
         if entries.len() != count {
-            return Err(format!("it has {} epochs but says {count}", entries.len()));
+            return Err(format!("it has {} epochs but declares {count}", entries.len()));
         }
         Ok(LeaderEpochs { entries })
     }
 
-    /// The content of the file.
+    /// Returns the content of the file.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("0\n{}\n", self.entries.len());
         for (epoch, offset) in &self.entries {
-            let _ = writeln!(text, "{epoch} {offset}"); // a String takes everything
+            let _ = writeln!(text, "{epoch} {offset}"); // writing to a `String` cannot fail
         }
         text
     }
 
-    /// Those of a log of which nothing else is known than that it has `epoch` from `start` on.
+    /// Creates a history with the single `epoch`, which starts at offset `start`.
     pub(crate) fn since(epoch: i32, start: Offset) -> Self {
         LeaderEpochs { entries: vec![(epoch, start)] }
     }
 
-    /// The epoch of the next batch.
+    /// Returns the latest epoch, which new batches get.
     pub(crate) fn latest(&self) -> i32 {
         self.entries.last().map_or(0, |(epoch, _)| *epoch)
     }
 
-    /// The epoch of the record at `offset`, if the file knows it.
+    /// Returns the epoch of the record at `offset`, if it is known.
     pub(crate) fn at(&self, offset: Offset) -> Option<i32> {
         self.entries.iter().rev().find(|(_, start)| *start <= offset).map(|(epoch, _)| *epoch)
     }
 
-    /// Where the records of `epoch`, or of the one that the log had instead, end in a log with the end `log_end`: whoever has
-    /// read records of that epoch behind it has read what is not there any more. `None` for an epoch that the log never had.
+    /// Returns the latest epoch up to `epoch`, and the offset at which it ends. A reader that has read records of that
+    /// epoch beyond this offset has read truncated data. Returns `None` if `epoch` is later than all epochs of the log.
     ///
-    /// Rule: KIP-320, `LeaderEpochFileCache.endOffsetFor`.
+    /// Follows KIP-320 and Kafka's `LeaderEpochFileCache.endOffsetFor`.
     pub(crate) fn end_of(&self, epoch: i32, log_end: Offset) -> Option<(i32, Offset)> {
         if self.latest() < epoch {
             return None;
@@ -119,8 +122,8 @@ impl LeaderEpochs {
         Some((known, self.entries.get(later).map_or(log_end, |(_, start)| *start)))
     }
 
-    /// The epochs of a log that was cut at `log_end`: those behind it are forgotten, and a new one begins there, larger
-    /// than each that there ever was.
+    /// Returns the epochs after a truncation to `log_end`. Epochs from that offset on are dropped, and a new one starts
+    /// there that is larger than all earlier ones.
     pub(crate) fn raised_at(&self, log_end: Offset) -> Self {
         let mut entries = self.entries.clone();
         if entries.is_empty() {
@@ -129,12 +132,13 @@ impl LeaderEpochs {
         entries.retain(|(_, start)| *start < log_end);
         let next = self.latest().saturating_add(1);
         if entries.last().is_none_or(|(latest, _)| *latest < next) {
-            entries.push((next, log_end)); // not above the largest that a file can name
+            entries.push((next, log_end)); // skipped once the epoch has reached `i32::MAX`
         }
         LeaderEpochs { entries }
     }
 
-    /// Whether the latest epoch was begun at `offset` by a cut there, and not with the log.
+    /// Returns whether the latest epoch was started by a truncation to `offset`, rather than by the creation of the
+    /// log.
     pub(crate) fn has_cut_at(&self, offset: Offset) -> bool {
         self.entries.last().is_some_and(|(epoch, start)| *epoch > 0 && *start == offset)
     }
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip_and_lookup() {
+    fn epochs_round_trip_through_text_and_resolve_by_offset() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.to_text(), "0\n2\n0 0\n3 100\n");
         assert_eq!([0, 99, 100, 500].map(|offset| epochs.at(offset)), [Some(0), Some(0), Some(3), Some(3)]);
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_begins_an_epoch_that_never_was() {
+    fn truncation_starts_previously_unused_epoch() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.raised_at(150).to_text(), "0\n3\n0 0\n3 100\n4 150\n");
         assert_eq!(epochs.raised_at(100).to_text(), "0\n2\n0 0\n4 100\n");
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_ends_where_the_next_one_begins() {
+    fn epoch_ends_at_start_of_next_epoch() {
         let epochs = LeaderEpochs::from_text("0\n3\n1 0\n3 100\n4 150\n").unwrap();
         let ends = [0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_of(epoch, 170));
         assert_eq!(ends, [Some((0, 0)), Some((1, 100)), Some((1, 100)), Some((3, 150)), Some((4, 170)), None]);
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_epoch_is_not_passed() {
+    fn epoch_saturates_at_i32_max() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n2147483647 100\n").unwrap();
         for log_end in [150, 100, 50, 0] {
             let raised = epochs.raised_at(log_end);
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_told_from_a_beginning() {
+    fn truncation_epoch_is_distinguished_from_initial_epoch() {
         let epochs = LeaderEpochs::from_text("0\n1\n0 0\n").unwrap();
         assert!(!epochs.has_cut_at(0) && !LeaderEpochs::default().has_cut_at(0));
         for log_end in [0, 7] {
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kafka_refuses_is_refused() {
+    fn malformed_epoch_files_are_rejected_like_in_kafka() {
         for text in [
             "",
             "1\n0\n",

@@ -1,30 +1,30 @@
-//! The order in which the locks of a log are taken.
+//! The order in which the locks of a log must be taken.
 //!
-//! Who holds one takes none that stands before it, so that nobody waits for somebody who waits for him. Where debug assertions
-//! are on, as in all tests, each lock that is taken is compared with those that its thread holds.
+//! A thread that holds a lock never takes an earlier one, which rules out deadlocks. With debug assertions, as in all
+//! tests, every acquisition is checked against the locks that the thread already holds.
 
 use std::ops::{Deref, DerefMut};
 
 use crate::sync::{Mutex, MutexGuard};
 
-/// The locks of a log, the first to be taken first. A thread holds those of one log at a time.
+/// The locks of a log, in acquisition order. A thread holds the locks of only one log at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Place {
-    /// Held for the length of a cleaning.
+    /// Held for the duration of a compaction run.
     Cleaning,
-    /// Held while the log is copied, and while segments take the place of others.
+    /// Held during a backup, and while compaction replaces segments.
     Copying,
-    /// Held while records are removed.
+    /// Held while segments are deleted or replaced.
     Removing,
     /// Held while segments are sealed and the checkpoint is written.
     Sealing,
-    /// Held by who appends, and by who changes the list of segments.
+    /// Held for an append, and for any change of the segment list.
     Writing,
-    /// Held for a look at who waits for a sync.
+    /// Held briefly to join, create or close a group commit.
     Grouping,
 }
 
-/// A lock with its place in the order.
+/// A mutex with a rank in the lock order.
 #[derive(Debug)]
 pub(super) struct Ordered<T> {
     place: Place,
@@ -38,18 +38,18 @@ impl<T> Ordered<T> {
 
     #[inline]
     pub(super) fn lock(&self) -> OrderedGuard<'_, T> {
-        let held = Held::after_all(self.place); // before the wait, which may be for ever
+        let held = Held::after_all(self.place); // checked before blocking, which could deadlock
         OrderedGuard { content: self.lock.lock(), _held: held }
     }
 
-    /// Waits for nobody, so that it may be asked in any order.
+    /// Takes the lock if it is free. This never blocks, so it may be called in any order.
     pub(super) fn try_lock(&self) -> Option<OrderedGuard<'_, T>> {
         let content = self.lock.try_lock()?;
         Some(OrderedGuard { content, _held: Held::note(self.place) })
     }
 }
 
-/// What an [`Ordered`] lock guards, until this is dropped.
+/// The guard of an [`Ordered`] lock, which releases it on drop.
 #[derive(Debug)]
 pub(super) struct OrderedGuard<'a, T> {
     content: MutexGuard<'a, T>,
@@ -72,7 +72,7 @@ impl<T> DerefMut for OrderedGuard<'_, T> {
     }
 }
 
-/// Says that this thread holds a lock. Nothing at all without debug assertions.
+/// A token that records that this thread holds a lock. It is zero-sized without debug assertions.
 #[derive(Debug)]
 struct Held {
     #[cfg(debug_assertions)]
@@ -81,7 +81,7 @@ struct Held {
 
 #[cfg(debug_assertions)]
 thread_local! {
-    /// A bit for each place whose lock this thread holds.
+    /// One bit for each rank whose lock this thread holds.
     static HELD: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
@@ -91,7 +91,8 @@ impl Held {
         let held = HELD.get();
         assert!(
             held >> place as u32 == 0,
-            "{place:?} is locked by a thread that holds {held:#b}: see `log::lock_order`"
+            "lock order violated: {place:?} was requested by a thread that holds the ranks {held:#b}; see \
+             `log::lock_order`"
         );
         Held::note(place)
     }
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_are_taken_in_their_order_only() {
+    fn out_of_order_lock_acquisition_panics() {
         let (first, second) = (Ordered::new(Place::Sealing, 1), Ordered::new(Place::Writing, 2));
         for _ in 0..2 {
             let (sealing, writing) = (first.lock(), second.lock());
@@ -146,8 +147,8 @@ mod tests {
             let _sealing = first.lock();
             drop(first.lock());
         }));
-        assert!(twice.is_err(), "it would wait for itself");
+        assert!(twice.is_err(), "locking twice would deadlock");
         let _writing = second.lock();
-        assert!(first.try_lock().is_some(), "this waits for nobody");
+        assert!(first.try_lock().is_some(), "try_lock should be allowed in any order");
     }
 }

@@ -1,4 +1,4 @@
-//! The log of one partition in memory.
+//! The [`Log`] type, which ties the components of one partition's log together.
 
 use std::io;
 use std::path::Path;
@@ -26,14 +26,15 @@ use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
 use crate::sys::{Disk, OpenFiles, Reserve, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
-/// The log of one partition: appended to by one caller at a time, read by any number without a lock.
+/// The log of one partition. One thread at a time appends to it, and any number read it without a lock.
 ///
-/// Each part of its state has one owner; what several of them have to do with, such as a roll, stands where it begins. The locks
-/// are taken in the order of [`lock_order`](super::lock_order).
+/// Each component owns its part of the state. An operation that involves several of them, such as a roll, is
+/// implemented by the component that starts it. Locks are taken in the order of [`lock_order`](super::lock_order).
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(super) place: LogPlace,
-    /// The topic's settings. Swapped under the writer's lock; a stale value is as if the reader had come earlier.
+    /// The topic's settings. Replaced under the writer lock. A reader that sees a stale value behaves as if it had run
+    /// earlier.
     pub(super) config: ArcSwap<TopicConfig>,
     pub(super) writer: Ordered<Writer>,
     pub(super) view: ReaderView,
@@ -43,55 +44,56 @@ pub(crate) struct Log {
     pub(super) cleaning: Cleaning,
     /// Held during a backup and while compaction replaces segments, because a backup accesses the segments by file name.
     pub(super) copying: Ordered<()>,
-    /// The epochs of the batches: appended ones get the latest.
+    /// The leader epochs. Appended batches get the latest one.
     pub(super) epochs: LeaderEpochs,
-    /// What a killed process had written and the device may not have.
+    /// Data that a killed process wrote, and that may be only in the page cache.
     pub(super) inherited: Inherited,
-    /// How the log follows the process that owns it, if this one does not.
+    /// The state for following the owning process, if this process only reads the log.
     pub(super) following: Option<Mutex<Following>>,
-    /// What is not committed, once a reader had to know.
+    /// The uncommitted transactions, built when a reader first needs them.
     pub(super) transactions: TransactionList,
     pub(super) open_transactions: OpenTransactions,
-    /// Why nothing more is appended. Set once, by damage, a failed sync, a torn write or a panic.
+    /// The reason why appends are rejected. Set once, for example by damage, a failed sync, a torn write or a panic.
     pub(super) failure: OnceLock<Error>,
 }
 
-/// Where a log lives, and its topic's settings at the time of its opening.
+/// The directory of a log, the resources that it shares with other logs, and its topic's settings when it was opened.
 #[derive(Clone, Debug)]
 pub(crate) struct LogPlace {
     pub(crate) partition: TopicPartition,
     pub(crate) dir: Arc<Path>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
-    /// What all logs hold together: this one's part is [`size`](Log::size), until it is abandoned.
+    /// The total size of all logs. This log contributes its [`size`](Log::size) until it is abandoned.
     pub(crate) usage: Arc<Usage>,
-    /// Space for what must not fail on a full disk.
+    /// Disk space reserved for writes that must succeed on a full disk.
     pub(crate) reserve: Arc<Reserve>,
-    /// Whether appends are part of that.
+    /// Whether appends to this log may use the reserve.
     pub(crate) uses_reserve: bool,
     pub(crate) config: TopicConfig,
-    /// As [`Checkpoint::gaps_below`](super::Checkpoint) had it when the log was opened: everything until that has been read.
-    /// Only below it there can be what others wrote, such as transactions that never end.
+    /// The value of [`Checkpoint::gaps_below`](super::Checkpoint) when the log was opened, or `Offset::MAX` until the
+    /// checkpoint has been read. Only below it can there be data from another writer, such as transactions that never
+    /// end.
     pub(crate) gaps_below: Offset,
 }
 
-/// What a log knows of itself when it is opened, beside its segments.
+/// The state that recovery determines for a log, apart from its segments.
 #[derive(Debug)]
 pub(super) struct Start {
     pub(super) log_start: Offset,
     pub(super) recovery_point: Offset,
-    /// Compaction has been over everything below.
+    /// All offsets below this one have been compacted.
     pub(super) cleaner_offset: Offset,
-    /// What the checkpoint vouches for, if it says where that is.
+    /// The file position of the recovery point, if the checkpoint records one.
     pub(super) anchor: Option<Anchor>,
-    /// Never empty: the latest is that of the batches to come.
+    /// The leader epochs, which are never empty. New batches get the latest one.
     pub(super) epochs: LeaderEpochs,
     pub(super) damaged: Vec<DamagedRange>,
     pub(super) producers: Producers,
 }
 
 impl Start {
-    /// What there is to know of a log that has had no record.
+    /// Returns the state of a log that has never had a record.
     pub(super) fn of_an_empty_log() -> Self {
         Start {
             log_start: 0,
@@ -105,17 +107,17 @@ impl Start {
     }
 }
 
-/// Offsets that cannot be read, and were left as they are.
+/// A range of offsets that cannot be read, and that recovery left untouched.
 #[derive(Debug)]
 pub(super) struct DamagedRange {
     pub(super) from: Offset,
-    /// Exclusive: the base of the next segment, or the end that was vouched for.
+    /// End (exclusive): the base offset of the next segment, or the end that the checkpoint declared durable.
     pub(super) to: Offset,
     pub(super) error: Error,
 }
 
 impl Log {
-    /// A log over `segments`, which recovery found whole and durable, but for what `start` names.
+    /// Creates a log from recovered segments, which are intact and durable except for the damaged ranges in `start`.
     pub(super) fn new(place: LogPlace, sealed: Vec<Arc<Segment>>, active: Arc<Segment>, start: Start) -> Self {
         let end = active.written();
         let failure = start.damaged.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
@@ -138,73 +140,73 @@ impl Log {
         }
     }
 
-    /// An empty log whose directory is not there. It can be read; nothing may be appended before
-    /// [`open`](Log::open) has made its files.
+    /// Creates an empty log whose directory does not exist yet. It can be read, but appends need a log from
+    /// [`open`](Log::open), which creates the files.
     pub(crate) fn without_files(mut place: LogPlace) -> Self {
         place.gaps_below = 0;
         let segment = Segment::open(place.segment(0), End { offset: 0, file_pos: 0 });
         Log::new(place, Vec::new(), Arc::new(segment), Start::of_an_empty_log())
     }
 
-    /// The partition whose log it is.
+    /// Returns the partition that this log belongs to.
     pub(crate) fn partition(&self) -> &TopicPartition {
         &self.place.partition
     }
 
-    /// The first offset that clients may read.
+    /// Returns the log start offset: the first offset that clients may read.
     pub(crate) fn log_start(&self) -> Offset {
         self.view.log_start()
     }
 
-    /// End (exclusive) of what readers see.
+    /// Returns the high watermark: the end (exclusive) of the records that readers can see.
     pub(crate) fn high_watermark(&self) -> Offset {
         self.at_least_damaged(self.view.load().high_watermark().1.offset)
     }
 
-    /// The offset that the next record will get.
+    /// Returns the log end offset, which the next record will get.
     pub(crate) fn log_end(&self) -> Offset {
         self.at_least_damaged(self.view.load().log_end())
     }
 
-    /// What was durable and cannot be read any more has had its offsets: the ends of a log lie behind it.
+    /// Raises `end` past all damaged ranges. Their records were durable once, so their offsets count as used.
     pub(super) fn at_least_damaged(&self, end: Offset) -> Offset {
         self.view.damaged().iter().map(|damaged| damaged.to).fold(end, Offset::max)
     }
 
-    /// End (exclusive) of what is known to be durable.
+    /// Returns the offset below which all records are known to be durable.
     pub(crate) fn durable(&self) -> Offset {
         self.syncing.durable()
     }
 
-    /// Below it there may be gaps in the offsets. Asked for after the view was loaded.
+    /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
     pub(super) fn gaps_below(&self) -> Offset {
         self.view.gaps_below()
     }
 
-    /// The leader epoch in which the record at `offset` was appended, if that is known.
+    /// Returns the leader epoch in which the record at `offset` was appended, if it is known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
         self.epochs.at(offset)
     }
 
-    /// Where the records of a leader epoch end, or of the latest before it that the log has, with that epoch; `None` if the log
-    /// never came so far.
+    /// Returns the latest leader epoch up to `epoch`, and the offset at which it ends. Returns `None` if the log has
+    /// not reached `epoch`.
     pub(crate) fn end_of_epoch(&self, epoch: i32) -> Option<(i32, Offset)> {
         self.epochs.end_of(epoch, self.log_end())
     }
 
-    /// Bytes of record batches in all segments.
+    /// Returns the total size of the record batches in all segments, in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.view.load().segments().iter().map(|segment| u64::from(segment.written().file_pos)).sum()
     }
 
-    /// The error that keeps this log from being appended to, if there is one.
+    /// Returns the error with which this log rejects appends, if it has failed.
     pub(crate) fn check_failure(&self) -> Result<()> {
         self.failure.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Lets no append succeed any more. The first reason stays.
+    /// Marks the log as failed, so that it rejects all further appends. Keeps and returns the first such error.
     pub(crate) fn fail(&self, error: Error) -> Error {
-        self.place.open_files.running.remove(); // the next open looks at everything
+        self.place.open_files.running.remove(); // forces full recovery at the next open
         self.refuse_appends(error)
     }
 
@@ -212,17 +214,18 @@ impl Log {
         self.failure.get_or_init(|| error.in_partition(self.partition())).clone()
     }
 
-    /// Lets no cleaning go on: whoever paces the one that is under way should not take long now.
+    /// Tells a running compaction to stop and prevents later ones, without waiting. Its throttle should return promptly
+    /// from now on.
     pub(crate) fn forbid_cleaning(&self) {
         self.cleaning.forbid();
     }
 
-    /// Makes everything durable, writes the index files and the checkpoint, and lets no append follow.
+    /// Syncs everything, writes the index files and the checkpoint, and rejects further appends.
     pub(crate) fn close(&self) -> Result<()> {
         self.retention.close();
         self.cleaning.stop();
         if !self.view.damaged().is_empty() || self.following.is_some() {
-            return Ok(()); // nothing was changed
+            return Ok(()); // a damaged or read-only log has not been modified
         }
         if self.writer.lock().close() {
             return Ok(());
@@ -231,28 +234,28 @@ impl Log {
         self.checkpointer.seal(self, Seal::All)
     }
 
-    /// Lets nothing follow that goes by the name of the directory or of a file in it, for `reason`: the directory is
-    /// going to be removed, and its name may be another log's then. When it returns, what was under way has ended.
-    /// Those who hold slices go on reading them. Called once.
+    /// Stops all access to the log's directory by path, because the directory is about to be deleted and another log
+    /// may then get its name. Later operations fail with `reason`, and running ones have finished on return. Existing
+    /// slices stay readable. Must be called only once.
     pub(crate) fn abandon(&self, reason: Error, now: Timestamp) {
         self.refuse_appends(reason);
         self.retention.close();
         self.cleaning.stop();
         self.writer.lock().close();
         drop(self.checkpointer.begin_sealing());
-        self.writer.lock().let_go(); // Windows renames no directory in which a file is open
+        self.writer.lock().let_go(); // Windows cannot rename a directory with open files
         for segment in self.view.load().segments() {
             self.place.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
         }
         self.place.usage.remove(self.size());
     }
 
-    /// Whether nothing is appended any more, because the log was closed.
+    /// Returns whether the log has been closed.
     pub(super) fn is_closed(&self) -> bool {
         self.writer.lock().is_closed()
     }
 
-    /// Counts. Looks at every segment, takes no lock.
+    /// Collects the statistics of the log. Visits every segment, but takes no lock.
     pub(crate) fn counts(&self) -> LogCounts {
         let view = self.view.load();
         let segments = view.segments();
@@ -265,7 +268,7 @@ impl Log {
         }
     }
 
-    /// What becomes of the log when a segment could not be synced.
+    /// Converts the error of a segment sync. Fails the log, unless the cause is only a lack of file descriptors.
     pub(super) fn not_synced(&self, segment: &Segment, error: io::Error) -> Error {
         if is_out_of_handles(&error) {
             return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
@@ -273,14 +276,14 @@ impl Log {
         self.fail(sync_failed(&segment.path(), error))
     }
 
-    /// Whether a transaction that begins at `first` was written here, and did not come with the log from elsewhere.
+    /// Returns whether a transaction that starts at `first` was written by thalweg, rather than imported with the log.
     pub(crate) fn is_written_here(&self, first: Offset) -> bool {
         self.place.gaps_below <= first
     }
 }
 
 impl LogPlace {
-    /// The place of the segment at `base`.
+    /// Returns the location and settings of the segment with base offset `base`.
     pub(super) fn segment(&self, base: Offset) -> SegmentPlace {
         SegmentPlace {
             disk: Arc::clone(&self.disk),
@@ -292,17 +295,17 @@ impl LogPlace {
         }
     }
 
-    /// Bytes that a segment may have.
+    /// Returns the maximum size of a segment in bytes.
     pub(super) fn segment_bytes(&self) -> FilePos {
         FilePos::try_from(self.config.get_segment_bytes()).unwrap_or(FilePos::MAX)
     }
 }
 
-/// The error of a log whose file could not be synced: nothing is known about what the device holds of it.
+/// Builds the error for a failed fsync, after which the file's content on disk is unknown.
 pub(super) fn sync_failed(file: &Path, error: io::Error) -> Error {
     Error::storage(
-        "a sync failed: what was not acknowledged may be lost and nothing more is accepted; close the broker and open \
-         it again, which reads back what the device has",
+        "a sync failed, so unacknowledged records may be lost and the partition accepts no more writes; close \
+         the broker and open it again to recover what is on disk",
     )
     .at_file(file)
     .caused_by(error)

@@ -1,34 +1,48 @@
-//! The log of one partition: segments in a row, of which the last one is appended to.
+//! The log of one partition: a sequence of segments, of which the last one is appended to.
 //!
-//! # In the partition's directory
+//! # Files in the partition's directory
 //!
 //! | file | content |
 //! |---|---|
 //! | `<base>.log`, `.index`, `.timeindex` | the segments, see [`crate::segment`] |
-//! | `<offset>.snapshot` | what is known of idempotent producers, see [`producers`] |
-//! | `<base>.txnindex` | aborted transactions, see [`aborted_index`] |
+//! | `<offset>.snapshot` | the state of idempotent producers, see [`producer::manager`] |
+//! | `<base>.txnindex` | aborted transactions, see [`producer::txn_index`] |
 //! | `leader-epoch-checkpoint` | the leader epochs, see [`leader_epochs`] |
-//! | `thalweg-checkpoint`, and `.copy` | how far everything is known to be durable, see [`checkpoint`] |
-//! | `<base>.log.<position>.corrupt`, `<base>.log.corrupt` | what recovery cut off and could not account for |
+//! | `thalweg-checkpoint` and its `.copy` | how far the log is known to be durable, see [`flush::checkpoint`] |
+//! | `<base>.log.<position>.corrupt`, `<base>.log.corrupt` | bytes that recovery removed and could not explain |
+//!
+//! # Components
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`writer`] | appends and segment rolls |
+//! | [`flush`] | group commit, sealing and the checkpoint |
+//! | [`fetch`], [`decode`] | reading batches, and decoding them into records |
+//! | [`producer`] | idempotent producers and transactions |
+//! | [`retention`], [`clean`] | deletion of old segments, and compaction |
+//! | [`recovery`] | opening a log, after a clean close or a crash |
+//! | [`follow`], [`backup`] | reading a log that another process writes, and online backups |
 //!
 //! # Invariants
 //!
-//! - log start <= last stable offset <= high watermark <= log end; durable <= log end.
-//! - A record is visible below the high watermark only, and the high watermark follows the promise of the topic's
-//!   durability: the log end in modes `os` and `interval`, the durable end in mode `fsync`.
-//! - The segment list is immutable and swapped as a whole; segments are sorted by base and do not overlap.
-//! - After a failed sync, or a write that could not be undone, nothing more is appended; reading goes on.
+//! - Log start offset <= last stable offset <= high watermark <= log end offset, and durable offset <= log end offset.
+//! - Only records below the high watermark are visible. The high watermark depends on the topic's durability: it is the
+//!   log end offset with `os` and `interval`, and the durable offset with `fsync`.
+//! - The segment list is immutable and is replaced as a whole. Segments are sorted by base offset and do not overlap.
+//! - After a failed sync, or a write that could not be undone, the log rejects all appends. It stays readable.
 //!
-//! # Written and read
+//! # Writing and reading
 //!
-//! [`Log::append`] takes the writer's lock, assigns offsets, writes with one `pwrite` and publishes. [`Log::sync_to`]
-//! makes appends durable, one caller for all who wait. [`Log::fetch`] takes no lock.
+//! [`Log::append`] takes the writer lock, assigns offsets, writes the batch and publishes it. The write is a `pwrite`,
+//! except that with durability `os` small batches may be copied into a memory map of the segment without a system call.
+//! [`Log::sync_to`] makes appends durable, with one fsync for all waiting threads. [`Log::fetch`] takes no lock.
 //!
 //! # After a crash
 //!
-//! [`Log::open`] walks what lies behind the checkpoint's recovery point, cuts a torn end off, and reports it.
+//! [`Log::open`] scans the data after the checkpoint's recovery point, truncates a torn tail, and reports what it
+//! removed.
 //!
-//! It neither spawns threads nor asks for the time, and knows nothing of topics and groups.
+//! This layer spawns no threads, does not read the clock, and does not depend on topics or groups.
 
 mod backup;
 mod clean;

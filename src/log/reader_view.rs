@@ -1,4 +1,4 @@
-//! What the readers of a log go by.
+//! The state of a log that readers access without a lock.
 
 use super::log::DamagedRange;
 use super::view::View;
@@ -6,18 +6,18 @@ use super::writer::Writer;
 use crate::sync::{Arc, ArcSwap, AtomicI64, Guard, Ordering};
 use crate::types::Offset;
 
-/// The segments of a log as its readers see them, and where there is less to see than the segments have. Readers take no lock.
+/// The current segment list of a log, and the bounds on what can be read from it. Readers take no lock.
 #[derive(Debug)]
 pub(super) struct ReaderView {
-    /// Loaded once for a fetch; a stale one only hides the newest segment.
+    /// The segment list, loaded once per fetch. A stale one only hides the newest segment.
     segments: ArcSwap<View>,
-    /// The first offset that clients may read. Raised after the checkpoint says so; a stale value lets a reader see what is
-    /// being removed.
+    /// The first offset that clients may read. Raised after it has been written to the checkpoint. A stale value lets a
+    /// reader see records that are being deleted.
     log_start: AtomicI64,
-    /// Below it there may be gaps in the offsets; from it on a gap is damage. Raised by compaction, before it leaves one; a
-    /// reader loads it after the segments, so that it goes with what it sees.
+    /// Offset gaps are allowed below this offset, and are damage from it on. Compaction raises it before it creates a
+    /// gap. A reader loads it after the segment list, so that it covers those segments.
     gaps_below: AtomicI64,
-    /// What cannot be read. Found when the log was opened.
+    /// The unreadable offset ranges that recovery found.
     damaged: Vec<DamagedRange>,
 }
 
@@ -31,52 +31,53 @@ impl ReaderView {
         }
     }
 
-    /// The segments, for a moment: holding on to it makes the next change slower.
+    /// Returns the segment list for brief use. Holding the guard slows down the next replacement.
     #[inline]
     pub(super) fn load(&self) -> Guard<Arc<View>> {
         self.segments.load()
     }
 
-    /// The segments.
+    /// Returns the segment list for longer use.
     #[inline]
     pub(super) fn load_full(&self) -> Arc<View> {
         self.segments.load_full()
     }
 
-    /// Shows other segments. The caller has made them from those that are there, and nobody else does so meanwhile: it holds the
-    /// writer's lock.
+    /// Publishes a new segment list. The `_writer` argument proves that the caller holds the writer lock, so no other
+    /// thread has replaced the list from which the new one was derived.
     pub(super) fn replace(&self, _writer: &Writer, view: View) {
         self.segments.store(Arc::new(view));
     }
 
-    /// The first offset that clients may read.
+    /// Returns the first offset that clients may read.
     #[inline]
     pub(super) fn log_start(&self) -> Offset {
         self.log_start.load(Ordering::Acquire)
     }
 
-    /// Moves the log start, unless it is behind `to` already.
+    /// Raises the log start offset to `to`, unless it is already higher.
     pub(super) fn raise_log_start(&self, to: Offset) {
         self.log_start.fetch_max(to, Ordering::AcqRel);
     }
 
-    /// Below it there may be gaps in the offsets. Asked for after the segments were loaded.
+    /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
     #[inline]
     pub(super) fn gaps_below(&self) -> Offset {
         self.gaps_below.load(Ordering::Acquire)
     }
 
-    /// Allows gaps below `end`, and returns below which offset there might be some before.
+    /// Allows offset gaps below `end`, and returns the previous limit.
     pub(super) fn allow_gaps_below(&self, end: Offset) -> Offset {
         self.gaps_below.fetch_max(end, Ordering::AcqRel)
     }
 
-    /// Takes back what [`allow_gaps_below`](ReaderView::allow_gaps_below) allowed: no gap was left.
+    /// Restores the limit that [`allow_gaps_below`](ReaderView::allow_gaps_below) returned. No gap may have been
+    /// created since.
     pub(super) fn forbid_gaps_from(&self, before: Offset) {
         self.gaps_below.store(before, Ordering::Release);
     }
 
-    /// What cannot be read.
+    /// Returns the unreadable offset ranges.
     #[inline]
     pub(super) fn damaged(&self) -> &[DamagedRange] {
         &self.damaged

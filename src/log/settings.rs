@@ -1,7 +1,7 @@
-//! A log's settings, which can change while it is in use.
+//! The settings of a log, which can change while it is in use.
 //!
-//! They are swapped under the writer's lock, so an append sees one state of them. What a segment was made with, its
-//! capacity and the distance of its index entries, holds until the next one; a smaller `segment.bytes` holds at once.
+//! They are replaced under the writer lock, so an append sees one consistent version. A segment keeps the capacity and
+//! index interval that it was created with, but a smaller `segment.bytes` takes effect immediately.
 
 use super::log::{Log, LogPlace};
 use super::retention::usage::Usage;
@@ -11,23 +11,24 @@ use crate::sync::{Arc, Guard};
 use crate::types::{Durability, FilePos, Offset};
 
 impl Log {
-    /// The topic's settings. Takes no lock and allocates nothing; hold it for a moment only.
+    /// Returns the topic's settings, without locking or allocating. Hold the guard only briefly.
     pub(crate) fn config(&self) -> Guard<Arc<TopicConfig>> {
         self.config.load()
     }
 
-    /// What all logs of the data directory hold together.
+    /// Returns the total size of all logs in the data directory.
     pub(crate) fn usage(&self) -> &Usage {
         &self.place.usage
     }
 
-    /// Goes on with other settings: appends that begin after this call, fetches and retention use them.
+    /// Replaces the settings. Fetches, retention and all appends that start after this call use the new ones.
     ///
-    /// What readers saw they go on seeing. Towards `fsync`, a record that is appended from now on is seen when it is
-    /// durable; from `fsync` to another mode, records that wait for a sync are seen at once, unless that sync failed.
+    /// Visible records stay visible. After a change to `fsync`, new records become visible once they are durable. After
+    /// a change from `fsync`, records that were waiting for a sync become visible immediately, unless a sync has
+    /// failed.
     pub(crate) fn alter(&self, config: &Arc<TopicConfig>) {
-        // Under the lock, and all segments before the next append: one must not show anything before those in front of
-        // it show everything.
+        // Publish all segments under the lock, before the next append. A segment must not expose any record until all
+        // earlier segments are fully visible.
         let mut writer = self.writer.lock();
         writer.stop_storing();
         self.config.store(Arc::clone(config));
@@ -35,26 +36,30 @@ impl Log {
             self.promise();
         }
         if !self.shows_durable_only() && self.check_failure().is_ok() {
-            self.view.load().segments().iter().for_each(|segment| segment.show(segment.written()));
+            for segment in self.view.load().segments() {
+                segment.show(segment.written());
+            }
         }
     }
 
-    /// A sync is promised of what is in the log and not durable.
+    /// Requires every segment that is not yet durable to be synced before its file is closed.
     pub(crate) fn promise(&self) {
-        self.view.load().segments_from(self.durable()).iter().for_each(|segment| segment.promise());
+        for segment in self.view.load().segments_from(self.durable()) {
+            segment.promise();
+        }
     }
 
-    /// Whether readers see a record only after it is durable.
+    /// Returns whether records become visible only after they are durable.
     pub(super) fn shows_durable_only(&self) -> bool {
         self.config().get_durability() == Durability::Fsync
     }
 
-    /// Bytes that a segment may have, as the present settings want it.
+    /// Returns the current value of `segment.bytes`.
     pub(super) fn segment_bytes(&self) -> FilePos {
         FilePos::try_from(self.config().get_segment_bytes()).unwrap_or(FilePos::MAX)
     }
 
-    /// How far a segment may grow, as the present settings want it.
+    /// Returns the capacity and allocation policy for a segment under the current settings.
     pub(super) fn room(&self) -> Room {
         let config = self.config();
         Room {
@@ -64,7 +69,7 @@ impl Log {
         }
     }
 
-    /// The place of a new segment at `base`, as the present settings want it.
+    /// Returns the location and current settings for a new segment with base offset `base`.
     pub(super) fn new_segment_place(&self, base: Offset) -> SegmentPlace {
         let config = TopicConfig::clone(&self.config());
         LogPlace { config, gaps_below: self.gaps_below(), ..self.place.clone() }.segment(base)
@@ -117,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_sync_is_seen_when_none_is_promised_any_more() {
+    fn leaving_fsync_mode_makes_unsynced_records_visible() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap()); // over several segments
@@ -130,7 +135,7 @@ mod tests {
 
     /// Defends D4.
     #[test]
-    fn what_was_seen_stays_and_what_comes_waits_when_syncs_are_promised() {
+    fn entering_fsync_mode_hides_only_new_unsynced_records() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), with(Durability::Os));
         (0..20).for_each(|_| append(&log, 50).unwrap());
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_hides_stays_hidden() {
+    fn records_of_failed_sync_stay_hidden_after_leaving_fsync_mode() {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), with(Durability::Fsync));
         append(&log, 50).unwrap();
@@ -154,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_segment_becomes_as_large_as_its_batches_may_be() {
+    fn empty_segment_is_enlarged_when_segment_bytes_grows() {
         for records in [0, 1] {
             let dir = tempfile::tempdir().unwrap();
             let (log, faults) = open(dir.path(), with(Durability::Fsync));
@@ -166,7 +171,7 @@ mod tests {
             let segments = log.view.load().segments().len();
             append(&log, 5000).unwrap();
             let more = log.view.load().segments().len() - segments;
-            assert_eq!(more == 0, records == 0, "the empty segment is opened again");
+            assert_eq!(more == 0, records == 0, "an empty segment should be reopened instead of rolled");
             append(&log, 5000).unwrap();
             append(&log, 4000).unwrap();
             let end = records + 3;
@@ -179,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_segment_size_holds_at_once() {
+    fn smaller_segment_bytes_takes_effect_immediately() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), with(Durability::Os).internal_segment_bytes(10_000));
         append(&log, 500).unwrap();
@@ -190,11 +195,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_to_a_directory_that_was_given_up() {
+    fn abandoned_log_writes_nothing_to_its_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap());
-        log.abandon(Error::illegal_state("given up"), 0);
+        log.abandon(Error::illegal_state("the log was abandoned"), 0);
         std::fs::remove_dir_all(dir.path()).unwrap();
         std::fs::create_dir(dir.path()).unwrap();
         append(&log, 50).unwrap_err();

@@ -4,18 +4,19 @@ use crate::segment::{End, Segment};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
-/// The segments of a log, sorted by base, at least one. Never changed: a roll or a removal makes a new view.
+/// The segments of a log, sorted by base offset. It is never empty and never modified: a roll or a deletion creates a
+/// new list.
 #[derive(Debug)]
 pub(super) struct View {
     segments: Vec<Arc<Segment>>,
-    /// The last of `segments`: the one that is appended to.
+    /// The last of `segments`, which receives appends.
     active: Arc<Segment>,
     /// The [position](View::position) of the active segment's first byte.
     active_position: i64,
 }
 
 impl View {
-    /// A view of `sealed`, sorted by base, and `active`, whose base is larger than theirs.
+    /// Creates a list of the `sealed` segments, which are sorted by base offset, followed by `active`.
     pub(super) fn new(sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
         let active_position = sealed.iter().map(|segment| i64::from(segment.written().file_pos)).sum();
         View::at(active_position, sealed, active)
@@ -28,20 +29,20 @@ impl View {
         View { segments, active, active_position }
     }
 
-    /// The view after a roll to `active`.
+    /// Returns the list after a roll to the new segment `active`.
     pub(super) fn rolled_to(&self, active: Arc<Segment>) -> Self {
         let position = self.active_position + i64::from(self.active.written().file_pos);
         View::at(position, self.segments.clone(), active)
     }
 
-    /// The view with other segments before `active`, which begins where the active one does.
+    /// Returns a list with other `sealed` segments. `active` must start where the current active segment does.
     pub(super) fn with(&self, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
         View::at(self.active_position, sealed, active)
     }
 
-    /// A place in the log as a number of bytes: the difference between two of them is the bytes of batches in between, over
-    /// any number of segments. Where it begins to count means nothing. As long as the log is open it stays what it is,
-    /// whatever is rolled over or removed before it.
+    /// Converts a position in the segment at `base` to a byte position in the whole log. The difference between two
+    /// such positions is the size of the batches in between, across any number of segments. The origin is arbitrary,
+    /// but positions stay stable across rolls and deletions while the log is open.
     pub(super) fn position(&self, base: Offset, file_pos: FilePos) -> i64 {
         let behind = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
         let between: i64 = behind.map(|segment| i64::from(segment.written().file_pos)).sum();
@@ -56,20 +57,22 @@ impl View {
         &self.active
     }
 
-    /// The segments from the one that holds `offset` on: the last one with a base not above it, else the first.
+    /// Returns the segments from the last one whose base offset is at most `offset`, or all segments if there is no
+    /// such one.
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
         let behind = self.segments.partition_point(|segment| segment.base() <= offset);
         self.segments.get(behind.saturating_sub(1)..).unwrap_or_default()
     }
 
-    /// The offset that the next record will get.
+    /// Returns the log end offset, which the next record will get.
     pub(super) fn log_end(&self) -> Offset {
         self.active.written().offset
     }
 
-    /// End of what readers may see, and the base of the segment in which it lies.
+    /// Returns the base offset of the segment that contains the high watermark, and the end of its visible data.
     ///
-    /// A segment shows something only when all before it show everything, so the last one that does holds the end.
+    /// A segment has visible data only if all earlier ones are fully visible, so the last segment with visible data
+    /// determines it.
     pub(super) fn high_watermark(&self) -> (Offset, End) {
         let shown = |segment: &Arc<Segment>| (segment.base(), segment.visible());
         self.segments

@@ -1,4 +1,4 @@
-//! What of a log may be cleaned, and how much it needs it.
+//! The range of a log that compaction may clean, and how dirty it is.
 
 use std::io;
 use std::time::Duration;
@@ -12,36 +12,36 @@ use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
-/// The part of a log that may be cleaned.
+/// The range of a log that compaction may clean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cleanable {
-    /// Where the last cleaning ended.
+    /// The first offset that has not been compacted yet.
     pub(crate) first_dirty: Offset,
-    /// Where the first segment begins that may not be cleaned.
+    /// Base offset of the first segment that must not be compacted.
     pub(crate) end: Offset,
-    /// Bytes of the segments that begin before `first_dirty`.
+    /// Bytes of the segments that lie entirely below `first_dirty`.
     pub(crate) clean_bytes: u64,
-    /// Bytes of the segments from the one with `first_dirty` to the end.
+    /// Bytes of the segments from the one that contains `first_dirty` up to `end`.
     pub(crate) dirty_bytes: u64,
-    /// Whether some of them wait for longer than `max.compaction.lag.ms`.
+    /// Whether a dirty segment has waited for longer than `max.compaction.lag.ms`.
     pub(crate) is_overdue: bool,
 }
 
 impl Cleanable {
-    /// The dirty part of the bytes, from 0 to 1.
+    /// Returns the fraction of the bytes that are dirty, from 0 to 1.
     pub(crate) fn dirty_ratio(&self) -> f64 {
         let all = self.clean_bytes + self.dirty_bytes;
         if all == 0 { 0.0 } else { self.dirty_bytes as f64 / all as f64 }
     }
 }
 
-/// What may be cleaned at `now`; `None` for a log that is not compacted, or that nothing can be written to.
+/// Returns the range that may be compacted at `now`, or `None` if the log is not compacted or not writable.
 ///
-/// Rule: Kafka's `LogCleanerManager.cleanableOffsets`.
+/// Follows Kafka's `LogCleanerManager.cleanableOffsets`.
 ///
 /// # Errors
 ///
-/// What the system refuses when a segment has to be opened for the times of its records.
+/// An I/O error if a segment cannot be opened to read its timestamps.
 pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Cleanable>> {
     let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
     if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaning.is_stopped() {
@@ -70,14 +70,15 @@ pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Clea
     Ok(Some(Cleanable { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
 }
 
-/// Where the last cleaning ended, if the log has that offset.
+/// Returns the offset at which the last compaction ended, or the log start offset if that lies outside the log.
 fn first_dirty_offset(log: &Log, view: &View) -> Offset {
     let offset = log.cleaning.offset();
     let log_start = log.log_start();
     if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
 }
 
-/// The segments that no append, no crash and no end of a transaction changes any more, with the base of the next one each.
+/// Returns the sealed segments below both the recovery point and the last stable offset, each with the base offset of
+/// its successor. No append, crash or transaction marker can change them.
 pub(super) fn finished<'a>(log: &Log, view: &'a View) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
     let stable = log.open_transactions.stable_below(view.high_watermark().1.offset);
     let end = log.checkpointer.recovery_point().min(stable);
@@ -85,7 +86,7 @@ pub(super) fn finished<'a>(log: &Log, view: &'a View) -> impl Iterator<Item = (&
     view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
 }
 
-/// Whether it has records that `min.compaction.lag.ms` protects.
+/// Returns whether the segment has records that are younger than `min.compaction.lag.ms`.
 fn is_too_young(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<bool> {
     let lag_min = log.config().get_min_compaction_lag();
     if lag_min.is_zero() {
@@ -95,7 +96,7 @@ fn is_too_young(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<boo
     Ok(now.saturating_sub(millis(lag_min)) < largest_timestamp(segment, now))
 }
 
-/// The time of the first batch, if `max.compaction.lag.ms` asks for it.
+/// Returns the timestamp of the segment's first batch, or `None` if `max.compaction.lag.ms` is unlimited.
 fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp>> {
     if millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
         return Ok(None);
@@ -104,7 +105,7 @@ fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp
     Ok(segment.reader().map_err(refused)?.first_timestamp(segment.written()))
 }
 
-/// As a difference of timestamps.
+/// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.
 pub(super) fn millis(time: Duration) -> Timestamp {
     Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX)
 }

@@ -1,4 +1,4 @@
-//! One cleaning, from the choice of its part to the checkpoint.
+//! One compaction run, from choosing the range to writing the checkpoint.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -14,28 +14,29 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// How much memory a cleaning may take for the keys that it compares.
+/// The memory limit for the offset map of a compaction run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CleaningMemory {
-    /// `log.cleaner.dedupe.buffer.size`.
+    /// The value of `log.cleaner.dedupe.buffer.size`.
     pub(crate) bytes: usize,
-    /// `log.cleaner.io.buffer.load.factor`.
+    /// The value of `log.cleaner.io.buffer.load.factor`.
     pub(crate) load_factor: f64,
 }
 
-/// Told of the bytes that a cleaning has read or written; it may take its time to return. False: the cleaning is to end.
+/// A callback that receives the number of bytes that the cleaner reads or writes. It may sleep to limit the I/O rate,
+/// and returns `false` to abort the run.
 pub(crate) type Pace<'a> = dyn Fn(usize) -> bool + 'a;
 
-/// What a cleaning did.
+/// Statistics of a compaction run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleaned {
-    /// Bytes of batches that were read, those twice that were looked at in both passes.
+    /// Bytes of batches that were read. A batch that both passes read counts twice.
     pub(crate) bytes_read: u64,
     /// Bytes of batches that were written.
     pub(crate) bytes_written: u64,
-    /// Bytes by which the log is smaller.
+    /// Bytes by which the log has shrunk.
     pub(crate) bytes_removed: u64,
-    /// Records that are gone.
+    /// Number of records that were removed.
     pub(crate) records_removed: u64,
 }
 
@@ -48,13 +49,13 @@ impl std::ops::AddAssign for Cleaned {
     }
 }
 
-/// Why a cleaning ends before its time.
+/// The reason why a compaction run stops early.
 #[derive(Debug)]
 pub(super) enum Halt {
-    /// The log is being closed, or segments went meanwhile.
+    /// The run was cancelled, for example because the log is closing or retention has deleted its segments.
     Over,
     Failed(Error),
-    /// A batch is not what was written; where it is, the caller knows.
+    /// A batch is corrupt. The caller adds the segment and file position.
     Malformed(Malformed),
 }
 
@@ -82,18 +83,18 @@ impl<'a> Cleaner<'a> {
         log.cleaning.begin().map(|busy| Cleaner { log, _busy: busy })
     }
 
-    /// Cleans what may be cleaned at `now`, if there is anything, and looks for tombstones that are due in what is clean.
+    /// Compacts the cleanable range at `now`, and removes expired tombstones from the part that is already clean.
     ///
     /// # Errors
     ///
-    /// `CorruptRecord` for a batch that is not what was written: nothing is written in its place, and as long as it is there
-    /// the log is not cleaned. `UnsupportedCompression`; what the disk answers. The log stays what it is, in every case.
+    /// `CorruptRecord` for a corrupt batch, which is not rewritten and blocks compaction for as long as it is in the
+    /// log. `UnsupportedCompression`, or an I/O error. The log stays consistent in every case.
     pub(in crate::log) fn clean(&self, memory: CleaningMemory, now: Timestamp, pace: &Pace<'_>) -> Result<Cleaned> {
         let mut cleaned = Cleaned::default();
         match self.clean_into(&mut cleaned, memory, now, pace) {
             Ok(()) | Err(Halt::Over) => Ok(cleaned),
             Err(Halt::Failed(error)) => Err(error),
-            Err(Halt::Malformed(malformed)) => Err(self.malformed(None, 0, malformed)), // there is always a place
+            Err(Halt::Malformed(malformed)) => Err(self.malformed(None, 0, malformed)), // unreachable: callees add the location
         }
     }
 
@@ -117,25 +118,26 @@ impl<'a> Cleaner<'a> {
         drop(view);
         while !segments.is_empty() {
             let count = self.clean_group(&segments, &mut copying, cleaned, pace)?;
-            segments.drain(..count); // what is replaced can go
+            segments.drain(..count); // lets the replaced segments be freed
         }
         self.log.transactions.forget_cleaned(copying.end());
         self.note_cleaned(copying.end())?;
         Ok(())
     }
 
-    /// Whether the cleaning goes on after `bytes` more. Its end may be asked for while `pace` takes its time.
+    /// Reports `bytes` to the throttle, and returns whether the run may continue. The stop flag is checked again
+    /// afterwards, because the throttle may sleep.
     pub(super) fn goes_on(&self, pace: &Pace<'_>, bytes: usize) -> bool {
         !self.log.cleaning.is_stopped() && pace(bytes) && !self.log.cleaning.is_stopped()
     }
 
-    /// Opens the file of a finished segment for [`scan_for_cleaning`](Cleaner::scan_for_cleaning).
+    /// Opens the file of a sealed segment for [`scan_for_cleaning`](Cleaner::scan_for_cleaning).
     pub(super) fn open_for_cleaning(&self, segment: &Arc<Segment>) -> std::result::Result<Arc<dyn DiskFile>, Halt> {
         self.log.place.disk.open(&segment.path(), OpenMode::Read).map_err(|error| self.not_read(segment, error))
     }
 
-    /// Shows every batch of a finished segment to `visit`, with its position, until that breaks. Reads the file by system
-    /// calls: a device that fails is an error, also where nobody has read for years.
+    /// Calls `visit` with each batch of a sealed segment and its file position, until `visit` breaks. Uses read system
+    /// calls instead of the memory map, so that a device error in long-unread data is returned as an error.
     pub(super) fn scan_for_cleaning(
         &self,
         segment: &Arc<Segment>,
@@ -170,7 +172,7 @@ impl<'a> Cleaner<'a> {
         }
     }
 
-    /// Says where something is malformed.
+    /// Converts a `Malformed` abort into an error that names the segment and file position.
     pub(super) fn at(&self, segment: &Arc<Segment>, file_pos: FilePos, halt: Halt) -> Halt {
         match halt {
             Halt::Malformed(malformed) => {
@@ -196,13 +198,14 @@ impl<'a> Cleaner<'a> {
         }
     }
 
-    /// What becomes of a failed read: the segment may have gone meanwhile.
+    /// Converts a read error into an abort. If the segment has been deleted meanwhile, the run is cancelled without an
+    /// error.
     pub(super) fn not_read(&self, segment: &Arc<Segment>, error: io::Error) -> Halt {
         let is_gone = !self.log.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
         if is_gone { Halt::Over } else { self.log.unreadable(segment, segment.base(), Unreadable::Io(error)).into() }
     }
 
-    /// As [`not_read`](Cleaner::not_read), where damage can be met as well.
+    /// Like [`not_read`](Cleaner::not_read), but for a read that can also fail on corrupt data.
     pub(super) fn not_found(&self, segment: &Arc<Segment>, failure: ReadFailure) -> Halt {
         match failure {
             ReadFailure::Io(error) => self.not_read(segment, error),

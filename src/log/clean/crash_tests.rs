@@ -1,4 +1,4 @@
-//! What a cleaning leaves that is cut short, and what others take it for.
+//! Tests of interrupted compaction, and of readers that run concurrently with it.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use crate::segment::Replacement;
 use crate::sync::{Arc, Ordering};
 use crate::sys::{Cut, RealDisk, SimulatedDisk, Survival};
 
-/// A group becomes one segment, unless that would have more than two gigabytes. Here it becomes three all the same: a power cut
-/// leaves all of them or none.
+/// A group normally becomes several segments only if it exceeds 2 GiB. This test forces three, and checks that a power
+/// cut leaves either all of them or none.
 ///
 /// Defends D19.
 #[test]
-fn several_segments_take_the_place_of_a_group_at_once() {
+fn multi_segment_replacement_is_atomic_under_power_cut() {
     let dir = tempfile::tempdir().unwrap();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
     std::fs::create_dir(&data).unwrap();
@@ -53,12 +53,13 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     assert!(new.len() < old.len());
     let (mut old_count, mut new_count, mut opened) = (0, 0, BTreeMap::new());
     for (at, seed) in (began..=disk.operations()).flat_map(|at| (0..100).map(move |seed| (at, seed))) {
-        // With old names, each output is judged by itself. The search `revived` shows that no record is lost then.
+        // `OldNames` is excluded, because recovery then decides on each new segment separately. The `revived` fault
+        // search shows that no record is lost in that case.
         let survival = Survival::ALL.get(seed as usize).copied().filter(|survival| *survival != Survival::OldNames);
         let survival = survival.unwrap_or(Survival::Some);
         let cut = Cut { at, survival, seed };
         let mut survived = disk.cut(&cut);
-        // Most seeds leave what another one has left.
+        // Most seeds produce the same files, so the result of recovery is cached.
         let found = opened.entry(survived.content()).or_insert_with(|| {
             assert!(survived.write(&data, &after).unwrap());
             let found = of_group(&open(&after, config()));
@@ -73,9 +74,9 @@ fn several_segments_take_the_place_of_a_group_at_once() {
     assert!(old_count > 50 && new_count > 50, "{old_count} {new_count}");
 }
 
-/// The next cleaning asks again before it makes gaps.
+/// The next compaction must write the checkpoint again before it creates offset gaps.
 #[test]
-fn a_checkpoint_that_could_not_be_written_once_allows_nothing() {
+fn failed_checkpoint_write_does_not_allow_offset_gaps() {
     let mut bad = Vec::new();
     for changes in 0..40 {
         let dir = tempfile::tempdir().unwrap();
@@ -105,9 +106,9 @@ fn a_checkpoint_that_could_not_be_written_once_allows_nothing() {
     assert!(bad.is_empty(), "{bad:#?}");
 }
 
-/// Where the log rolls over in the middle of a cleaning.
+/// The log rolls in the middle of a compaction run.
 #[test]
-fn the_checkpoint_calls_nothing_finished_that_is_not() {
+fn checkpoint_during_compaction_does_not_cover_unsealed_segments() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     a_hundred(&log);
@@ -125,7 +126,7 @@ fn the_checkpoint_calls_nothing_finished_that_is_not() {
 }
 
 #[test]
-fn who_only_reads_takes_no_room_for_data_when_the_log_rolls_over_meanwhile() {
+fn read_only_log_ignores_preallocated_tail_after_roll_during_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let config = config().internal_segment_bytes(200_000).preallocate(true);
     let log = open(dir.path(), config.clone());
@@ -146,7 +147,7 @@ fn who_only_reads_takes_no_room_for_data_when_the_log_rolls_over_meanwhile() {
         let view = log.view.load_full();
         view.segments().iter().map(|segment| (segment.base(), segment.written().file_pos)).collect::<Vec<_>>()
     };
-    log.seal_rolled().unwrap(); // cuts the room off
+    log.seal_rolled().unwrap(); // trims the preallocated tail
     assert_eq!(read(&reader), read(&log));
     assert_eq!(sizes(&log), sizes(&reader));
 }

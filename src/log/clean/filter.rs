@@ -1,4 +1,4 @@
-//! The second pass: what stays of each batch.
+//! The second pass of compaction, which copies the retained records of each batch.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -19,30 +19,30 @@ use crate::segment::{Segment, bad_offsets, follows};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// What decides about the records of a cleaning, from its first segment to its last.
+/// The state that decides which records are retained, carried from the first segment of a run to the last.
 pub(super) struct Copying {
     survey: Survey,
-    /// If set, exactly these records stay, and keys and tombstones have no meaning.
+    /// If set, exactly these offsets are retained, regardless of keys and tombstones.
     unfinished: Option<UnfinishedOffsets>,
-    /// The offsets of the survey, minus its first, in order: of the dirty records these stay.
+    /// The sorted offsets of the dirty records to retain, relative to the first dirty offset.
     survivors: Vec<u32>,
-    /// Survivors that lie before the present batch.
+    /// Number of retained offsets that precede the current batch.
     passed: usize,
-    /// The number of the next record, where the survey has numbered them.
+    /// The ordinal of the next record, if the keys were spilled to a file.
     number: u32,
     now: Timestamp,
     /// Tombstones whose delete horizon is not after this time are removed.
     expiry_time: Timestamp,
-    /// When the tombstones that are met for the first time may go.
+    /// The delete horizon for tombstones that do not have one yet.
     horizon: Timestamp,
     /// The last batch of each producer.
     producers: HashMap<i64, LastOfProducer, RandomState>,
-    /// Producers that had records in a transaction since their last marker.
+    /// Producers for which a transactional batch has been seen since their last marker.
     in_transaction: HashSet<i64, RandomState>,
     thinner: Thinner,
 }
 
-/// A batch, and where it is in its group.
+/// A batch with its file position, and whether it is the last batch of its segment group.
 struct Placed<'a> {
     file_pos: FilePos,
     batch: &'a Batch<'a>,
@@ -50,12 +50,12 @@ struct Placed<'a> {
 }
 
 impl Copying {
-    /// End (exclusive) of what is known.
+    /// Returns the end (exclusive) of the offsets that the first pass has scanned.
     pub(super) fn end(&self) -> Offset {
         self.survey.end
     }
 
-    /// About how many bytes of a segment stay, which ends in front of `next_base`: records count as equally large.
+    /// Estimates the retained bytes of a segment that ends before `next_base`, assuming records of equal size.
     pub(super) fn expected_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
         let (base, bytes) = (segment.base(), u64::from(segment.written().file_pos));
         let expected =
@@ -76,7 +76,7 @@ impl Copying {
         expected(before(next_base) - before(base) + unknown, (next_base - base).max(1) as u64)
     }
 
-    /// Whether one of the survivors lies in a range of dirty offsets. Ranges are asked for in order.
+    /// Returns whether any dirty offset in `first..=last` is retained. Ranges must be queried in ascending order.
     fn has_survivor(&mut self, first: Offset, last: Offset) -> bool {
         if let Some(unfinished) = &self.unfinished {
             return 0 < unfinished.count(first..last + 1);
@@ -89,9 +89,10 @@ impl Copying {
         self.survivors.get(self.passed).is_some_and(|survivor| *survivor <= last)
     }
 
-    /// Whether no later record has the key of this one, which has `number` if there are numbers.
+    /// Returns whether no later record has the same key. `number` is the record's ordinal, which is used only with
+    /// spilled keys.
     fn is_latest(&mut self, record: &Record<'_>, number: u32) -> bool {
-        let Some(key) = record.key() else { return false }; // nobody can ask for it
+        let Some(key) = record.key() else { return false }; // records without a key are dropped
         if let Some(superseded) = &self.survey.superseded {
             return !superseded.has(number);
         }
@@ -101,9 +102,10 @@ impl Copying {
         self.survey.last.get(self.survey.last.hash(key)).is_none()
     }
 
-    /// Whether the header has to stay: it has the last sequence number of a producer that is remembered, or its last epoch.
+    /// Returns whether the batch header must be retained because it carries the last sequence number or epoch of a
+    /// known producer.
     ///
-    /// Rule: Kafka's `Cleaner.cleanInto`.
+    /// Follows Kafka's `Cleaner.cleanInto`.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
         let last = header.producer_id().and_then(|producer_id| self.producers.get(&producer_id));
         last.is_some_and(|last| match last.data_offset {
@@ -112,7 +114,7 @@ impl Copying {
         })
     }
 
-    /// Whether nothing stays of a batch, as far as its header tells.
+    /// Returns whether the header alone shows that the whole batch can be dropped.
     fn is_gone(&mut self, header: &BatchHeader, is_last: bool) -> bool {
         let is_plain_and_known = !header.is_control()
             && !header.is_transactional()
@@ -124,7 +126,7 @@ impl Copying {
             && !self.has_survivor(header.base_offset(), header.last_offset())
     }
 
-    /// Whether a marker is needed no more: nothing of its transaction was met. Rule: Kafka's
+    /// Returns whether a transaction marker is obsolete because no batch of its transaction was seen. Follows Kafka's
     /// `CleanedTransactionMetadata.onControlBatchRead`.
     fn ends_nothing(&mut self, marker: &Batch<'_>) -> Result<bool, Halt> {
         Ok(match read_marker(marker)? {
@@ -158,7 +160,7 @@ impl Cleaner<'_> {
         })
     }
 
-    /// Begins a pass that keeps only the `unfinished` records below `end`.
+    /// Creates a filter that retains only the `unfinished` records below `end`.
     pub(super) fn begin_removing_finished(
         &self,
         unfinished: &UnfinishedOffsets,
@@ -169,10 +171,10 @@ impl Cleaner<'_> {
         Ok(Copying { unfinished: Some(unfinished.clone()), ..self.begin_copying(survey, now)? })
     }
 
-    /// Writes what stays of the first of `segments`, each with the base of the next one, and puts it in their place: of as many
-    /// as make one segment together. Returns how many.
+    /// Compacts as many leading `segments` as are expected to fit into one segment, replaces them, and returns their
+    /// number. Each segment is paired with the base offset of its successor.
     ///
-    /// Rule: Kafka's `Cleaner.groupSegmentsBySize`, which goes by the bytes that they have before.
+    /// Corresponds to Kafka's `Cleaner.groupSegmentsBySize`, which groups by the size before compaction instead.
     pub(super) fn clean_group(
         &self,
         segments: &[(Arc<Segment>, Offset)],
@@ -186,13 +188,13 @@ impl Cleaner<'_> {
         let mut group = Group { segments: Vec::new(), next_base: first.base() };
         for (number, (segment, next_base)) in segments.iter().enumerate() {
             if number > 0 {
-                output.skip()?; // what is alone can stay as it is
+                output.skip()?; // only a single segment can be left unchanged
             }
             group.segments.push(Arc::clone(segment));
             group.next_base = *next_base;
             let next = segments.get(number + 1).filter(|(next, end)| {
                 let expected = copying.expected_bytes(segment, *next_base) + copying.expected_bytes(next, *end);
-                let has_batches = next.written().file_pos > 0; // the last one says where the group ends
+                let has_batches = next.written().file_pos > 0; // the last batch marks the end of the group
                 has_batches
                     && output.len() + expected <= u64::from(self.log.segment_bytes())
                     && end - 1 - first.base() <= Offset::from(i32::MAX)
@@ -240,13 +242,14 @@ impl Cleaner<'_> {
             Ok(ControlFlow::Continue(()))
         })?;
         if is_cold {
-            // Nobody has read it for long: the cache is for those who read the end of logs.
+            // The segment was not cached before, so leave the page cache to readers at the end of the log.
             let _ = file.drop_cache();
         }
         Ok(())
     }
 
-    /// Of a segment that the first pass has read, only batches with something that stays are looked at once more.
+    /// Filters a segment that the first pass has scanned. Only batches that may contain retained records are read
+    /// again.
     fn copy_dirty(
         &self,
         segment: &Arc<Segment>,
@@ -289,7 +292,7 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Writes what stays of a batch whose checksum holds.
+    /// Writes the retained records of a batch whose checksum has been verified.
     fn copy(
         &self,
         Placed { file_pos, batch, is_last }: Placed<'_>,
@@ -300,7 +303,8 @@ impl Cleaner<'_> {
         let mut numbers = copying.number..;
         copying.number = copying.number.saturating_add(batch.record_count().unsigned_abs());
         let fate = if batch.is_control() { Fate::Counts } else { self.log.transactions.fate(self.log, batch)? };
-        // Aborted records go wherever they are: what is written anew has no index of aborted transactions.
+        // Aborted records are dropped even beyond the scanned range, because a rewritten segment has no transaction
+        // index.
         if fate == Fate::Undecided || (fate == Fate::Counts && copying.end() <= batch.base_offset()) {
             return output.keep(file_pos, batch);
         }
@@ -309,12 +313,12 @@ impl Cleaner<'_> {
         if batch.is_transactional() && !batch.is_control() {
             copying.in_transaction.extend(batch.producer_id());
         }
-        // Only a producer's last batch says when that was. A time without a record would hide records from Kafka, which looks
-        // for the first one since some moment in a single segment.
+        // An empty batch keeps its timestamp only if it is a producer's last one. Kafka searches a single segment for a
+        // timestamp, so a timestamp without a record would hide later records from that search.
         let without_time = is_last.then_some(NO_TIMESTAMP);
         let thinning = Thinning {
             keeps_header: if copying.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
-            // Of what lies behind the survey nobody knows yet which tombstones stay.
+            // Beyond the scanned range, it is not yet known which tombstones are retained, so they get no horizon.
             horizon: (batch.last_offset() < copying.end() && (copying.unfinished.is_none() || batch.is_control()))
                 .then_some(copying.horizon),
             is_marker_of_nothing,

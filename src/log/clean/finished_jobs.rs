@@ -1,8 +1,8 @@
 //! Removal of finished jobs from the middle of a queue's log.
 //!
-//! Retention deletes a prefix of the log, so one unfinished job would keep every later segment. Here the segments that consist
-//! largely of finished jobs are rewritten without them. The rewrite is the one of compaction: offsets do not change, and a crash
-//! leaves either the old segments or the new one.
+//! Retention deletes a prefix of the log, so one unfinished job would retain every later segment. This module rewrites
+//! the segments that consist largely of finished jobs. It uses the rewrite of compaction: offsets do not change, and a
+//! crash leaves either the old segments or the new one.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -16,7 +16,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
 use crate::log::retention::delete_segments::is_too_old_to_keep;
 use crate::record::{Batch, BatchHeader, Inflater};
-use crate::segment::{Replacement, Segment};
+use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp};
 
@@ -29,9 +29,9 @@ const MERGED_BYTES: u64 = 256 << 10;
 /// The offsets of a log that at least one share group has not durably finished.
 #[derive(Clone, Debug)]
 pub(crate) struct UnfinishedOffsets {
-    /// Sorted, disjoint and not adjacent.
+    /// The ranges, which are sorted, disjoint and not adjacent.
     ranges: Arc<[Range<Offset>]>,
-    /// [`Log::share_rewinds`] from before the groups were inspected.
+    /// The value of [`Log::share_rewinds`] before the groups were inspected.
     pub(in crate::log) rewinds: u64,
 }
 
@@ -71,12 +71,13 @@ impl UnfinishedOffsets {
 pub(crate) enum Urgency {
     /// The periodic retention check.
     Routine,
-    /// The disk or the store is full.
+    /// The disk is full, or the data directory has reached its size limit.
     Full,
 }
 
 impl Urgency {
-    /// Both limits are proportional to what is copied, which bounds the write amplification.
+    /// Returns whether a rewrite frees enough space. The threshold is proportional to the bytes copied, which bounds
+    /// the write amplification.
     fn is_worthwhile(self, estimate: Estimate) -> bool {
         let least = match self {
             Urgency::Routine => (estimate.kept / 2).max(64 << 10),
@@ -94,7 +95,8 @@ pub(super) struct Estimate {
     has_transactions: bool,
 }
 
-/// The last estimate of each segment by its base, with the size and the number of unfinished offsets that it was made for.
+/// The last estimate for each segment, by base offset, with the segment size and the number of unfinished offsets at
+/// that time.
 pub(super) type Estimates = HashMap<Offset, ((FilePos, Offset), Estimate)>;
 
 /// Adjacent segments that are rewritten into one.
@@ -121,7 +123,7 @@ impl Rewrite {
     }
 }
 
-/// Rewrites segments without their finished records, as far as `retention.ms` or `retention.bytes` lets those go.
+/// Rewrites segments without their finished records, if `retention.ms` or `retention.bytes` allows deleting those.
 /// Returns the bytes by which the log has shrunk.
 ///
 /// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
@@ -150,7 +152,7 @@ pub(in crate::log) fn remove_finished(
     removal.failure.map_or(Ok(removal.freed), Err)
 }
 
-/// One call of [`Log::remove_finished`].
+/// The state of one call of [`Log::remove_finished`].
 struct Removal<'a> {
     log: &'a Log,
     cleaner: &'a Cleaner<'a>,
@@ -197,7 +199,7 @@ impl Removal<'_> {
         Ok(())
     }
 
-    /// Remembers the first failure that more space would not cure.
+    /// Records the first error, unless it is only a lack of disk space.
     fn note(&mut self, halt: Halt) {
         if let Halt::Failed(error) = halt
             && *error.kind() != ErrorKind::StorageFull
@@ -206,11 +208,11 @@ impl Removal<'_> {
         }
     }
 
-    /// Chooses the rewrites.
+    /// Returns the segment groups to rewrite: first those without transactions, then those with transactions.
     ///
-    /// Those without transactions are independent, and the smallest come first, to make room for the larger ones. Those with
-    /// transactions come in log order and leave none out, because a marker may be dropped only after all records of its
-    /// transaction.
+    /// Groups without transactions are independent, and are sorted smallest first to free space for the larger ones.
+    /// Groups with transactions are in log order with none skipped, because a marker may be dropped only after all
+    /// records of its transaction.
     fn plan(&mut self) -> (Vec<Rewrite>, Vec<Rewrite>) {
         let (log, urgency) = (self.log, self.urgency);
         let view = log.view.load_full();
@@ -261,7 +263,7 @@ impl Removal<'_> {
         self.log.config().get_retention_bytes().map_or(0, |limit| self.log.size().saturating_sub(limit))
     }
 
-    /// Returns whether the retention settings let the finished records of a segment go.
+    /// Returns whether the retention settings allow deleting the finished records of a segment.
     fn is_expired(&self, segment: &Arc<Segment>, estimate: Estimate, excess: u64) -> bool {
         (0 < excess && estimate.freed <= excess) || is_too_old_to_keep(self.log, segment, self.now)
     }
@@ -279,7 +281,7 @@ impl Removal<'_> {
         Some(estimate)
     }
 
-    /// Walks the batch headers of a segment. Only batches that are partly finished are read.
+    /// Estimates a rewrite from the batch headers of a segment. Only batches that are partly finished are read in full.
     fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<Estimate, Halt> {
         let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
         let (mut headers, mut file_pos) = (reader.headers(segment.written()), 0);
@@ -325,12 +327,12 @@ impl Removal<'_> {
     fn rewrite(&mut self, group: &Group, copying: &mut Copying) -> std::result::Result<(), Halt> {
         let log = self.log;
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
-        // A group that begins or is reset meanwhile needs records that count as finished here.
+        // A share group that starts or is reset meanwhile needs records that count as finished here.
         let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
         let mut output = Output::new(self.cleaner, first, &is_current);
         for segment in &group.segments {
             if !Arc::ptr_eq(segment, first) {
-                output.skip()?; // only a single segment can stay as it is
+                output.skip()?; // only a single segment can be left unchanged
             }
             let is_last = Arc::ptr_eq(segment, last);
             self.cleaner.clean_segment(segment, is_last, copying, &mut output, &mut Cleaned::default(), &is_current)?;
@@ -340,7 +342,9 @@ impl Removal<'_> {
             return Ok(());
         }
         if !is_current(0) {
-            replacements.into_iter().for_each(Replacement::discard);
+            for replacement in replacements {
+                replacement.discard();
+            }
             return Err(Halt::Over);
         }
         let (before, after) = self.cleaner.replace(group, replacements, self.now)?;

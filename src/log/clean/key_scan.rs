@@ -1,4 +1,4 @@
-//! The first pass: the last offset of every key in the dirty part of a log.
+//! The first pass of compaction, which finds the latest offset of every key in the dirty range.
 
 use std::ops::ControlFlow;
 
@@ -11,25 +11,25 @@ use crate::record::{Batch, Inflater, Record};
 use crate::segment::{CLEANED, SegmentFile, with_suffix};
 use crate::types::Offset;
 
-/// What the first pass found.
+/// The result of the first pass of compaction.
 #[derive(Debug)]
 pub(super) struct Survey {
-    /// The last offset of every key from `first_dirty` to `end`.
+    /// The latest offset of every key from `first_dirty` to `end`.
     pub(super) last: OffsetMap,
     pub(super) first_dirty: Offset,
-    /// Exclusive: nothing is known of what lies behind, and all of it stays.
+    /// End (exclusive) of the scanned offsets. Later records are not deduplicated.
     pub(super) end: Offset,
     /// Bytes that were read.
     pub(super) bytes: u64,
-    /// Known instead of the offsets where there are more keys than the memory holds: `first_dirty` is the end then.
+    /// Replaces the offset map if the keys did not fit into memory. `first_dirty` then equals `end`.
     pub(super) superseded: Option<Superseded>,
 }
 
 impl Cleaner<'_> {
-    /// Reads the dirty part, as far as the memory goes: one key at least.
+    /// Scans the keys of the dirty range, as far as the memory limit allows, but at least one key.
     ///
-    /// Rule: Kafka's `Cleaner.buildOffsetMap`. Differently from Kafka, keys go to a file when that is full: otherwise a
-    /// log is read and written as many times as they fill it.
+    /// Follows Kafka's `Cleaner.buildOffsetMap`. Unlike Kafka, this spills the keys to a file when the map is full.
+    /// Otherwise the log would be rewritten once for every time that its keys fill the map.
     pub(super) fn survey(
         &self,
         cleanable: &Cleanable,
@@ -41,7 +41,7 @@ impl Cleaner<'_> {
             return Ok(survey);
         }
         let (end, bytes) = (survey.end, survey.bytes);
-        drop(survey); // its memory is needed
+        drop(survey); // frees the offset map for the next scan
         let survey = match self.survey_in_file(cleanable, memory, pace)? {
             Some(survey) if end < survey.end => survey,
             _ => self.survey_in_memory(cleanable, memory, pace)?,
@@ -81,7 +81,8 @@ impl Cleaner<'_> {
         Ok(survey)
     }
 
-    /// Reads the log from its first segment on, as far as there is room for the keys in a file; `None` if there cannot be one.
+    /// Scans the log from its first segment, spilling as many keys to a temporary file as fit. Returns `None` if the
+    /// file cannot be used.
     fn survey_in_file(
         &self,
         cleanable: &Cleanable,
@@ -90,7 +91,7 @@ impl Cleaner<'_> {
     ) -> Result<Option<Survey>, Halt> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
-        // The name of a replacement, of which there is none yet: whatever a crash leaves goes with the next open.
+        // No `.cleaned` file exists yet, so the name is free, and the next open deletes the file if a crash leaves it.
         let path = with_suffix(&self.log.place.segment(first.base()).path(SegmentFile::Log), CLEANED);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.place.disk, &path, memory) else { return Ok(None) };
         let (mut end, mut bytes, mut inflater) = (cleanable.end, 0, Inflater::default());
@@ -113,7 +114,7 @@ impl Cleaner<'_> {
                 })
             })?;
             if is_cold {
-                let _ = file.drop_cache(); // as when it is copied
+                let _ = file.drop_cache(); // keeps cold data out of the page cache
             }
             if written.is_err() || end < cleanable.end {
                 break;
@@ -124,7 +125,8 @@ impl Cleaner<'_> {
         Ok(compared.ok().map(|superseded| Survey { last, first_dirty: end, end, bytes, superseded: Some(superseded) }))
     }
 
-    /// Shows `visit` the records of one batch, until that breaks, if they count: others hide none.
+    /// Calls `visit` with each record of a batch, until it breaks. Skips control batches and uncommitted batches, whose
+    /// records supersede nothing.
     fn each_record(
         &self,
         batch: &Batch<'_>,

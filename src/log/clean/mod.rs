@@ -1,35 +1,36 @@
-//! Compaction: of the records with the same key the last stays.
+//! Log compaction, which retains only the latest record of each key.
 //!
-//! # What a cleaning does
+//! # A compaction run
 //!
-//! 1. It looks through the dirty part of the log, from where the last cleaning ended to the last segment that may be
-//!    cleaned, and remembers the last offset of every key ([`survey`]). Every checksum is compared. When its memory is full
-//!    it looks through the whole log once more and compares the keys in a [file](spilled_keys). Where there is no room for
-//!    that either, it ends where the memory was full, and the next cleaning goes on.
-//! 2. It goes through all segments from the first one on, in groups of which as much is expected to stay as fits into one
-//!    segment, and writes that into a new one ([`copying`]). Where nothing goes, nothing is written.
-//! 3. The new segment takes the place of the group ([`replacing`]).
+//! 1. The cleaner scans the dirty range, from the end of the last run to the last cleanable segment, and records the
+//!    latest offset of every key ([`key_scan`]). It verifies every checksum. If the offset map fills up, it scans the
+//!    whole log again and compares the keys in a [temporary file](spilled_keys). If that does not fit either, the range
+//!    ends where the map filled up, and the next run continues from there.
+//! 2. It groups the segments, starting at the first, so that the retained records of each group are expected to fit
+//!    into one segment, and copies those records into a new segment ([`filter`]). A single segment that loses no record
+//!    is not rewritten.
+//! 3. The new segment replaces the group ([`swap`]).
 //!
-//! Steps 2 and 3 also remove the [`finished`] jobs of a queue.
+//! Steps 2 and 3 also remove the [finished jobs](finished_jobs) of a queue.
 //!
 //! # Invariants
 //!
-//! - For every key the last record of the cleaned part stays, until it is a tombstone that `delete.retention.ms` is over for.
-//!   Offsets, order and timestamps never change. Who has read a part of the log and goes on misses nothing but what has a
-//!   later record.
-//! - Nothing is cleaned that could still be lost, or is appended to: all of it lies below the recovery point.
-//! - Before the first gap is made the checkpoint says that there may be gaps, and behind the last one how far the cleaning
-//!   has come. A cleaning that is cut short is done again.
-//! - A batch whose checksum does not hold ends the cleaning, and nothing is written in place of it. What lies in front of its
-//!   group may be cleaned by then.
-//! - The last batch of a group leaves its header at least: it says where the part of the log ends that a replacement stands
-//!   for. So does the last batch of each producer that is remembered, because of its sequence number.
+//! - The latest record of every key in the cleaned range is retained, unless it is a tombstone whose
+//!   `delete.retention.ms` has passed. Offsets, order and timestamps never change. A reader in the middle of the log
+//!   misses only records that a later record supersedes.
+//! - Only segments below the recovery point are compacted, so nothing that is being appended to or could still be lost.
+//! - The checkpoint allows offset gaps before the first gap is created, and records the cleaner offset after the last
+//!   one. An interrupted run is repeated.
+//! - A batch with a wrong checksum aborts the run and is never rewritten. Earlier groups may already have been
+//!   compacted.
+//! - The header of the last batch in a group is always retained, because it marks the end of the offsets that the new
+//!   segment replaces. So is the header of each known producer's last batch, for its sequence number.
 //!
-//! # Beside others
+//! # Concurrency
 //!
-//! One cleaning at a time for a log, beside appends and fetches, which it does not keep waiting. Segments that go meanwhile,
-//! by retention or because the topic is deleted, end it; the close of the log waits until it has ended, which is at the next
-//! batch. Who holds a slice of a segment that was replaced keeps it.
+//! A log has one run at a time, which does not block appends or fetches. The run is cancelled if retention or topic
+//! deletion removes its segments. Closing the log waits for the run to stop, which happens at the next batch. A slice
+//! of a replaced segment stays readable.
 
 mod cleanable;
 mod cleaner;

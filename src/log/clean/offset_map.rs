@@ -1,4 +1,4 @@
-//! The last offset of every key.
+//! A hash map from record key to its latest offset.
 
 use siphasher::sip128::{Hash128, SipHasher13};
 use uuid::Uuid;
@@ -7,39 +7,40 @@ use zerocopy::IntoBytes;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
-/// Four words of the key's hash, and the offset behind the first one of the map, plus one: 0 is an empty slot.
+/// A table entry: four words of the key's hash, then the offset relative to the map's first offset, plus one. An offset
+/// word of 0 marks an empty slot.
 pub(super) type Slot = [u32; 5];
 
-/// Bytes that each slot takes while the map is being filled, and of what comes out of it in the end.
+/// Size of a slot in bytes.
 pub(super) const SLOT_LEN: usize = size_of::<Slot>();
 
-/// Slots of the first table.
+/// Minimum number of slots in the initial table, unless the memory limit allows fewer.
 const SLOTS_MIN: usize = 1 << 10;
 
-/// Keys that are put into the map at a time: the memory of all their slots is on its way before the first is looked at.
+/// Number of keys that are inserted together, so that all their slots are prefetched before the first is probed.
 const TOGETHER: usize = 16;
 
-/// The last offset of every key of a part of a log.
+/// The latest offset of every key in a range of a log.
 ///
-/// Keys are compared by a hash of 128 bits with a key of its own for each map, so that nobody can send two that are taken
-/// for the same. The table is open, begins small and doubles as long as old and new table together fit the
-/// memory that is allowed: most logs have few keys, and their table stays in the processor's cache.
+/// Keys are compared by a 128-bit hash with a random hash key per map, so that a producer cannot craft a collision. The
+/// table uses open addressing. It starts small, and doubles as long as the old and new tables together fit the memory
+/// limit. Most logs have few keys, so their table stays in the CPU cache.
 #[derive(Debug)]
 pub(super) struct OffsetMap {
     hasher: KeyHasher,
-    /// The smallest offset that it can hold.
+    /// The smallest offset that the map can store.
     first: Offset,
     slots: Vec<Slot>,
-    /// Slots of the largest table.
+    /// Number of slots in the largest table that the memory limit allows.
     slots_max: usize,
-    /// How full the largest table may become.
+    /// Maximum load factor of the largest table.
     load_factor: f64,
     entries: usize,
-    /// Put in and not yet in the table.
+    /// Entries that have been added but not yet inserted into the table.
     waiting: Vec<(Hash, u32)>,
 }
 
-/// Hashes keys in a way of its own.
+/// SipHash with a random hash key.
 #[derive(Debug)]
 pub(super) struct KeyHasher(SipHasher13);
 
@@ -59,20 +60,20 @@ impl KeyHasher {
 pub(super) struct Hash(u64, u64);
 
 impl Hash {
-    /// One of `count` parts, whatever the place in a map is.
+    /// Maps the hash to one of `count` buckets, independently of its position in an [`OffsetMap`].
     pub(super) fn part(self, count: usize) -> usize {
         ((u128::from(self.1) * count as u128) >> 64) as usize
     }
 }
 
-/// A key for which there is no room, by its offset. Those before it are in the map.
+/// The offset of the first key that did not fit into the map. All earlier keys are in the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Full(pub(super) Offset);
 
 impl OffsetMap {
-    /// A map of keys at `first` and behind, which takes at most `bytes` of memory, and room for one key in any case.
+    /// Creates a map for offsets from `first` on. It uses at most `bytes` of memory, but always has space for one key.
     pub(super) fn new(first: Offset, bytes: usize, load_factor: f64) -> Self {
-        // The last table has twice the slots of the one before, and both are there while it is filled.
+        // The last table is twice as large as the previous one, and both exist during rehashing.
         let slots_max = (bytes / SLOT_LEN / 3 * 2).max(2);
         let doublings = (slots_max / SLOTS_MIN).checked_ilog2().unwrap_or(0);
         let slots_max = slots_max >> doublings << doublings;
@@ -91,9 +92,10 @@ impl OffsetMap {
         self.hasher.hash(key)
     }
 
-    /// Takes note of a key, whose offset is larger than those before it. It counts after [`settle`](OffsetMap::settle).
+    /// Adds a key whose offset is larger than all earlier ones. Lookups may not see it until
+    /// [`settle`](OffsetMap::settle) is called.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), Full> {
-        // An offset that is too far away is for another map.
+        // An offset whose distance does not fit into a `u32` is left for the next run.
         let Some(relative) = u32::try_from(offset - self.first).ok().and_then(|relative| relative.checked_add(1))
         else {
             self.settle()?;
@@ -107,7 +109,7 @@ impl OffsetMap {
         if self.waiting.len() == TOGETHER { self.settle() } else { Ok(()) }
     }
 
-    /// Puts what waits into the table.
+    /// Inserts the pending entries into the table.
     pub(super) fn settle(&mut self) -> Result<(), Full> {
         let waiting = std::mem::take(&mut self.waiting);
         let settled = waiting.iter().try_for_each(|(hash, relative)| self.insert(*hash, *relative).map(drop));
@@ -116,7 +118,7 @@ impl OffsetMap {
         settled
     }
 
-    /// Puts a key into the table, as its slot has it, and returns what it had; 0 if it was not there.
+    /// Stores the encoded offset `relative` for a hash. Returns the previous encoded offset, or 0 if the key is new.
     pub(super) fn insert(&mut self, hash: Hash, relative: u32) -> Result<u32, Full> {
         let place = self.find(hash);
         let former = self.slots.get(place).map_or(0, |slot| slot[4]);
@@ -135,9 +137,9 @@ impl OffsetMap {
     }
 
     fn has_room(&self) -> bool {
-        const GROWING: f64 = 0.6; // longer rows of full slots are not worth the memory that they save
+        const GROWING: f64 = 0.6; // the memory saved by a higher load is not worth the longer probes
         let load_factor = if self.slots.len() < self.slots_max { GROWING } else { self.load_factor };
-        // One slot stays empty, so that a search ends.
+        // One slot stays empty, so that probing terminates.
         let room = (self.slots.len() as f64 * load_factor) as usize;
         self.entries < room.clamp(1, self.slots.len() - 1)
     }
@@ -153,13 +155,13 @@ impl OffsetMap {
         }
     }
 
-    /// The offset of a key, if the map has it.
+    /// Returns the latest offset of the key with this hash, if the map contains it.
     pub(super) fn get(&self, hash: Hash) -> Option<Offset> {
         let slot = self.slots.get(self.find(hash))?;
         (slot[4] != 0).then(|| self.offset_of(slot[4]))
     }
 
-    /// All offsets, in order.
+    /// Returns all offsets in ascending order, relative to the map's first offset.
     pub(super) fn offsets(&self) -> Vec<u32> {
         let mut offsets = Vec::with_capacity(self.entries);
         offsets.extend(self.slots.iter().map(|slot| slot[4]).filter(|relative| *relative != 0).map(|at| at - 1));
@@ -171,12 +173,13 @@ impl OffsetMap {
         self.first + Offset::from(relative) - 1
     }
 
-    /// Where a search for a key begins: hashes keep their order, so that a table that grows is written from front to back.
+    /// Returns the slot at which probing starts. The mapping preserves hash order, so rehashing writes the new table
+    /// sequentially.
     fn home(&self, hash: Hash) -> usize {
         ((u128::from(hash.0) * self.slots.len() as u128) >> 64) as usize
     }
 
-    /// The slot that a key has, or would get.
+    /// Returns the index of the slot that holds the hash, or of the empty slot where it would be inserted.
     fn find(&self, hash: Hash) -> usize {
         let mut at = self.home(hash);
         while self.slots.get(at).is_some_and(|slot| slot[4] != 0 && hash_of(slot) != hash) {
@@ -202,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_map_of_the_last_offsets() {
+    fn offset_map_returns_latest_offset_of_each_key() {
         let (mut map, mut twin) = (OffsetMap::new(1000, 1 << 20, 0.9), HashMap::new());
         for offset in 0..50_000_i64 {
             let key = (offset * offset % 9973).to_be_bytes();
@@ -210,7 +213,7 @@ mod tests {
             twin.insert(key, 1000 + offset);
         }
         map.settle().unwrap();
-        assert!(map.slots.len() < 20_000, "it grows only as far as it must");
+        assert!(map.slots.len() < 20_000, "the table should grow only as far as needed");
         for key in (0..9973_i64).map(i64::to_be_bytes) {
             assert_eq!(map.get(map.hash(&key)), twin.get(&key).copied());
         }
@@ -220,24 +223,28 @@ mod tests {
     }
 
     #[test]
-    fn a_full_map_says_where_it_ended_and_knows_all_before() {
+    fn full_map_reports_first_rejected_offset_and_keeps_earlier_keys() {
         for bytes in [0, 100, 3000, 100_000, 1 << 20] {
             let mut map = OffsetMap::new(7, bytes, 0.9);
             let put = (7..).find_map(|offset: Offset| map.put(&offset.to_be_bytes(), offset).err());
             let Full(end) = put.unwrap();
-            assert!(7 < end, "at least one");
+            assert!(7 < end, "at least one key should fit");
             assert!(map.slots.len() * SLOT_LEN * 3 / 2 <= bytes.max(60), "{bytes}: {}", map.slots.len());
             assert!(end as usize >= bytes / SLOT_LEN / 2, "{bytes}: {end}");
             for offset in 7..end + 100 {
                 let found = map.get(map.hash(&offset.to_be_bytes()));
                 assert_eq!(found, (offset < end).then_some(offset));
             }
-            assert_eq!(map.put(&7_i64.to_be_bytes(), end).and_then(|()| map.settle()), Ok(()), "it is known");
+            assert_eq!(
+                map.put(&7_i64.to_be_bytes(), end).and_then(|()| map.settle()),
+                Ok(()),
+                "a full map should still update a known key"
+            );
         }
     }
 
     #[test]
-    fn offsets_that_are_too_far_apart_are_for_another_map() {
+    fn offset_beyond_u32_distance_is_rejected() {
         let (mut map, far) = (OffsetMap::new(7, 1 << 20, 0.9), 7 + Offset::from(u32::MAX));
         map.put(b"near", 8).unwrap();
         map.put(b"far", far - 1).unwrap();

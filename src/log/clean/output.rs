@@ -1,4 +1,4 @@
-//! What is written of a group: nothing, as long as it stays what it is.
+//! The output of compacting one segment group. Nothing is written until the output first differs from the input.
 
 use std::io;
 
@@ -9,15 +9,16 @@ use crate::segment::{Replacement, Segment, SegmentFile};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset};
 
-/// The segments that take the place of a group: one, unless it would become too large.
+/// The new segments that replace a group. There is only one, unless it would become too large.
 pub(super) struct Output<'a> {
     cleaner: &'a Cleaner<'a>,
     pace: &'a Pace<'a>,
     /// The first segment of the group.
     first: &'a Arc<Segment>,
-    /// As long as there is no other one: up to here it has stayed what it is.
+    /// The length of the unchanged prefix of the first segment, which has not been copied yet. `None` once the output
+    /// differs.
     unchanged: Option<FilePos>,
-    /// Whether to keep it out of the system's cache, like all that it replaces.
+    /// Whether to drop the output from the page cache, because none of the input was cached.
     pub(super) is_cold: bool,
     replacements: Vec<Replacement>,
     /// The offset after the last batch written, or the base of the group.
@@ -25,18 +26,18 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    /// For a group that begins with `first`.
+    /// Creates the output for a group whose first segment is `first`.
     pub(super) fn new(cleaner: &'a Cleaner<'a>, first: &'a Arc<Segment>, pace: &'a Pace<'a>) -> Self {
         Output { cleaner, pace, first, unchanged: Some(0), is_cold: true, replacements: Vec::new(), end: first.base() }
     }
 
-    /// Bytes that stay so far.
+    /// Returns the bytes retained so far.
     pub(super) fn len(&self) -> u64 {
         let written: u64 = self.replacements.iter().map(|replacement| u64::from(replacement.len())).sum();
         written + u64::from(self.unchanged.unwrap_or(0))
     }
 
-    /// A batch stays as it is; it lies at `file_pos`.
+    /// Retains the batch at `file_pos` unchanged.
     pub(super) fn keep(&mut self, file_pos: FilePos, batch: &Batch<'_>) -> Result<(), Halt> {
         if self.unchanged == Some(file_pos) {
             self.unchanged = Some(file_pos + batch.size() as FilePos);
@@ -45,7 +46,7 @@ impl<'a> Output<'a> {
         self.write(batch)
     }
 
-    /// A batch goes.
+    /// Drops a batch. The output differs from the input from here on, so the unchanged prefix is copied.
     pub(super) fn skip(&mut self) -> Result<(), Halt> {
         match self.unchanged.take() {
             Some(end) => self.write_unchanged(end),
@@ -53,12 +54,13 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Another batch takes the place of one.
+    /// Appends a batch to the output, starting a new segment if necessary.
     pub(super) fn write(&mut self, batch: &Batch<'_>) -> Result<(), Halt> {
         self.skip()?;
         let has_room = |replacement: &Replacement| replacement.has_room(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
-            // Each one begins where the previous one ends: recovery takes a replacement that leaves a gap for a stale one.
+            // Each new segment starts where the previous one ends, because recovery treats a replacement that leaves a
+            // gap as stale.
             let base = self.end;
             let replacement =
                 Replacement::create(self.cleaner.log.new_segment_place(base), &self.cleaner.log.place.reserve);
@@ -71,7 +73,7 @@ impl<'a> Output<'a> {
         if self.cleaner.goes_on(self.pace, batch.size()) { Ok(()) } else { Err(Halt::Over) }
     }
 
-    /// Copies the beginning of the one segment, which has been checked.
+    /// Copies the first `end` bytes of the group's first segment, which have already been verified.
     fn write_unchanged(&mut self, end: FilePos) -> Result<(), Halt> {
         let segment = self.first;
         let reader = segment.reader().map_err(|error| self.cleaner.not_read(segment, error))?;
@@ -91,7 +93,8 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// The finished replacements of a group that ends with `last`, durable but for their names; none if it stays what it is.
+    /// Finishes and returns the new segments of a group that ends with `last`. They are durable, except for their
+    /// directory entries. Returns none if the group is unchanged.
     pub(super) fn finish(mut self, last: &Segment) -> Result<Vec<Replacement>, Halt> {
         let modified = last.modified().unwrap_or(0);
         for replacement in &mut self.replacements {
@@ -108,13 +111,15 @@ impl<'a> Output<'a> {
 }
 
 impl Drop for Output<'_> {
-    /// What was not finished goes: the disk may be full.
+    /// Deletes unfinished output files, because the disk may be full.
     fn drop(&mut self) {
-        self.replacements.drain(..).for_each(Replacement::discard);
+        for replacement in self.replacements.drain(..) {
+            replacement.discard();
+        }
     }
 }
 
 fn not_written(log: &Log, base: Offset, error: io::Error) -> Halt {
     let path = log.place.segment(base).path(SegmentFile::Log);
-    Halt::Failed(crate::error::Error::io("write what is left of", &path, error).in_partition(log.partition()))
+    Halt::Failed(crate::error::Error::io("write the compacted copy of", &path, error).in_partition(log.partition()))
 }

@@ -1,16 +1,16 @@
-//! The keys of more records than there is memory for, in a file.
+//! Deduplication through a temporary file, for logs whose keys do not fit into memory.
 //!
-//! Every key is hashed and goes to one of several parts, each of which has few enough for an [`OffsetMap`] of its own. So each
-//! is written and read once, however many there are; a map of all that is filled several times would have the whole log read
-//! each time. Records are known by their number, in the order of the log, since a cleaned log has few of its offsets.
+//! Key hashes are distributed over buckets, each small enough for its own [`OffsetMap`]. Every hash is thus written and
+//! read once, whereas refilling a single map would read the whole log each time. Records are identified by their
+//! ordinal in the log, because the offsets of a compacted log are sparse.
 //!
 //! | memory | while keys are written | while they are compared |
 //! |---|---|---|
-//! | half | the blocks of all parts that are not full yet | |
-//! | three eighths | | a bit for each record |
-//! | three eighths | | the map of one part |
+//! | half | the partly filled block of each bucket | |
+//! | three eighths | | one bit per record |
+//! | three eighths | | the map of one bucket |
 //!
-//! The file has no name and is gone when it is closed.
+//! The file is unlinked right after it is created, so closing it frees its space.
 
 use std::io;
 use std::ops::Range;
@@ -24,54 +24,54 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
 use crate::types::Offset;
 
-/// Most parts, and most keys in a block: with more of them no more is gained.
+/// Maximum number of buckets, and of keys per block. Larger values gain nothing.
 const PARTS_MAX: usize = 512;
 const BLOCK_MAX: usize = 1024;
 
-/// Keys that are being written.
+/// The writer of the temporary file of key hashes.
 pub(super) struct SpilledKeys {
     file: Arc<dyn DiskFile>,
     hasher: KeyHasher,
-    /// Keys of each part that are not in the file yet, with the number of their record: less than a block.
+    /// For each bucket, the hashes and ordinals that have not been written yet. Always less than a block.
     waiting: Vec<Vec<Slot>>,
-    /// Keys in a block.
+    /// Number of keys per block.
     block_len: usize,
-    /// The part of each block in the file.
+    /// The bucket of each block in the file.
     blocks: Vec<u16>,
-    /// Records that have a number by now, and the most that can have one.
+    /// Number of ordinals assigned so far. It cannot exceed `count_max`.
     count: u32,
     count_max: u32,
-    /// The first number in each segment, by its base offset.
+    /// The base offset and first ordinal of each segment.
     segments: Vec<(Offset, u32)>,
-    /// Most bytes of the file.
+    /// Maximum size of the file in bytes.
     bytes_max: u64,
-    /// Bytes of the map of a part.
+    /// Memory limit in bytes for the map of one bucket.
     map_bytes: usize,
     load_factor: f64,
 }
 
-/// Which records of a log have a later one with the same key.
+/// The set of records for which a later record has the same key.
 #[derive(Debug)]
 pub(super) struct Superseded {
-    /// A bit for each number.
+    /// One bit per record ordinal.
     bits: Vec<u64>,
     segments: Vec<(Offset, u32)>,
     count: u32,
 }
 
 impl SpilledKeys {
-    /// Begins with none, in a file that has the name `path` for a moment.
+    /// Creates an empty temporary file at `path`, and unlinks it.
     pub(super) fn create(disk: &dyn Disk, path: &Path, memory: CleaningMemory) -> io::Result<Self> {
         let slots = memory.bytes / 2 / SLOT_LEN;
         let parts = slots.clamp(1, PARTS_MAX);
         let (bits_bytes, map_bytes) = (memory.bytes / 8 * 3, memory.bytes / 8 * 3);
-        // Twice as many would fit the maps, if every part had the same number of keys.
+        // The maps could hold twice as many keys if the buckets were filled evenly.
         let keys_max = (map_bytes / SLOT_LEN / 3) as f64 * memory.load_factor * parts as f64;
         let count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
         let file = disk.open(path, OpenMode::Create)?;
         disk.remove_file(path)?;
         Ok(SpilledKeys {
-            bytes_max: free_bytes(file.as_file()).map_or(u64::MAX, |free| free / 2), // the rest is for those who append meanwhile
+            bytes_max: free_bytes(file.as_file()).map_or(u64::MAX, |free| free / 2), // leaves space for concurrent appends
             file,
             hasher: KeyHasher::new(),
             waiting: vec![Vec::new(); parts],
@@ -85,12 +85,12 @@ impl SpilledKeys {
         })
     }
 
-    /// The records that follow are those of another segment.
+    /// Records that the following records belong to the segment at `base`.
     pub(super) fn begin_segment(&mut self, base: Offset) {
         self.segments.push((base, self.count));
     }
 
-    /// Gives the next `count` records their numbers, and returns the first; `None` if there is no room for them.
+    /// Assigns ordinals to the next `count` records and returns the first, or `None` if that exceeds the limit.
     pub(super) fn number(&mut self, count: i32) -> Option<u32> {
         let first = self.count;
         let end = u32::try_from(count).ok().and_then(|count| first.checked_add(count));
@@ -98,11 +98,11 @@ impl SpilledKeys {
         Some(first)
     }
 
-    /// Takes note of the key of a record, which come in order.
+    /// Adds the key of the record with ordinal `number`. Records must be added in log order.
     pub(super) fn put(&mut self, key: &[u8], number: u32) -> io::Result<()> {
         let hash = self.hasher.hash(key);
         let part = hash.part(self.waiting.len());
-        let Some(waiting) = self.waiting.get_mut(part) else { return Ok(()) }; // there always is one
+        let Some(waiting) = self.waiting.get_mut(part) else { return Ok(()) }; // the index is always in range
         if waiting.capacity() == 0 {
             waiting.reserve_exact(self.block_len);
         }
@@ -110,7 +110,7 @@ impl SpilledKeys {
         if waiting.len() == self.block_len { self.write(part) } else { Ok(()) }
     }
 
-    /// Writes what waits of a part, as one block: what it lacks are empty slots.
+    /// Writes the pending keys of a bucket as one block, padded with empty slots.
     fn write(&mut self, part: usize) -> io::Result<()> {
         let Some(waiting) = self.waiting.get_mut(part).filter(|waiting| !waiting.is_empty()) else { return Ok(()) };
         waiting.resize(self.block_len, [0; 5]);
@@ -124,7 +124,7 @@ impl SpilledKeys {
         Ok(())
     }
 
-    /// Compares them all. `pace` is told of the bytes that were written and read.
+    /// Reads each bucket back to find the superseded records. Reports the bytes written and read to `throttle`.
     pub(super) fn compare(mut self, mut pace: impl FnMut(usize) -> bool) -> io::Result<Superseded> {
         let parts = self.waiting.len();
         (0..parts).try_for_each(|part| self.write(part))?;
@@ -157,12 +157,12 @@ impl SpilledKeys {
 }
 
 impl Superseded {
-    /// Whether a later record has the same key as this one.
+    /// Returns whether a later record has the same key as the record with this ordinal.
     pub(super) fn has(&self, number: u32) -> bool {
         self.bits.get(number as usize / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
     }
 
-    /// The numbers of the records in a segment; none if it was not looked at.
+    /// Returns the ordinals of the records in the segment at `base`. The range is empty if the segment was not scanned.
     pub(super) fn numbers(&self, base: Offset) -> Range<u32> {
         let at = self.segments.partition_point(|(known, _)| *known < base);
         let first = self.segments.get(at).filter(|(known, _)| *known == base).map_or(self.count, |(_, first)| *first);
@@ -178,11 +178,11 @@ mod tests {
     use super::*;
     use crate::sys::RealDisk;
 
-    /// Which of `keys` have a later one that is the same; `None` if there is no room for them.
+    /// Returns for each of `keys` whether it occurs again later, or `None` if the keys exceed the limit.
     fn compare(keys: &[u32], memory: CleaningMemory) -> Option<Vec<bool>> {
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), memory).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a crash leaves nothing");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the spill file should be unlinked");
         for (at, keys) in keys.chunks(100).enumerate() {
             spilled.begin_segment(at as Offset * 1000);
             let first = spilled.number(keys.len() as i32)?;
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn of_every_key_the_last_record_is_not_superseded() {
+    fn all_but_latest_record_of_each_key_are_superseded() {
         for (count, bytes) in [(1000, 10_000), (20_000, 30_000), (300_000, 1 << 20)] {
             let keys: Vec<u32> = (0..count).map(|at: u64| (at * at % (count / 2)) as u32).collect();
             let last: HashMap<_, _> = keys.iter().enumerate().map(|(at, key)| (key, at)).collect();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_memory_is_taken_than_was_allowed() {
+    fn spilling_stays_within_memory_limit() {
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), MEMORY).unwrap();
         while let Some(number) = spilled.number(1) {
@@ -216,11 +216,11 @@ mod tests {
         assert!(waiting + blocks <= MEMORY.bytes, "{waiting} + {blocks}");
         let (map, bits) = (spilled.map_bytes, spilled.count as usize / 8);
         assert!(map + bits + blocks + spilled.block_len * SLOT_LEN <= MEMORY.bytes, "{map} + {bits} + {blocks}");
-        assert!(spilled.compare(|_| true).is_ok(), "and every part fits its map");
+        assert!(spilled.compare(|_| true).is_ok(), "every bucket should fit into its map");
     }
 
     #[test]
-    fn there_is_an_end_to_what_has_room() {
+    fn too_many_keys_for_memory_limit_are_rejected() {
         let keys: Vec<u32> = (0..100_000).collect();
         for bytes in [0, 100, 1000, 20_000] {
             assert_eq!(compare(&keys, CleaningMemory { bytes, ..MEMORY }), None);

@@ -1,4 +1,4 @@
-//! How far the cleaning of a log has come, and who is at it.
+//! The per-log state of compaction: its progress, its lock and its stop flag.
 
 use std::thread::{self, ThreadId};
 
@@ -7,18 +7,19 @@ use crate::log::lock_order::{Ordered, OrderedGuard, Place};
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 use crate::types::Offset;
 
-/// The state of a log that is cleaned every now and then.
+/// The compaction state of a log, which persists between runs.
 #[derive(Debug)]
 pub(in crate::log) struct Cleaning {
-    /// Everything below has been cleaned. Raised by the one who cleans, after the last segment was replaced.
+    /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
+    /// run.
     offset: AtomicI64,
-    /// Whether no cleaning is to go on. Set once, when the log is closed or its directory given up.
+    /// Whether compaction must stop. Set once, when the log is closed or abandoned.
     stopped: AtomicBool,
-    /// Held for the length of a cleaning.
+    /// Held for the duration of a compaction run.
     busy: Ordered<()>,
-    /// Who cleans, or did.
+    /// The thread that holds `busy`, or held it last.
     cleaner: Mutex<Option<ThreadId>>,
-    /// Locked only by the thread that holds `busy`.
+    /// Cached estimates for removing finished jobs. Locked only by the thread that holds `busy`.
     estimates: Mutex<Estimates>,
 }
 
@@ -33,7 +34,7 @@ impl Cleaning {
         }
     }
 
-    /// The first dirty offset.
+    /// Returns the first dirty offset.
     pub(in crate::log) fn offset(&self) -> Offset {
         self.offset.load(Ordering::Acquire)
     }
@@ -42,7 +43,7 @@ impl Cleaning {
         self.offset.store(offset, Ordering::Release);
     }
 
-    /// Begins a cleaning, after the one that is under way; `None` when there is to be none any more.
+    /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.
     pub(super) fn begin(&self) -> Option<OrderedGuard<'_, ()>> {
         let busy = self.busy.lock();
         *self.cleaner.lock() = Some(thread::current().id());
@@ -57,13 +58,14 @@ impl Cleaning {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Lets no cleaning go on.
+    /// Tells the current run to stop and prevents later ones, without waiting.
     pub(in crate::log) fn forbid(&self) {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// As [`forbid`](Cleaning::forbid), and returns when the one that is under way has ended. If that is the caller's own it
-    /// ends when he returns to it: a waker that runs in one of its pauses may drop the last handle of the broker.
+    /// Like [`forbid`](Cleaning::forbid), but also waits for the current run to stop. Does not wait if the calling
+    /// thread is the cleaner itself, which happens when a waker that runs during throttling drops the last handle of
+    /// the broker.
     pub(in crate::log) fn stop(&self) {
         self.forbid();
         let busy = self.busy.try_lock();

@@ -1,18 +1,18 @@
-//! New segments take the place of others, so that a crash at any moment leaves the old ones or the new ones.
+//! Atomic replacement of segments: a crash at any point leaves either the old segments or the new ones.
 //!
 //! | step | a crash leaves |
 //! |---|---|
-//! | the new ones are written as `.cleaned` and synced | the old ones: what is `.cleaned` goes with the next open |
-//! | they are renamed to `.swap`, the one with the smallest base last, and that is synced | with the last name the new ones |
-//! | readers are given the new ones, and the old ones are closed | the new ones |
-//! | the old files are removed, and that is synced | the new ones |
-//! | `.swap` goes from the names, and that is synced | the new ones |
+//! | write the new segments as `.cleaned` and sync them | the old segments; the next open deletes the `.cleaned` files |
+//! | rename them to `.swap`, the smallest base offset last, and sync the directory | the new segments, once the last rename is durable |
+//! | publish the new segments to readers, and close the old ones | the new segments |
+//! | delete the old files, and sync the directory | the new segments |
+//! | remove the `.swap` suffix, and sync the directory | the new segments |
 //!
-//! The next open finishes what was cut short, see [`leftovers`](super::super::leftovers); so does the next cleaning, where a
-//! step failed. Rule: Kafka's `LocalLog.replaceSegments`.
+//! The next open completes an interrupted replacement, see [`swap_files`](crate::log::recovery::swap_files). If a step
+//! fails, the next compaction run does. Follows Kafka's `LocalLog.replaceSegments`.
 //!
-//! A segment that has replaced others is opened by the name that it has at the moment, and who has it open, or an old one,
-//! needs no name. Files are removed at once: readers keep what they hold.
+//! A new segment is opened under its current file name. Old files are deleted immediately, because readers that already
+//! have a segment open do not need its name.
 
 use std::io;
 
@@ -25,10 +25,10 @@ use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{Offset, Timestamp};
 
-/// Bytes of a file that somebody else gives up.
+/// The size above which a deleted file is closed in the background.
 const LARGE: u64 = 16 << 20;
 
-/// Adjacent segments that a new one replaces, and the base of the next one.
+/// Adjacent segments that are replaced together, and the base offset of the segment after them.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) segments: Vec<Arc<Segment>>,
@@ -36,19 +36,21 @@ pub(super) struct Group {
 }
 
 impl Cleaner<'_> {
-    /// Puts `replacements` in the place of a group. Returns the bytes of both.
+    /// Replaces the segments of `group` with `replacements`. Returns their sizes in bytes before and after.
     pub(super) fn replace(
         &self,
         group: &Group,
         replacements: Vec<Replacement>,
         now: Timestamp,
     ) -> std::result::Result<(u64, u64), Halt> {
-        let _copying = self.log.copying.lock(); // first, since a backup can take long
+        let _copying = self.log.copying.lock(); // taken first, because a backup can hold it for long
         let Ok(_removing) = self.log.retention.begin_removing(self.log) else { return Err(Halt::Over) };
         let bases: Vec<_> = replacements.iter().map(Replacement::base).collect();
         if !self.has_all(&group.segments) {
-            replacements.into_iter().for_each(Replacement::discard);
-            return Err(Halt::Over); // retention was faster
+            for replacement in replacements {
+                replacement.discard();
+            }
+            return Err(Halt::Over); // retention has deleted a segment of the group
         }
         let next_bases = bases.iter().skip(1).copied().chain([group.next_base]);
         let segments =
@@ -60,7 +62,7 @@ impl Cleaner<'_> {
         let segments: Vec<_> = match committed {
             Ok(segments) => segments.into_iter().map(Arc::new).collect(),
             Err(error) => {
-                let _ = take_back(&self.log.place); // otherwise the next cleaning does, or the next open
+                let _ = take_back(&self.log.place); // retried by the next run or the next open
                 return Err(not_replaced(self.log, error).into());
             }
         };
@@ -80,12 +82,13 @@ impl Cleaner<'_> {
         group.iter().all(|segment| view.segments().iter().any(|known| Arc::ptr_eq(known, segment)))
     }
 
-    /// From here on the new files count. The one with the smallest base decides: as long as it is `.cleaned`, none does.
+    /// Commits a replacement by renaming its files to `.swap`. The file with the smallest base offset is the commit
+    /// point: while it is still `.cleaned`, recovery discards all of them.
     fn commit(&self, bases: &[Offset]) -> io::Result<()> {
         let disk = &*self.log.place.disk;
         let sync = || disk.sync_dir(&self.log.place.dir, SyncPoint::CleanedSegmentName);
         if bases.len() > 1 {
-            sync()?; // a new name could be there without the file that decides
+            sync()?; // a later `.swap` must not survive a crash without the first `.cleaned`
         }
         for base in bases.iter().rev() {
             if bases.first() == Some(base) && bases.len() > 1 {
@@ -97,7 +100,7 @@ impl Cleaner<'_> {
         sync()
     }
 
-    /// Gives readers the new segments instead of those of the group.
+    /// Publishes a segment list in which `segments` replace the group, and updates the size accounting.
     fn show_replaced(&self, group: &Group, segments: Vec<Arc<Segment>>, before: u64, after: u64) {
         let writer = self.log.writer.lock();
         let view = self.log.view.load_full();
@@ -112,7 +115,7 @@ impl Cleaner<'_> {
         self.log.place.usage.remove(before);
     }
 
-    /// Finishes or takes back what an earlier cleaning could not.
+    /// Completes or rolls back a replacement that an earlier run left unfinished.
     pub(super) fn finish_replacing(&self) -> std::result::Result<(), Halt> {
         let Ok(_removing) = self.log.retention.begin_removing(self.log) else { return Err(Halt::Over) };
         finish_names(self.log)?;
@@ -123,7 +126,7 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Says in the checkpoint that there may be gaps below `end`, before there are any.
+    /// Records in the checkpoint that offsets below `end` may have gaps. Must be called before any gap is created.
     pub(super) fn allow_gaps_below(&self, end: Offset) -> Result<()> {
         let before = self.log.view.allow_gaps_below(end);
         if before < end {
@@ -132,7 +135,7 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Says in the checkpoint that everything below `end` is clean.
+    /// Records in the checkpoint that all offsets below `end` have been compacted.
     pub(super) fn note_cleaned(&self, end: Offset) -> Result<()> {
         if self.log.cleaning.offset() != end {
             self.log.cleaning.note(end);
@@ -142,7 +145,8 @@ impl Cleaner<'_> {
     }
 }
 
-/// Removes the files of what was replaced, and gives the new segments their names. The caller holds `removing`.
+/// Deletes the files of replaced segments, and removes the `.swap` suffix from the new ones. The caller holds the
+/// `removing` lock.
 pub(in crate::log) fn finish_names(log: &Log) -> Result<()> {
     let view = log.view.load_full();
     let swapped: Vec<_> = view.segments().iter().filter(|segment| segment.is_swap()).collect();
@@ -154,7 +158,8 @@ pub(in crate::log) fn finish_names(log: &Log) -> Result<()> {
         let ranges: Vec<_> = swapped.iter().map(|segment| segment.base()..segment.written().offset).collect();
         for name in covered_files(&disk.names(dir)?, &ranges) {
             let path = dir.join(name);
-            // Who gives up the last handle waits for the disk to free the content: on some that takes a second a gigabyte.
+            // Closing the last handle waits until the blocks are freed, which takes a second per gigabyte on some
+            // disks.
             let content = disk.open(&path, OpenMode::Read);
             disk.remove_file(&path)?;
             if let Some(content) = content.ok().filter(|content| content.len().is_ok_and(|len| LARGE < len)) {
@@ -162,14 +167,16 @@ pub(in crate::log) fn finish_names(log: &Log) -> Result<()> {
             }
         }
         disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
-        // One after the other: as long as one is `.swap`, what lies between it and the next such one counts as replaced.
+        // Sync after each rename, because recovery treats everything between one `.swap` file and the next as replaced.
         swapped.iter().try_for_each(|segment| {
             segment.take_name()?;
             disk.sync_dir(dir, SyncPoint::ReplacementStep)
         })
     };
     finish().map_err(|error| not_replaced(log, error))?;
-    swapped.iter().for_each(|segment| segment.write_indexes());
+    for segment in &swapped {
+        segment.write_indexes();
+    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Cleaning beside a naive model: the last value of every key, whatever happens in between.
+//! Tests of compaction, including a comparison with a naive model that keeps the latest value of every key.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,7 +41,7 @@ pub(super) fn open(dir: &Path, config: TopicConfig) -> Log {
     Log::open(place(dir, Arc::new(RealDisk::default()), config), LeftBy::Crash).unwrap().0
 }
 
-/// On a disk that fails when it is told to, and syncs nothing.
+/// Opens a log on a disk that skips fsyncs and fails on request.
 pub(super) fn open_faulty(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     let disk = FaultyDisk::default();
     let faults = disk.faults();
@@ -68,7 +68,7 @@ pub(super) fn clean(log: &Log, now: Timestamp) -> Cleaned {
     log.clean(MEMORY, now, &|_| true).unwrap()
 }
 
-/// Everything from `offset` on.
+/// Reads all records from `offset` to the high watermark.
 pub(super) fn read_from(log: &Log, mut offset: Offset) -> Vec<(Offset, Sent)> {
     let mut found = Vec::new();
     while offset < log.high_watermark() {
@@ -87,7 +87,7 @@ pub(super) fn read(log: &Log) -> Vec<(Offset, Sent)> {
     read_from(log, log.log_start())
 }
 
-/// What is left of a hundred values for ten keys.
+/// Appends a hundred values for ten keys, and returns the records of the log.
 pub(super) fn a_hundred(log: &Log) -> Vec<(Offset, Sent)> {
     for number in 0..100 {
         put(log, &format!("key {}", number % 10), &format!("value {number}"));
@@ -101,14 +101,14 @@ pub(super) fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn the_last_value_of_every_key_stays_in_its_place() {
+fn compaction_keeps_latest_value_of_each_key_at_its_offset() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let all = a_hundred(&log);
     let active = log.view.load().active().base();
     let cleaned = clean(&log, DAY);
     let left = read(&log);
-    let is_last = |offset: Offset| offset + 10 >= active; // the next one is in the active segment, or there is none
+    let is_last = |offset: Offset| offset + 10 >= active; // the next value is in the active segment, if any
     let expected: Vec<_> = all.iter().filter(|(offset, _)| is_last(*offset)).cloned().collect();
     assert_eq!(left, expected);
     assert_eq!(cleaned.records_removed as usize, all.len() - expected.len());
@@ -129,7 +129,7 @@ fn the_last_value_of_every_key_stays_in_its_place() {
 }
 
 #[test]
-fn nothing_is_written_where_nothing_goes() {
+fn compaction_writes_nothing_if_no_record_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().internal_segment_bytes(2000));
     (0..200).for_each(|number| put(&log, &format!("key {number}"), "value"));
@@ -141,9 +141,9 @@ fn nothing_is_written_where_nothing_goes() {
     assert_eq!(read(&log).len(), 200);
 }
 
-/// It is rolled over by the first append after a close, and nothing in it is new.
+/// The first append after the reopen rolls the segment, which was already durable.
 #[test]
-fn a_segment_that_a_close_has_made_durable_is_cleaned() {
+fn segment_synced_by_close_is_compacted_after_roll() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     (0..3).for_each(|_| put(&log, "key", &"x".repeat(50)));
@@ -157,7 +157,7 @@ fn a_segment_that_a_close_has_made_durable_is_cleaned() {
 }
 
 #[test]
-fn tombstones_stay_until_their_time_is_over_and_then_go() {
+fn tombstone_is_removed_only_after_delete_retention() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().delete_retention(Duration::from_millis(500)));
     put(&log, "a", "one");
@@ -165,7 +165,7 @@ fn tombstones_stay_until_their_time_is_over_and_then_go() {
     (0..20).for_each(|_| put(&log, "b", "two"));
     let keys = || read(&log).iter().filter(|(_, (key, _))| key == b"a").count();
     clean(&log, 1000);
-    assert_eq!(keys(), 1, "the value is gone, the tombstone is there");
+    assert_eq!(keys(), 1, "the value should be removed and the tombstone retained");
     (0..20).for_each(|_| put(&log, "b", "two"));
     clean(&log, 1499);
     assert_eq!(keys(), 1);
@@ -174,7 +174,7 @@ fn tombstones_stay_until_their_time_is_over_and_then_go() {
 }
 
 #[test]
-fn with_little_memory_it_takes_several_cleanings() {
+fn tiny_offset_map_makes_progress_over_several_runs() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for round in 0..4 {
@@ -195,10 +195,10 @@ fn with_little_memory_it_takes_several_cleanings() {
     assert!(count > 10, "{count}");
 }
 
-/// A log is read three times then, however many keys it has, and the last record of each stays: all that a cleaning with
-/// enough memory leaves.
+/// With spilling, the log is read three times regardless of the number of keys, and the result equals that of a run
+/// with enough memory.
 #[test]
-fn keys_that_the_memory_does_not_hold_are_compared_in_a_file() {
+fn spilled_keys_give_same_result_as_in_memory_map() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [enough, little] = [MEMORY, CleaningMemory { bytes: 10_000, load_factor: 0.9 }];
     let left = [(&dirs[0], enough), (&dirs[1], little)].map(|(dir, memory)| {
@@ -211,11 +211,11 @@ fn keys_that_the_memory_does_not_hold_are_compared_in_a_file() {
             log.seal_rolled().unwrap();
         };
         fill(0..3000);
-        clean(&log, DAY); // a part is clean, another is not
+        clean(&log, DAY); // leaves the log partly clean and partly dirty
         fill(3000..6000);
         let size = log.size();
         let cleaned = log.clean(memory, DAY, &|_| true).unwrap();
-        assert_eq!(log.cleanable(DAY).unwrap().unwrap().dirty_bytes, 0, "one cleaning is enough");
+        assert_eq!(log.cleanable(DAY).unwrap().unwrap().dirty_bytes, 0, "one run should be enough");
         assert!(cleaned.bytes_read < 4 * size, "{cleaned:?} of {size}");
         assert!(log.size() < size / 2, "{} of {size}", log.size());
         read(&log)
@@ -223,11 +223,11 @@ fn keys_that_the_memory_does_not_hold_are_compared_in_a_file() {
     assert_eq!(left[0], left[1]);
 }
 
-/// In each segment: none is written anew with a checksum that holds.
+/// Corrupts each segment in turn. A corrupt batch must never be rewritten with a valid checksum.
 ///
 /// Defends D19.
 #[test]
-fn a_rotten_batch_ends_it_and_stays_what_it_is() {
+fn corrupt_batch_aborts_compaction_without_changing_files() {
     let dir = tempfile::tempdir().unwrap();
     a_hundred(&open(dir.path(), config()));
     let whole = files(dir.path());
@@ -246,13 +246,13 @@ fn a_rotten_batch_ends_it_and_stays_what_it_is() {
         assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
         assert!(error.to_string().contains(name), "{error}");
         assert_eq!(files(dir.path()), before, "nothing is rewritten");
-        put(&log, "key", "appends go on");
+        put(&log, "key", "appends continue");
     }
 }
 
 #[test]
-#[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped, so nothing is held")]
-fn who_holds_a_slice_keeps_it_and_who_reads_on_misses_nothing() {
+#[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
+fn held_slices_survive_compaction_and_readers_miss_no_key() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let all = a_hundred(&log);
@@ -274,7 +274,7 @@ fn who_holds_a_slice_keeps_it_and_who_reads_on_misses_nothing() {
 }
 
 #[test]
-fn the_last_batch_of_a_producer_leaves_its_header() {
+fn compaction_retains_header_of_last_batch_of_each_producer() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let send = |id, sequence, key: &str| {
@@ -289,7 +289,7 @@ fn the_last_batch_of_a_producer_leaves_its_header() {
     clean(&log, DAY);
     assert_eq!(read(&log).iter().filter(|(offset, _)| *offset < 50).count(), 0);
     drop(log);
-    // Without a snapshot what the batches say has to be enough.
+    // Without a snapshot, the producer state must be recoverable from the batches.
     for name in files(dir.path()).keys().filter(|name| name.ends_with(".snapshot")) {
         std::fs::remove_file(dir.path().join(name)).unwrap();
     }
@@ -302,9 +302,9 @@ fn the_last_batch_of_a_producer_leaves_its_header() {
     log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
 }
 
-/// Kafka looks for the first record since some moment in one segment alone, the first whose latest time is not older.
+/// Kafka searches for a timestamp only in the first segment whose largest timestamp is not older than it.
 #[test]
-fn the_latest_time_of_a_segment_is_that_of_a_record() {
+fn largest_timestamp_of_compacted_segment_belongs_to_a_record() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for number in 0..100 {
@@ -323,14 +323,14 @@ fn the_latest_time_of_a_segment_is_that_of_a_record() {
     }
 }
 
-/// At every operation that changes something, once and for good, with and without another try.
+/// Fails each modifying disk operation in turn, once and permanently, and then compacts again.
 ///
 /// Defends D19.
 #[test]
-fn a_cleaning_that_fails_anywhere_loses_nothing_and_is_done_again() {
+fn failed_compaction_loses_nothing_and_can_be_repeated() {
     for (breaks, changes) in [false, true].into_iter().flat_map(|breaks| (0..).map(move |changes| (breaks, changes))) {
         if breaks && changes == 0 {
-            println!("and now for good");
+            println!("now with permanent failures");
         }
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
@@ -356,7 +356,7 @@ fn a_cleaning_that_fails_anywhere_loses_nothing_and_is_done_again() {
         }
         drop(log);
         let (log, _) = open_faulty(dir.path(), config());
-        assert_eq!(latest(&log), all, "{breaks} {changes}: opened again");
+        assert_eq!(latest(&log), all, "{breaks} {changes}: after reopening");
         clean(&log, DAY);
         assert_eq!(latest(&log), all);
         assert!(log.size() < 2500, "{}", log.size());
@@ -370,10 +370,10 @@ fn a_cleaning_that_fails_anywhere_loses_nothing_and_is_done_again() {
     }
 }
 
-/// The cache is for those who read the end of logs.
+/// The page cache is left to readers at the end of the log.
 #[test]
-fn what_is_not_in_the_cache_is_not_afterwards() {
-    let dir = tempfile::tempdir_in(".").unwrap(); // what there is for temporary files may be the cache itself
+fn compaction_keeps_cold_segments_out_of_page_cache() {
+    let dir = tempfile::tempdir_in(".").unwrap(); // the default temporary directory may be a tmpfs
     let config = config().internal_segment_bytes(1 << 20);
     let fill = |log: &Log, numbers: std::ops::Range<u32>| {
         numbers.for_each(|number| append(log, &[(number.to_be_bytes().into(), Some(vec![7; 50_000]))]));
@@ -384,29 +384,29 @@ fn what_is_not_in_the_cache_is_not_afterwards() {
     log.close().unwrap();
     drop(log);
     let place = place(dir.path(), Arc::new(RealDisk::default()), config);
-    let log = Log::open(place, LeftBy::Close).unwrap().0; // which has nothing of it in a map
+    let log = Log::open(place, LeftBy::Close).unwrap().0; // reopened, so that no segment is mapped
     let file =
         |number: usize| Cleaner::begin(&log).unwrap().open_for_cleaning(&log.view.load().segments()[number]).unwrap();
     for number in [0, 2] {
-        file(number).sync(SyncPoint::Commit).unwrap(); // what waits to be written stays
+        file(number).sync(SyncPoint::Commit).unwrap(); // dirty pages cannot be dropped
         file(number).drop_cache().unwrap();
         if !file(number).is_cold() {
-            return println!("skipped: this file system has no cache that could be asked, or nothing else");
+            return println!("skipped: this file system cannot report or drop cached pages");
         }
     }
-    fill(&log, 45..46); // once more
+    fill(&log, 45..46); // supersedes one record
     fill(&log, 100..140);
     assert_eq!(clean(&log, DAY).records_removed, 1);
     assert_eq!(
         [0, 1, 2].map(|number| file(number).is_cold()),
         [true, false, true],
-        "as it is, as it is, and written anew"
+        "expected: unchanged and cold, unchanged and cached, rewritten and cold"
     );
 }
 
-/// Few large values stay between many small ones that go, which nobody can expect.
+/// A few large values are retained among many small ones that are removed, which defeats the size estimate.
 #[test]
-fn no_more_is_written_at_a_time_than_a_segment_or_two() {
+fn compaction_needs_temporary_space_for_about_two_segments() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().internal_segment_bytes(20_000));
     for number in 0..100 {
@@ -427,7 +427,7 @@ fn no_more_is_written_at_a_time_than_a_segment_or_two() {
 }
 
 #[test]
-fn a_tombstone_that_there_was_no_memory_for_is_not_due_early() {
+fn tombstone_beyond_scanned_range_does_not_expire_early() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().delete_retention(Duration::from_millis(500)));
     put(&log, "a", "one");
@@ -439,11 +439,11 @@ fn a_tombstone_that_there_was_no_memory_for_is_not_due_early() {
     log.clean(CleaningMemory { bytes: 300, load_factor: 0.9 }, 1000, &|_| true).unwrap();
     assert_eq!(keys(), [0, 13]);
     clean(&log, 1600);
-    assert_eq!(keys(), [13], "who has just read the value hears of the tombstone");
+    assert_eq!(keys(), [13], "a reader that has just seen the value must still see the tombstone");
 }
 
 #[test]
-fn who_ends_the_log_ends_the_cleaning() {
+fn closing_or_abandoning_log_cancels_compaction() {
     for gives_up in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), config());
@@ -462,7 +462,7 @@ fn who_ends_the_log_ends_the_cleaning() {
             });
             receiver.recv().unwrap();
             if gives_up {
-                log.abandon(Error::illegal_state("given up"), DAY)
+                log.abandon(Error::illegal_state("the log was abandoned"), DAY)
             } else {
                 log.close().unwrap()
             }
@@ -476,9 +476,9 @@ fn who_ends_the_log_ends_the_cleaning() {
     }
 }
 
-/// A waker can drop the last handle of the broker in a pause.
+/// A waker that runs during throttling can drop the last handle of the broker.
 #[test]
-fn who_cleans_can_end_the_log() {
+fn cleaner_thread_can_close_log_without_deadlock() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let all = a_hundred(&log);
@@ -487,18 +487,18 @@ fn who_cleans_can_end_the_log() {
     assert_eq!(read(&open(dir.path(), config())), all);
 }
 
-/// What a script does.
+/// One step of a generated test script.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A batch of records: key, and whether it has a value.
+    /// Appends a batch. Each record is a key, and whether it has a value.
     Append(Vec<(u8, bool)>),
-    /// Time goes by.
+    /// Advances the clock by `after` milliseconds and compacts.
     Clean {
         after: Timestamp,
         memory: usize,
     },
     Reopen,
-    /// A process that ends at the n-th operation of a cleaning.
+    /// Crashes a compaction run after `changes` modifying disk operations.
     Crash {
         changes: usize,
         memory: usize,
@@ -516,7 +516,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Enough, or so little that keys go to a file or several cleanings are needed.
+/// Generates a memory limit that is ample, or so small that keys are spilled or several runs are needed.
 fn memory() -> impl Strategy<Value = usize> {
     prop_oneof![Just(1_usize << 20), 0..1000_usize, 1000..3000_usize]
 }
@@ -525,12 +525,12 @@ fn memory() -> impl Strategy<Value = usize> {
 #[derive(Default)]
 struct Model {
     sent: Vec<Sent>,
-    /// For each tombstone when a cleaning may first have met it.
+    /// For each tombstone, the earliest time at which compaction may have seen it.
     met: BTreeMap<Offset, Timestamp>,
 }
 
 impl Model {
-    /// What is wrong with what a reader finds from `from` on, at `now`.
+    /// Checks the records that a reader found from offset `from` at time `now`, and describes the first violation.
     fn check(&self, found: &[(Offset, Sent)], from: Offset, now: Timestamp) -> Result<(), String> {
         let mut latest: BTreeMap<&[u8], Offset> = BTreeMap::new();
         for (offset, (key, _)) in (0..).zip(&self.sent) {
@@ -542,18 +542,18 @@ impl Model {
             }
         }
         if !found.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err("offsets go back".to_owned());
+            return Err("offsets are not ascending".to_owned());
         }
         for (key, offset) in latest {
             let is_there = found.iter().any(|row| row.0 == offset);
             let may_be_gone = self.sent[offset as usize].1.is_none()
                 && self.met.get(&offset).is_some_and(|met| met + RETENTION <= now);
             if from <= offset && !is_there && !may_be_gone {
-                return Err(format!("the last record of {key:?}, at {offset}, is not there"));
+                return Err(format!("the latest record of {key:?}, at {offset}, is missing"));
             }
-            // Where the tombstone is gone, no older value is seen.
+            // Once a tombstone is removed, no older value of its key may be visible.
             if from <= offset && !is_there && found.iter().any(|(_, (other, _))| other == key) {
-                return Err(format!("{key:?} is back"));
+                return Err(format!("deleted key {key:?} has reappeared"));
             }
         }
         Ok(())
@@ -604,7 +604,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
         }
         let found = read(&log);
         prop_assert_eq!(model.check(&found, 0, now), Ok(()), "{:?} after {:?}", found, model.sent);
-        // One who began before the step reads on.
+        // A reader that started before the step continues.
         let records = reader.decode(true).unwrap();
         let row = |record: crate::record::Record<'_>| {
             (record.offset(), (record.key().unwrap().to_vec(), record.value().map(<[u8]>::to_vec)))
@@ -623,7 +623,7 @@ proptest! {
 
     /// Defends D19.
     #[test]
-    fn whatever_happens_the_last_value_of_every_key_is_there(steps in proptest::collection::vec(step(), 1..60)) {
+    fn latest_value_of_every_key_survives_random_appends_compactions_and_crashes(steps in proptest::collection::vec(step(), 1..60)) {
         run(&steps)?;
     }
 }

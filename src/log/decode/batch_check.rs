@@ -1,4 +1,4 @@
-//! Whether a batch that was fetched is what was written, and whether its records are to be shown.
+//! Validation of fetched batches, and the decision whether their records are returned.
 
 use super::crc_cache::{self, RightPart};
 use crate::error::{Error, ErrorKind};
@@ -9,52 +9,54 @@ use crate::segment::{bad_offsets, follows};
 use crate::sys::prefetch;
 use crate::types::Offset;
 
-/// Checks batches of what was fetched, one after the other.
+/// Validates the batches of a fetch in order.
 #[derive(Debug)]
 pub(in crate::log) struct BatchCheck<'a> {
     pub(in crate::log) fetched: &'a Fetched,
     check_crcs: bool,
-    /// Where the next batch has to begin; `None` before the first, which the fetch has looked at.
+    /// The offset at which the next batch must start. `None` before the first batch, which the fetch itself has
+    /// checked.
     expected: Option<Offset>,
 }
 
-/// A place between two batches of what was fetched.
+/// A position at a batch boundary within a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(in crate::log) struct Place {
-    /// Number of the slice.
+    /// Index of the slice.
     pub(in crate::log) slice: usize,
-    /// Bytes before the place in the slice.
+    /// Byte position within the slice.
     pub(in crate::log) position: usize,
-    /// Whether records of the batch there have been shown, which is inflated piece by piece: the next offset tells how many.
+    /// Whether the batch at this position is being decompressed in chunks and has been partly returned. The next offset
+    /// shows how far.
     pub(in crate::log) is_within: bool,
 }
 
 impl Place {
-    /// Whether nothing lies behind it.
+    /// Returns whether no batch of `fetched` follows this position.
     pub(in crate::log) fn is_end_of(self, fetched: &Fetched) -> bool {
         let slices = fetched.parts();
         slices.get(self.slice).is_none_or(|slice| slice.len() <= self.position) && slices.get(self.slice + 1).is_none()
     }
 }
 
-/// What of a batch is to be shown.
+/// How the records of a valid batch are to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum Shown {
-    /// Its records have been checked where they lie.
+    /// The records are uncompressed and can be read in place.
     Plain,
-    /// Its records have to be inflated and checked.
+    /// The records must be decompressed first.
     Compressed(Compression),
-    /// It has none for applications: it is a marker, or not committed.
+    /// The batch is skipped, because it is a control batch or not committed.
     Nothing,
 }
 
-/// Why decoding stops before a batch.
+/// The reason why decoding stops before a batch.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::log) enum Unreadable {
     Malformed(Malformed),
-    /// Whether it is committed is not known.
+    /// It is not known whether the batch's transaction was committed.
     UnknownOutcome,
-    /// Enough was inflated before it.
+    /// The decompression limit of this decode has been reached.
     Full,
 }
 
@@ -64,7 +66,7 @@ impl From<Malformed> for Unreadable {
     }
 }
 
-/// What is known of a batch; committed, where nobody asks.
+/// Returns the transaction outcome of a batch. Without a transaction list, every batch counts as committed.
 pub(in crate::log) fn outcome(transactions: Option<&Transactions>, batch: &Batch<'_>) -> Outcome {
     match transactions {
         Some(transactions) if batch.is_transactional() && !batch.is_control() => transactions.outcome(batch),
@@ -72,8 +74,8 @@ pub(in crate::log) fn outcome(transactions: Option<&Transactions>, batch: &Batch
     }
 }
 
-/// What lies behind a batch. The processor is to fetch it while the records of the batch are looked at: a little for each of
-/// them, since what is asked for at once holds up what is at hand.
+/// Prefetches the bytes after a batch into the CPU cache while its records are processed. It prefetches a little per
+/// record, because one large prefetch would stall the current loads.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Ahead<'a>(std::slice::Iter<'a, [u8; 128]>);
 
@@ -82,7 +84,7 @@ impl<'a> Ahead<'a> {
         Ahead(behind.as_chunks().0.iter())
     }
 
-    /// Has the next bytes brought near.
+    /// Prefetches the next 128 bytes.
     #[inline(always)]
     pub(in crate::log) fn bring_near(&mut self) {
         if let Some(bytes) = self.0.next() {
@@ -96,7 +98,8 @@ impl<'a> BatchCheck<'a> {
         BatchCheck { fetched, check_crcs, expected: None }
     }
 
-    /// The batch at `at`, and the rest of its slice; `None` behind the last. At the end of a slice `at` moves to the next one.
+    /// Returns the batch at `cursor` and the rest of its slice, or `None` after the last batch. At the end of a slice,
+    /// moves `cursor` to the next one.
     pub(in crate::log) fn batch_at(&self, at: &mut Place) -> Result<Option<(Batch<'a>, &'a [u8])>, Malformed> {
         while let Some(slice) = self.fetched.parts().get(at.slice) {
             let bytes = slice.bytes().get(at.position..).unwrap_or_default();
@@ -110,20 +113,20 @@ impl<'a> BatchCheck<'a> {
         Ok(None)
     }
 
-    /// What is known of the part of the next batch where the offset is that was asked for, if anything.
+    /// Returns the chunk of the batch that contains the fetch offset, if the checksum cache can verify it.
     pub(in crate::log) fn known_part(&self, batch: &Batch<'_>) -> Option<RightPart> {
         let may_be_known = self.is_entered_within(batch);
         may_be_known.then(|| crc_cache::find(batch, self.fetched.offset())).flatten()
     }
 
-    /// Takes note of a batch that was compared for the sake of a part.
+    /// Adds a fully verified batch to the checksum cache, if the fetch starts in the middle of it.
     pub(in crate::log) fn note_compared(&self, batch: &Batch<'_>) {
         if self.is_entered_within(batch) {
             crc_cache::note(batch);
         }
     }
 
-    /// Whether records are passed over at the beginning of the next batch, and a part of it can be compared by itself.
+    /// Returns whether the fetch starts in the middle of this batch, and a chunk of it could be verified separately.
     fn is_entered_within(&self, batch: &Batch<'_>) -> bool {
         self.is_first()
             && self.check_crcs
@@ -131,8 +134,9 @@ impl<'a> BatchCheck<'a> {
             && batch.attributes().are_plain()
     }
 
-    /// Checks the next batch but for its records. It is followed by the rest of its slice and then by the slice of a number. What
-    /// is known to be right of it `is_enough`, and the rest not compared.
+    /// Validates the next batch, except for its records. `rest` is the remainder of its slice, and `next` is the index
+    /// of the following slice. `is_chunk_verified` skips the batch checksum, because the checksum cache has verified
+    /// the records to be read.
     pub(in crate::log) fn check(
         &self,
         batch: &Batch<'_>,
@@ -162,8 +166,8 @@ impl<'a> BatchCheck<'a> {
         }
     }
 
-    /// Whether a batch that should begin at `expected`, which is what was asked for or where the one before ends, is all right,
-    /// and all its records can be shown where they lie: nearly always. If not, [`check`](BatchCheck::check) tells why.
+    /// Returns whether a batch takes the fast path: it starts at `expected`, is valid, and all its records can be read
+    /// in place. Otherwise the caller uses [`check`](BatchCheck::check).
     #[inline]
     pub(in crate::log) fn is_usual(&self, batch: &Batch<'_>, expected: Offset) -> bool {
         batch.base_offset() == expected
@@ -173,15 +177,15 @@ impl<'a> BatchCheck<'a> {
             && (!self.check_crcs || batch.verify_crc().is_ok())
     }
 
-    /// Whether a batch says that it ends behind what can be seen; or, where there may be gaps, behind the beginning of what
-    /// follows: no checksum covers its base offset, so it may lie where a gap seems to be, and who goes on where it says that
-    /// it ends passes over records. Where there are no gaps the batch before tells its base.
+    /// Returns whether a batch claims to end after the high watermark or, where offset gaps are allowed, after the
+    /// start of the next batch. No checksum covers the base offset, so a corrupt one can look like a gap and make the
+    /// reader skip records. Where gaps are not allowed, the previous batch determines the base offset.
     fn reaches_too_far(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
             return true;
         }
-        // By where it should begin: its own word for that is what is in doubt.
+        // Use the expected offset, because the batch's own base offset is the value in doubt.
         let begin = self.expected.unwrap_or(self.fetched.offset()).min(batch.base_offset());
         let may_leave_gap = begin < self.fetched.gaps_below();
         may_leave_gap && self.begin_of(rest, next).is_some_and(|begin| begin < end)
@@ -199,17 +203,17 @@ impl<'a> BatchCheck<'a> {
         }
     }
 
-    /// The batch is done with: the next one begins at `next_offset`.
+    /// Advances past the current batch. The next one must start at `next_offset`.
     pub(in crate::log) fn expect(&mut self, next_offset: Offset) {
         self.expected = Some(next_offset);
     }
 
-    /// Whether no batch has been done with.
+    /// Returns whether the current batch is the first one.
     pub(in crate::log) fn is_first(&self) -> bool {
         self.expected.is_none()
     }
 
-    /// The error of the batch at `at`.
+    /// Builds the error for the batch at `cursor`.
     #[cold]
     pub(in crate::log) fn error(&self, at: Place, unreadable: Unreadable) -> Error {
         let corrupt = |reason: String| {
@@ -222,11 +226,11 @@ impl<'a> BatchCheck<'a> {
             }
             Unreadable::Malformed(malformed) => corrupt(malformed.to_string()),
             Unreadable::UnknownOutcome => corrupt(
-                "the log is damaged where this transaction may have ended, so that it is not known whether it was \
-                 committed; read_uncommitted shows its records"
+                "it is not known whether this transaction was committed, because the log is damaged where its \
+                 marker may be; use read_uncommitted to read its records"
                     .to_owned(),
             ),
-            Unreadable::Full => corrupt("its records do not fit into memory".to_owned()), // never of the first batch
+            Unreadable::Full => corrupt("its records do not fit into memory".to_owned()), // never happens for the first batch
         };
         let error = Error::new(kind).in_partition(self.fetched.partition());
         match self.fetched.parts().get(at.slice) {

@@ -1,22 +1,22 @@
-//! Memory that batches are inflated into, and its way back.
+//! A process-wide pool of decompression buffers.
 //!
-//! Memory that is new costs more to touch than inflating into it, so buffers are not given back to the allocator: whoever
-//! drops the last records that lie in one puts it back here, for the next decode of any log. What is kept is bounded in
-//! number and in bytes; what was needed beyond that is freed.
+//! Touching fresh memory costs more than decompressing into it, so buffers are reused. When the last records in a
+//! buffer are dropped, it returns to this pool for the next decode of any log. The pool is bounded in number and size,
+//! and frees the excess.
 
 use bytes::Bytes;
 
 use crate::record::{InflateBuffer, Inflater};
 use crate::sync::{Arc, Mutex};
 
-/// Bytes that one decode inflates, unless its first batch alone takes more. It bounds what a fetch of compressed batches
-/// turns into, and it is about what a core's cache can hold.
+/// The most bytes that one decode decompresses, unless its first batch alone is larger. This bounds the memory of a
+/// fetch of compressed batches, and is about the size of a core's cache.
 pub(in crate::log) const INFLATED_PER_DECODE: usize = 4 << 20;
 
-/// Buffers that are kept, and codecs.
+/// Maximum number of pooled buffers, and of pooled decompressors.
 const KEPT: usize = 4;
 
-/// Capacity up to which a buffer is kept: growing by doubling can take twice what is needed.
+/// The largest buffer capacity that is pooled. Growth by doubling can reach twice the needed size.
 const KEPT_CAPACITY: usize = 2 * INFLATED_PER_DECODE;
 
 static SPARE: Mutex<Spare> = Mutex::new(Spare { inflaters: Vec::new(), buffers: Vec::new() });
@@ -26,7 +26,7 @@ struct Spare {
     buffers: Vec<InflateBuffer>,
 }
 
-/// An inflater with as much memory as is there.
+/// Takes a decompressor and a buffer from the pool, or creates them.
 pub(in crate::log) fn take_inflater() -> Inflater {
     let mut spare = SPARE.lock();
     let mut inflater = spare.inflaters.pop().unwrap_or_default();
@@ -34,7 +34,7 @@ pub(in crate::log) fn take_inflater() -> Inflater {
     inflater
 }
 
-/// Puts the inflater back, and returns what it has inflated, if anything.
+/// Returns the decompressor to the pool. Returns its output, unless that is empty.
 pub(in crate::log) fn finish(mut inflater: Inflater) -> Option<Arc<Inflated>> {
     let buffer = std::mem::take(&mut inflater.out);
     let mut spare = SPARE.lock();
@@ -42,15 +42,15 @@ pub(in crate::log) fn finish(mut inflater: Inflater) -> Option<Arc<Inflated>> {
         spare.inflaters.push(inflater);
     }
     drop(spare);
-    let inflated = Inflated(buffer); // puts itself back if it is empty
+    let inflated = Inflated(buffer); // returns to the pool on drop if it is empty
     (inflated.0.len() > 0).then(|| Arc::new(inflated))
 }
 
-/// An inflater for a look at records that nobody keeps. Dropping it gives it and its memory to the next one.
+/// A pooled decompressor for records that are only inspected. Dropping it returns it and its buffer to the pool.
 pub(crate) struct Inflating(Inflater);
 
 impl Inflating {
-    /// With as much memory as is there.
+    /// Takes a decompressor and a buffer from the pool, or creates them.
     pub(crate) fn begin() -> Self {
         Inflating(take_inflater())
     }
@@ -76,7 +76,7 @@ impl Drop for Inflating {
     }
 }
 
-/// Inflated records. Dropping it gives its memory to the next decode.
+/// A buffer of decompressed records, which returns to the pool when it is dropped.
 pub(in crate::log) struct Inflated(InflateBuffer);
 
 impl Inflated {
@@ -84,7 +84,7 @@ impl Inflated {
         self.0.as_slice()
     }
 
-    /// Bytes that keep it alive by themselves.
+    /// Returns the content as `Bytes` that keep the buffer alive.
     pub(in crate::log) fn share(self: &Arc<Self>) -> Bytes {
         Bytes::from_owner(Shared(Arc::clone(self)))
     }
@@ -122,9 +122,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn pool_size_is_bounded() {
         let held: Vec<_> = (0..3 * KEPT).map(|_| take_inflater()).collect();
-        held.into_iter().for_each(|inflater| assert!(finish(inflater).is_none(), "nothing was inflated"));
+        held.into_iter().for_each(|inflater| assert!(finish(inflater).is_none(), "nothing was decompressed"));
         let spare = SPARE.lock();
         assert!(spare.inflaters.len() <= KEPT && spare.buffers.len() <= KEPT);
         assert!(spare.buffers.iter().all(|buffer| buffer.capacity() <= KEPT_CAPACITY));

@@ -1,4 +1,4 @@
-//! Records that were fetched and are taken out a few at a time.
+//! A completed fetch whose records are taken a few at a time.
 
 use super::batch_check::Place;
 use super::decoder::Decode;
@@ -8,15 +8,15 @@ use crate::log::fetch::read::Fetched;
 use crate::record::Batch;
 use crate::types::Offset;
 
-/// What was fetched from a partition, taken out from the front. A batch is checked when its records are asked for: while the
-/// processor has them at hand, and so that what nobody asks for takes no memory.
+/// The fetched records of one partition, drained from the front. A batch is validated only when its records are
+/// requested, so it is still in the CPU cache when they are read, and unrequested batches are never decompressed.
 #[derive(Debug)]
 pub(crate) struct RecordQueue {
     fetched: Fetched,
     check_crcs: bool,
-    /// Those that were checked.
+    /// Records that have been validated but not yet taken.
     ready: Records,
-    /// Where the batches begin that were not.
+    /// Position of the first batch that has not been validated.
     unchecked: Place,
 }
 
@@ -26,22 +26,23 @@ impl RecordQueue {
         RecordQueue { ready, unchecked: Place::default(), fetched, check_crcs }
     }
 
-    /// Takes out the next `count` records. There are fewer at the end, before damage, and where memory for inflated ones
-    /// ends. None, and the [`next_offset`](Records::next_offset) has moved: only batches that are passed over were left.
+    /// Takes the next `count` records. Returns fewer at the end of the fetch, before a corrupt batch, or at the
+    /// decompression limit. If only skipped batches were left, the result is empty but its
+    /// [`next_offset`](Records::next_offset) has advanced.
     ///
     /// # Errors
     ///
-    /// As [`Fetched::decode`], for what comes next.
+    /// The errors of [`Fetched::decode`], for the next batch.
     pub(crate) fn take(&mut self, count: usize) -> Result<Records> {
         self.check(count)?;
         Ok(self.ready.split_to(count))
     }
 
-    /// Takes out as many records, and what is left of the batch that the last of them is in.
+    /// Takes the next `count` records, and the rest of the batch that contains the last of them.
     ///
     /// # Errors
     ///
-    /// As [`take`](RecordQueue::take).
+    /// The errors of [`take`](RecordQueue::take).
     pub(crate) fn take_batches(&mut self, count: usize) -> Result<Records> {
         self.check(count)?;
         let last = count.checked_sub(1).and_then(|at| self.ready.iter().nth(at)).map(|record| record.offset());
@@ -50,7 +51,7 @@ impl RecordQueue {
         Ok(self.ready.split_to(count))
     }
 
-    /// The offset behind the batch that has the record at `offset`.
+    /// Returns the offset after the batch that contains `offset`.
     fn end_of_batch(&self, offset: Offset) -> Offset {
         for slice in self.fetched.parts().iter() {
             let mut bytes = slice.bytes();
@@ -64,7 +65,7 @@ impl RecordQueue {
         offset
     }
 
-    /// Has `count` records ready, as far as there are so many.
+    /// Decodes batches until `count` records are ready, if there are that many.
     fn check(&mut self, count: usize) -> Result<()> {
         if self.ready.len() < count {
             let decode = Decode::new(&self.fetched, self.check_crcs, self.unchecked, self.ready.next_offset());
@@ -73,12 +74,12 @@ impl RecordQueue {
         Ok(())
     }
 
-    /// Whether everything was taken out.
+    /// Returns whether all records have been taken.
     pub(crate) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.unchecked.is_end_of(&self.fetched)
     }
 
-    /// Bytes that were fetched.
+    /// Returns the size of the fetch in bytes.
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.fetched.len()
     }
@@ -97,7 +98,7 @@ mod tests {
     use crate::sys::{FileExt, OpenFiles, RealDisk};
     use crate::types::{Durability, TopicPartition};
 
-    /// A log in `dir` with a batch of so many records for each of `batches`.
+    /// Creates a log in `dir` with one batch per entry of `batches`, which gives its record count and codec.
     fn log(dir: &std::path::Path, batches: &[(i64, Compression)]) -> Log {
         let place = LogPlace {
             partition: TopicPartition::new("t", 0),
@@ -128,7 +129,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn all_records_come_out_once_however_many_are_taken_at_a_time(
+        fn every_record_is_taken_exactly_once_for_any_counts(
             batches in vec((1_i64..8, compression()), 1..12),
             counts in vec(1_usize..20, 1..5),
             start in 0_i64..8,
@@ -144,7 +145,7 @@ mod tests {
                 let offsets: Vec<_> = records.iter().map(|record| record.offset()).collect();
                 prop_assert!(!offsets.is_empty() && offsets.len() <= count);
                 prop_assert!(offsets.iter().copied().eq(next..records.next_offset()), "{next}: {offsets:?}");
-                prop_assert!(!is_plain || offsets.len() == count || queue.is_empty(), "as many as were asked for");
+                prop_assert!(!is_plain || offsets.len() == count || queue.is_empty(), "should return as many records as requested");
                 next = records.next_offset();
                 if queue.is_empty() {
                     break;
@@ -155,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn damage_comes_when_it_is_reached_and_stays() {
+    fn corrupt_batch_fails_repeatedly_after_preceding_records_are_taken() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(dir.path(), &[(2, Compression::None); 3]);
         let path = dir.path().join("00000000000000000000.log");
         let mut bytes = std::fs::read(&path).unwrap();
         let batch = bytes.len() / 3;
         bytes[2 * batch + 70] ^= 1;
-        std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&bytes, 0).unwrap(); // it is mapped
+        std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&bytes, 0).unwrap(); // in place, because it is mapped
         let mut queue = RecordQueue::new(log.fetch(0, FetchBudget::new(1 << 20)).unwrap(), true);
         assert_eq!([3, 3].map(|count| queue.take(count).unwrap().next_offset()), [3, 4]);
         let errors = [(); 2].map(|()| queue.take(4).unwrap_err().to_string());

@@ -1,45 +1,44 @@
-//! Parts of large batches whose checksum has held before: who reads a record here and there does not have a whole batch compared
-//! for each.
+//! A cache of chunk checksums for large batches, so that random reads do not verify a whole batch for each record.
 //!
-//! A batch has one checksum, over all of its records. When a batch is entered in the middle for the second time, checksums of its
-//! parts are kept, taken from the bytes that were just found right. After that the part with the record is compared with what
-//! it was then, so that nothing is shown that was not written.
+//! A batch has one checksum for all its records. When a fetch starts in the middle of a batch for the second time,
+//! checksums of its chunks are computed from the bytes that were just verified. Later fetches verify only the chunk
+//! that contains their record, so corrupt data is still never returned.
 //!
-//! What is kept belongs to the whole process, takes 18 MiB at most, and goes by the header of the batch, all of it:
-//! nobody has to tell when a file goes, and a part that is not what it was says only that the batch has to be compared.
+//! The cache is process-wide, uses at most 18 MiB, and is keyed by the entire batch header. It needs no invalidation
+//! when a file is deleted: a chunk that does not match only causes the whole batch to be verified.
 
 use crate::record::{Batch, BatchHeader, RecordIter, crc32c};
 use crate::sync::Mutex;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
-/// Fewest bytes of records for which that is done: those of less are compared as fast as a part is found here.
+/// The smallest size of a batch's records that is cached. Smaller batches are verified as fast as a cache lookup.
 const LARGE: usize = 8 << 10;
 
-/// Parts of a batch, at most.
+/// Maximum number of chunks per batch.
 const PARTS: usize = 64;
 
-/// Fewest bytes of a part.
+/// Minimum size of a chunk in bytes.
 const PART_BYTES_MIN: usize = 1 << 10;
 
-/// Batches that share a place, of which there are so many.
+/// The cache is set-associative, with this many entries in each of `SETS` sets.
 const WAYS: usize = 4;
 const PLACES: usize = 4096;
 
 static KNOWN: [Mutex<Place>; PLACES] = [const { Mutex::new(Place::new()) }; PLACES];
 
-/// Batches that were entered in the middle, the last ones of those that share this place.
+/// One set of the cache, with the most recent batches that map to it.
 struct Place {
     entered: [Entered; WAYS],
-    /// The one that the next new one replaces.
+    /// Index of the entry to evict next.
     oldest: usize,
 }
 
-/// A batch that was entered in the middle.
+/// A cache entry for a batch in the middle of which a fetch has started.
 struct Entered {
     base_offset: Offset,
     crc: u32,
-    /// Since the second time.
+    /// The chunk checksums, which are computed on the second such fetch.
     known: Option<Box<Known>>,
 }
 
@@ -57,14 +56,14 @@ impl Place {
 
 struct Known {
     header: BatchHeader,
-    /// In their order, from the first record on; none where the batch has to be compared as a whole.
+    /// The chunks in order, from the first record. Empty if the batch must be verified as a whole.
     parts: Vec<Part>,
 }
 
 impl Known {
-    /// The part with the record at `delta`, of `deltas`, and the next one.
+    /// Returns the chunk that contains offset delta `delta`, and the chunk after it. The batch spans `deltas` offsets.
     fn part(&self, delta: usize, deltas: usize) -> Option<(Part, Option<Part>)> {
-        let mut at = delta * self.parts.len() / deltas; // from here it is never far
+        let mut at = delta * self.parts.len() / deltas; // an estimate that is always close
         while delta < self.parts.get(at)?.delta as usize {
             at = at.checked_sub(1)?;
         }
@@ -77,28 +76,28 @@ impl Known {
 
 #[derive(Clone, Copy)]
 struct Part {
-    /// Offset of its first record, less that of the batch.
+    /// Offset delta of the chunk's first record.
     delta: u32,
-    /// Number of that record, and where it begins among the bytes of the records.
+    /// Index of the chunk's first record in the batch. `position` is its byte position within the records.
     index: u32,
     position: u32,
     crc: u32,
 }
 
-/// Records of a batch that are what was written.
+/// A chunk of a batch's records whose checksum has been verified.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::log) struct RightPart {
-    /// Bytes of the batch's records before them.
+    /// Byte position of the chunk within the batch's records.
     pub(in crate::log) position: usize,
-    /// Offset of the first one.
+    /// Offset of the chunk's first record.
     pub(in crate::log) offset: Offset,
-    /// How many they are.
+    /// Number of records in the chunk.
     pub(in crate::log) count: usize,
-    /// Records behind them in the batch.
+    /// Number of records in the batch after the chunk.
     pub(in crate::log) behind: usize,
 }
 
-/// The part of `batch` with the record at `offset`, if it is known, and what it was.
+/// Returns the chunk of `batch` that contains `offset`, if it is cached and its checksum matches.
 pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<RightPart> {
     let delta = usize::try_from(offset - batch.base_offset()).ok()?;
     let deltas = usize::try_from(batch.last_offset_delta()).ok()? + 1;
@@ -106,7 +105,7 @@ pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<RightPar
     if bytes.len() < LARGE || deltas <= delta {
         return None;
     }
-    // Where the part is if all records have one size: on its way from memory while the rest is looked at.
+    // Prefetch the chunk's likely position, assuming records of equal size, while the cache is searched.
     let likely = (bytes.len() as u64 * delta as u64 / deltas as u64) as usize;
     let around = bytes.get(likely.saturating_sub(PART_BYTES_MIN)..).unwrap_or_default();
     prefetch(around.get(..2 * PART_BYTES_MIN).unwrap_or(around));
@@ -129,7 +128,7 @@ pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<RightPar
     })
 }
 
-/// Takes note of a plain batch that was entered in the middle, and whose checksum has just held.
+/// Records that a fetch started in the middle of an uncompressed batch whose checksum has just been verified.
 #[cold]
 pub(in crate::log) fn note(batch: &Batch<'_>) {
     let Some(place) = place_of(batch).filter(|_| LARGE <= batch.records_bytes().len()) else { return };
@@ -138,7 +137,8 @@ pub(in crate::log) fn note(batch: &Batch<'_>) {
     match entered.iter_mut().find(|entered| entered.is(batch)) {
         Some(again) if again.known.as_ref().is_some_and(|known| known.header == **batch) => {}
         Some(again) => {
-            // Compared once more: a page may have come back from the device since, with something else in it.
+            // Verify the batch again, because a page may have been evicted and reread with different content in the
+            // meantime.
             let parts = parts_of(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
             again.known = Some(Box::new(Known { header: **batch, parts }));
         }
@@ -151,7 +151,7 @@ pub(in crate::log) fn note(batch: &Batch<'_>) {
     }
 }
 
-/// `None` where the records are not well formed.
+/// Splits the records of a batch into chunks and computes their checksums. Returns `None` if the records are malformed.
 fn parts_of(batch: &Batch<'_>) -> Option<Vec<Part>> {
     let bytes = batch.records_bytes();
     let enough = (bytes.len() / PARTS + 1).max(PART_BYTES_MIN);
@@ -177,7 +177,7 @@ fn parts_of(batch: &Batch<'_>) -> Option<Vec<Part>> {
     records.is_at_end().then_some(parts)
 }
 
-/// The place of a batch, which others have as well.
+/// Returns the cache set to which a batch maps.
 fn place_of(batch: &Batch<'_>) -> Option<&'static Mutex<Place>> {
     KNOWN.get(batch.crc() as usize % PLACES)
 }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_known_from_the_second_time_on() {
+    fn chunks_are_cached_after_second_access() {
         let bytes = batch_of(200, 500);
         let batch = first(&bytes);
         for is_known in [false, false, true] {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_part_or_header_is_not_known() {
+    fn modified_chunk_or_header_misses_cache() {
         let bytes = batch_of(150, 600);
         (0..2).for_each(|_| note(&first(&bytes)));
         assert!(find(&first(&bytes), 100).is_some());
@@ -226,12 +226,12 @@ mod tests {
         assert!(find(&first(&changed), 100).is_none());
         assert!(find(&first(&changed), 10).is_some());
         let mut moved = bytes.clone();
-        moved[30] ^= 1; // in the time of the first record
+        moved[30] ^= 1; // in the base timestamp
         assert!(find(&first(&moved), 10).is_none());
     }
 
     #[test]
-    fn small_batches_are_not_kept() {
+    fn small_batches_are_not_cached() {
         let bytes = batch_of(10, 100);
         (0..3).for_each(|_| note(&first(&bytes)));
         assert!(find(&first(&bytes), 5).is_none());

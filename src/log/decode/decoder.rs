@@ -1,4 +1,4 @@
-//! Turning what was fetched into records.
+//! Decoding of a fetch into [`Records`].
 
 use super::batch_check::{Ahead, BatchCheck, Place, Shown, Unreadable};
 use super::buffer_pool::{INFLATED_PER_DECODE, finish, take_inflater};
@@ -8,21 +8,22 @@ use crate::log::fetch::read::Fetched;
 use crate::record::{AT_ONCE, Batch, Compression, Inflater, Malformed, RecordIter, RecordStream};
 use crate::types::Offset;
 
-/// Checks batches one after the other, and adds their records to others.
+/// Validates the batches of a fetch in order, and appends their records to a [`Records`].
 pub(in crate::log) struct Decode<'a> {
     check: BatchCheck<'a>,
-    /// Where the next batch begins.
+    /// Position of the next batch.
     at: Place,
-    /// Taken when the first compressed batch is to be inflated.
+    /// Taken from the pool when the first compressed batch is reached.
     inflater: Option<Inflater>,
-    /// What was asked for: batches are fetched whole, so the first one may have records before it.
+    /// The first offset to return. Batches are fetched whole, so the first batch may contain earlier records.
     from: Offset,
-    /// How many those are.
+    /// Number of records in the first batch that precede `from`.
     below: usize,
 }
 
 impl<'a> Decode<'a> {
-    /// Goes on at `at`, where a batch with `next_offset` or a later one begins, or is to be gone on with.
+    /// Creates a decoder that resumes at `cursor`. `next_offset` is the offset after the records that were already
+    /// decoded.
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool, at: Place, next_offset: Offset) -> Self {
         let mut check = BatchCheck::new(fetched, check_crcs);
         let is_first = at == Place::default();
@@ -33,14 +34,14 @@ impl<'a> Decode<'a> {
         Decode { check, at, inflater: None, from, below: 0 }
     }
 
-    /// Adds to `records`, which end where this begins, until there are `count` of them or nothing is left. Returns where to go
-    /// on. Compressed batches are inflated as long as there is memory for them, since none can be added to what was inflated
-    /// before.
+    /// Appends records to `records`, which must end at this decoder's position, until it has `count` or the fetch is
+    /// exhausted. Returns the position at which to resume. Once decompression has started, it continues up to the
+    /// decompression limit, because a finished buffer cannot be extended later.
     ///
     /// # Errors
     ///
-    /// What is wrong with the next batch, if there are no records before it. If there are, they come first, and gone on from
-    /// behind them it is the same error.
+    /// The error of the next batch, if no records precede it. Otherwise those records are returned first, and resuming
+    /// after them returns the error.
     pub(in crate::log) fn add_to(mut self, records: &mut Records, count: usize) -> Result<Place> {
         let mut is_first = records.is_empty();
         if is_first {
@@ -61,7 +62,7 @@ impl<'a> Decode<'a> {
         Ok(self.at)
     }
 
-    /// Checks the next batch and adds its records. Returns whether there was one.
+    /// Validates the next batch and appends its records. Returns whether decoding can continue.
     fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, Unreadable> {
         let Some((batch, behind)) = self.check.batch_at(&mut self.at)? else { return Ok(false) };
         let area = match self.check.check(&batch, behind, self.at.slice + 1, false)? {
@@ -88,8 +89,8 @@ impl<'a> Decode<'a> {
         Ok(true)
     }
 
-    /// Adds the next piece of a batch that is too large to be inflated at once. Nothing is added behind it: the rest is left to
-    /// the next decode, which inflates the batch from the beginning, and keeps nothing of what was shown.
+    /// Appends the next chunk of a batch that is too large to decompress at once, and ends this decode. The next decode
+    /// decompresses the batch from its start again, and discards the chunks that were already returned.
     fn add_piece(&mut self, records: &mut Records, batch: Batch<'_>) -> std::result::Result<bool, Unreadable> {
         let inflater = self.inflater.get_or_insert_with(take_inflater);
         let mut stream = RecordStream::new(batch)?;
@@ -109,15 +110,15 @@ impl<'a> Decode<'a> {
     }
 }
 
-/// Checks the records of a batch while the processor fetches what lies behind it. Not inlined, so that the loop has the registers
-/// for itself.
+/// Validates the records of a batch while prefetching the bytes that follow it. Not inlined, so that the loop has all
+/// registers available.
 #[inline(never)]
 fn check_records(batch: &Batch<'_>, area: &[u8], behind: &[u8]) -> std::result::Result<(), Malformed> {
     let mut ahead = Ahead::new(behind);
     batch.check_records_and(area, || ahead.bring_near())
 }
 
-/// Inflates a batch, behind those that were inflated before. Returns its records.
+/// Decompresses a batch onto the end of the decompression buffer, and returns its record bytes.
 fn inflate<'a>(
     inflater: &'a mut Option<Inflater>,
     batch: &Batch<'_>,
@@ -125,7 +126,7 @@ fn inflate<'a>(
 ) -> std::result::Result<&'a [u8], Unreadable> {
     let inflater = inflater.get_or_insert_with(take_inflater);
     let before = inflater.out.len();
-    // The first one is inflated in any case, or nobody would ever get behind it.
+    // The first batch is exempt from the per-decode limit, or a reader could never get past it.
     let left = if before == 0 { AT_ONCE } else { INFLATED_PER_DECODE.saturating_sub(before) };
     match inflater.inflate(compression, batch.records_bytes(), left) {
         Err(Malformed::TooLarge { .. }) if before != 0 => return Err(Unreadable::Full),

@@ -1,4 +1,4 @@
-//! Records that are in no log.
+//! [`Records`] that are built in memory instead of being read from a local log.
 
 use super::records::Records;
 use crate::log::fetch::slice::Slice;
@@ -8,8 +8,8 @@ use crate::types::Timestamp;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 impl Records {
-    /// Shows records that somebody made, as if they had been read; whoever reads on does so at `next_offset`. Each has a batch
-    /// of its own, since their offsets may be in any order.
+    /// Encodes `records` as if they had been fetched, with `next_offset` as the position after them. Each record gets
+    /// its own batch, because the offsets may be in any order.
     ///
     /// # Errors
     ///
@@ -33,7 +33,7 @@ impl Records {
     }
 }
 
-/// Records of one partition that come from elsewhere, one after the other.
+/// A builder for the records of one partition that arrive one at a time from a Kafka cluster.
 #[cfg(feature = "kafka")]
 #[derive(Debug)]
 pub(crate) struct ReceivedRecords {
@@ -46,7 +46,7 @@ pub(crate) struct ReceivedRecords {
 
 #[cfg(feature = "kafka")]
 impl ReceivedRecords {
-    /// None yet; the first one has offset `base`.
+    /// Creates an empty builder whose first record will have offset `base`.
     pub(crate) fn new(partition: TopicPartition, base: Offset) -> Self {
         ReceivedRecords { partition, base, next: base, count: 0, batch: BatchBuilder::new() }
     }
@@ -55,12 +55,12 @@ impl ReceivedRecords {
         &self.partition
     }
 
-    /// Whether a record with this offset can come next.
+    /// Returns whether a record with this offset can be appended next.
     pub(crate) fn takes(&self, offset: Offset) -> bool {
         self.next <= offset && offset - self.base <= Offset::from(i32::MAX)
     }
 
-    /// Adds a record that it [takes](ReceivedRecords::takes).
+    /// Appends a record whose offset [`takes`](ReceivedRecords::takes) has accepted.
     pub(crate) fn push(
         &mut self,
         offset: Offset,
@@ -74,7 +74,7 @@ impl ReceivedRecords {
         (self.next, self.count) = (offset + 1, self.count + 1);
     }
 
-    /// The records, as if they had been read.
+    /// Returns the records as if they had been fetched from a log.
     ///
     /// # Errors
     ///
@@ -87,7 +87,7 @@ impl ReceivedRecords {
     }
 }
 
-/// The leader epoch of a batch that no leader has seen.
+/// The leader epoch of a batch that was never appended to a log.
 const NO_EPOCH: i32 = -1;
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_records_are_read_as_others() {
+    fn records_built_in_memory_read_like_fetched_records() {
         let partition = TopicPartition::new("t", 1);
         let made: Vec<_> = [7, 3, 3, i64::MAX - 1]
             .into_iter()

@@ -1,4 +1,4 @@
-//! Records that were fetched, one batch at a time.
+//! Iteration over the records of a fetch, one batch at a time.
 
 use std::cell::Cell;
 
@@ -11,15 +11,18 @@ use crate::log::fetch::slice::Slice;
 use crate::record::{AT_ONCE, Batch, Inflater, Malformed, Record, RecordIter, RecordStream};
 use crate::types::Offset;
 
-/// The batches of what was fetched, each checked when it is [asked for](RecordBatches::next_batch): the fastest way to
-/// look at records, since a batch is looked at while the processor has it at hand, and the next one is on its way.
+/// The batches of a fetch, each validated when it is [requested](RecordBatches::next_batch). This is the fastest way to
+/// read records, because each batch is processed while it is in the CPU cache and the next one is being prefetched.
 ///
-/// It does what [`Fetched::decode`] does, and the same records come out. What differs: they are lent for as long as their
-/// batch is the last one that was asked for, compressed ones out of a buffer that the next batch uses again. A batch whose
-/// checksum does not hold is an error before any of its records is shown; one that holds and whose records are not well
-/// formed, which only a faulty writer leaves, ends before the first bad one, and the error comes instead of the next batch.
-/// Where single records of a large batch are fetched again and again, only the part around each is compared, and the rest when
-/// somebody goes on to there: damage in it ends the batch before it.
+/// It returns the same records as [`Fetched::decode`], with these differences:
+///
+/// - The records are borrowed until the next batch is requested. Compressed records are in a buffer that the next batch
+///   reuses.
+/// - A batch with a wrong checksum returns an error before any of its records. A batch with a valid checksum but
+///   malformed records, which only a faulty writer produces, ends before the first malformed record, and the next call
+///   returns the error.
+/// - If single records of a large batch are fetched repeatedly, only the chunk around each record is verified at first.
+///   The whole batch is verified when iteration leaves that chunk, and the batch ends there if it is corrupt.
 ///
 /// ```
 /// # use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
@@ -40,49 +43,49 @@ use crate::types::Offset;
 /// ```
 pub struct RecordBatches<'a> {
     check: BatchCheck<'a>,
-    /// Where the next batch begins.
+    /// Position of the current batch, or of the next one if there is no current batch.
     at: Place,
-    /// Taken when the first compressed batch is to be inflated.
+    /// Taken from the pool when the first compressed batch is reached.
     inflater: Option<Inflater>,
-    /// What is left of a batch that is too large to be inflated at once.
+    /// The remainder of a batch that is too large to decompress at once.
     stream: Option<RecordStream<'a>>,
     next_offset: Offset,
-    /// The batch that is being looked at: its size, and the offset behind it. 0 bytes if there is none, and for a piece that is
-    /// not its last.
+    /// The size of the current batch and the offset after it. The size is 0 if there is no current batch, and for every
+    /// chunk of a streamed batch except the last.
     lent: (usize, Offset),
-    /// What lies behind it in its slice. At the beginning, the first slice.
+    /// The bytes after the current batch in its slice. Initially the whole first slice.
     behind: &'a [u8],
-    /// The only part of it that was compared, if it was not all.
+    /// The verified chunk of the current batch, if its checksum has not been verified as a whole.
     part: Option<RightPart>,
-    /// What is wrong with its records, once that was seen.
+    /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
 }
 
-/// The records of one batch.
+/// An iterator over the records of one batch.
 #[derive(Clone, Debug)]
 pub struct BatchRecords<'a> {
     records: RecordIter<'a>,
-    /// Offset of the last record, or what comes before the first.
+    /// Offset of the record returned last, or an offset before the first record.
     previous: Offset,
-    /// The last offset that a record can have.
+    /// The last offset of the batch.
     last: Offset,
     batch: Batch<'a>,
-    /// Records behind those that were compared.
+    /// Number of records after the verified chunk.
     uncompared: usize,
     ahead: Ahead<'a>,
     malformed: &'a Cell<Option<Malformed>>,
 }
 
-/// A batch that is looked at, and where its records begin that are to be shown.
+/// The current batch, and the position of the first record to return from it.
 struct Entered<'a> {
     batch: Batch<'a>,
     is_compressed: bool,
-    /// Bytes of its records, inflated, before them, and how many there are.
+    /// Byte position of the first record to return, within the decompressed records.
     position: usize,
     left: usize,
-    /// Records behind them that were not compared.
+    /// Number of records after the verified chunk.
     uncompared: usize,
-    /// Offset of the record before them, or what comes before the first.
+    /// Offset of the preceding record, or the batch's base offset minus one.
     previous: Offset,
 }
 
@@ -111,15 +114,15 @@ impl<'a> RecordBatches<'a> {
         }
     }
 
-    /// The records of the next batch that is to be shown; `None` behind the last. There can be none in it, where compaction
-    /// has taken those that were asked for. One whose records take more than 64 MiB comes in pieces.
+    /// Returns the records of the next data batch, or `None` after the last one. The iterator can be empty if
+    /// compaction has removed the requested records. A batch whose records exceed 64 MiB is returned in several chunks.
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with file and position, and
-    /// [`UnsupportedCompression`](crate::ErrorKind::UnsupportedCompression), for a batch that cannot be read; asked again, the
-    /// same.
-    #[inline(always)] // so that what is lent need not go through memory
+    /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with file and position, or
+    /// [`UnsupportedCompression`](crate::ErrorKind::UnsupportedCompression), if the batch cannot be read. Calling it
+    /// again returns the same error.
+    #[inline(always)] // so that the returned iterator can stay in registers
     pub fn next_batch(&mut self) -> Result<Option<BatchRecords<'_>>> {
         let entered = match self.enter_usual() {
             Some(batch) => Some(Entered::new(batch, false, batch.record_count())),
@@ -128,8 +131,8 @@ impl<'a> RecordBatches<'a> {
         Ok(entered.map(|entered| self.records_of(&entered)))
     }
 
-    /// Goes to the next batch if there is nothing about it that takes a closer look. `None` changes nothing, and says nothing but
-    /// that [`enter`](Self::enter) has to look.
+    /// Advances to the next batch if it takes the fast path. `None` leaves the state unchanged, and means only that
+    /// [`enter`](Self::enter) must handle the batch.
     #[inline(always)]
     fn enter_usual(&mut self) -> Option<Batch<'a>> {
         let (size, next_offset) = self.lent;
@@ -145,7 +148,7 @@ impl<'a> RecordBatches<'a> {
         Some(batch)
     }
 
-    /// Goes to the next batch, or piece of one, that has something to show.
+    /// Advances to the next batch that is not skipped, or to the next chunk of a streamed batch.
     #[inline(never)]
     fn enter_any(&mut self) -> Result<Option<Entered<'a>>> {
         let (batch, is_compressed) = loop {
@@ -192,7 +195,7 @@ impl<'a> RecordBatches<'a> {
         }
     }
 
-    /// Goes behind the batch that was lent.
+    /// Moves past the current batch, or returns the defect that was found in its records.
     fn leave(&mut self) -> Result<()> {
         if let Some(malformed) = self.malformed.get() {
             return Err(self.error(malformed.into()));
@@ -207,7 +210,7 @@ impl<'a> RecordBatches<'a> {
         Ok(())
     }
 
-    /// Checks the next batch, but for its records, which are checked as they are looked at; inflates it if that is needed.
+    /// Validates the next batch and decompresses it if necessary. Its records are validated later, during iteration.
     fn enter(&mut self) -> Result<Option<(Batch<'a>, Shown)>> {
         let found = self.check.batch_at(&mut self.at).map_err(|malformed| self.error(malformed.into()))?;
         let Some((batch, behind)) = found else { return Ok(None) };
@@ -231,7 +234,8 @@ impl<'a> RecordBatches<'a> {
         Ok(Some((batch, shown)))
     }
 
-    /// Inflates the next piece of a batch that comes in pieces. Returns how many records it has.
+    /// Decompresses the next chunk of a streamed batch and returns its record count. Returns `None` if the batch is not
+    /// streamed.
     fn next_piece(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
         let (Some(stream), Some(inflater)) = (&mut self.stream, &mut self.inflater) else { return Ok(None) };
         let count = stream.next(&mut inflater.out);
@@ -240,15 +244,16 @@ impl<'a> RecordBatches<'a> {
             self.stream = None;
         }
         let count = count.map_err(|malformed| {
-            self.malformed.set(Some(malformed)); // for whoever asks again
+            self.malformed.set(Some(malformed)); // so that later calls fail too
             self.error(malformed.into())
         })?;
         self.lent = (if is_last { batch.size() } else { 0 }, next_offset);
-        Ok(Some(count as i32)) // no more than the batch has
+        Ok(Some(count as i32)) // at most the batch's record count
     }
 
-    /// The offset to go on with: behind the batches before the last that was asked for, and behind what was passed over;
-    /// behind all when [`next_batch`](RecordBatches::next_batch) has returned `None`.
+    /// Returns the offset at which to continue: after all batches that precede the current one, including skipped
+    /// batches. Once [`next_batch`](RecordBatches::next_batch) has returned `None`, it is the offset after the last
+    /// batch.
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
@@ -274,7 +279,7 @@ impl std::fmt::Debug for RecordBatches<'_> {
 }
 
 impl BatchRecords<'_> {
-    /// Passes over records below `offset`: batches are fetched whole.
+    /// Skips the records below `offset`, which are present because batches are fetched whole.
     fn skip_below(&mut self, offset: Offset) {
         let (mut records, mut previous) = (self.records.clone(), self.previous);
         while previous + 1 < offset {
@@ -283,14 +288,15 @@ impl BatchRecords<'_> {
                 Some(record) if previous < record.offset() && record.offset() < offset && record.has_headers() => {
                     (records, previous) = (behind, record.offset());
                 }
-                _ => break, // that is for the next look at it
+                _ => break, // iteration returns this record or reports its defect
             }
         }
         (self.records, self.previous) = (records, previous);
     }
 }
 
-/// The records of a batch behind the part of it that was compared, if all of it is right.
+/// Verifies the checksum of the whole batch, and returns the records after its verified chunk. On a mismatch, stores
+/// the defect and returns no records.
 #[cold]
 #[inline(never)]
 fn behind_part<'a>(
@@ -308,7 +314,8 @@ fn behind_part<'a>(
     }
 }
 
-/// Notes what is wrong with the records of a batch whose next one is none, or that do not end where the batch does.
+/// Finds and stores the defect of a batch whose next record is invalid, or whose records do not end where the batch
+/// ends.
 #[cold]
 #[inline(never)]
 fn note_malformed(batch: Batch<'_>, area: &[u8], malformed: &Cell<Option<Malformed>>) {
@@ -319,7 +326,7 @@ fn note_malformed(batch: Batch<'_>, area: &[u8], malformed: &Cell<Option<Malform
 impl<'a> Iterator for BatchRecords<'a> {
     type Item = Record<'a>;
 
-    // Nothing here takes a reference to the iterator, so that it stays in registers as well.
+    // No callee takes a reference to the iterator, so it can stay in registers.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         loop {
@@ -351,8 +358,8 @@ impl<'a> Iterator for BatchRecords<'a> {
 }
 
 impl Fetched {
-    /// The records from [`offset`](Fetched::offset) on, batch by batch. With `check_crcs` the checksum of each is compared
-    /// (Kafka's `check.crcs`); its framing always is.
+    /// Returns the records from [`offset`](Fetched::offset) on, batch by batch. With `check_crcs`, the checksum of each
+    /// batch is verified (Kafka's `check.crcs`). Its framing is always validated.
     pub fn batches(&self, check_crcs: bool) -> RecordBatches<'_> {
         RecordBatches::new(self, check_crcs)
     }

@@ -1,4 +1,4 @@
-//! Records that are not well formed, in batches whose checksum holds.
+//! Tests of `RecordBatches` with corrupt batches, and with malformed records in batches whose checksum is valid.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::sync::Arc;
 use crate::sys::{FileExt, OpenFiles, RealDisk};
 use crate::types::{Durability, TopicPartition};
 
-/// An empty log.
+/// Creates an empty log.
 fn log(dir: &Path) -> Log {
     let place = LogPlace {
         partition: TopicPartition::new("t", 0),
@@ -25,7 +25,8 @@ fn log(dir: &Path) -> Log {
     Log::open(place, LeftBy::Crash).unwrap().0
 }
 
-/// What both ways to read say of a batch of two records with `value` at `position` behind the header.
+/// Sets the byte at `position` in the records of a two-record batch to `value`, and returns the errors of `decode` and
+/// `batches`.
 fn reasons(position: usize, value: u8) -> [String; 2] {
     let dir = tempfile::tempdir().unwrap();
     let log = log(dir.path());
@@ -48,23 +49,26 @@ fn reasons(position: usize, value: u8) -> [String; 2] {
 }
 
 #[test]
-fn an_offset_that_cannot_be_is_called_that() {
+fn invalid_offset_delta_gives_same_error_in_decode_and_batches() {
     // The second record's offset delta, 1, becomes 5.
     let [decoded, lent] = reasons(8 + 3, 10);
     assert_eq!(decoded, lent);
 }
 
 #[test]
-fn a_record_that_cannot_be_is_called_by_its_number() {
-    // The second record's length goes beyond the batch.
+fn invalid_record_length_gives_same_error_in_decode_and_batches() {
+    // The second record's length now extends past the batch.
     let [decoded, lent] = reasons(8, 0x7e);
     assert_eq!(decoded, lent);
 }
 
-/// The short way from one batch to the next lets nothing pass that the other one stops at.
+/// The fast path from one batch to the next must not accept anything that `decode` rejects.
 #[test]
-#[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped: what was fetched is a copy")]
-fn whatever_byte_is_damaged_both_ways_show_the_same_records() {
+#[cfg_attr(
+    any(not(unix), thalweg_portable),
+    ignore = "on this platform a fetch copies the bytes instead of mapping them"
+)]
+fn decode_and_batches_agree_for_every_corrupted_byte() {
     let dir = tempfile::tempdir().unwrap();
     let log = log(dir.path());
     let mut builder = BatchBuilder::new();
@@ -75,7 +79,7 @@ fn whatever_byte_is_damaged_both_ways_show_the_same_records() {
     }
     let path = dir.path().join("00000000000000000000.log");
     let whole = std::fs::read(&path).unwrap();
-    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap(); // it is mapped
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap(); // in place, because it is mapped
     let fetched = log.fetch(0, FetchBudget::new(1 << 20)).unwrap();
     let mut stopped = 0;
     for at in 0..whole.len() {
@@ -99,11 +103,11 @@ fn whatever_byte_is_damaged_both_ways_show_the_same_records() {
         stopped += usize::from(error.is_some());
         file.write_all_at(&whole[at..=at], at as u64).unwrap();
     }
-    // All but the leader epochs, 4 bytes a batch, which no checksum covers and nothing depends on.
+    // Every byte is detected except the leader epoch, 4 bytes per batch, which no checksum covers and decoding ignores.
     assert_eq!(stopped, whole.len() - 4 * 4);
 }
 
-/// A log of one batch, whose 200 records have 500 times their number for a value.
+/// Creates a log with one batch of 200 records. Each value is the record's index, repeated 500 times.
 fn log_of_a_large_batch(dir: &Path) -> Log {
     let log = log(dir);
     let mut builder = BatchBuilder::new();
@@ -112,9 +116,9 @@ fn log_of_a_large_batch(dir: &Path) -> Log {
     log
 }
 
-/// Where single records of a large batch are read again and again, the rest of it is compared when somebody comes to it.
+/// After repeated reads, only one chunk is verified at first, and the rest of the batch when iteration reaches it.
 #[test]
-fn a_record_of_a_large_batch_comes_out_whole_or_not_at_all() {
+fn cached_chunk_checksums_never_let_corrupt_record_through() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_of_a_large_batch(dir.path());
     let read = |from: i64| {
@@ -143,14 +147,14 @@ fn a_record_of_a_large_batch_comes_out_whole_or_not_at_all() {
     assert!(read(150).unwrap_err().contains("checksum"));
 }
 
-/// However often somebody asks, a record that is not well formed ends its batch.
+/// A malformed record ends its batch on every read, even after the checksum cache has seen the batch.
 #[test]
-fn a_large_batch_with_a_bad_record_stays_bad() {
+fn malformed_record_in_large_batch_is_detected_on_every_read() {
     let dir = tempfile::tempdir().unwrap();
     let log = log_of_a_large_batch(dir.path());
     let path = dir.path().join("00000000000000000000.log");
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[HEADER_LEN + 11 * 509 - 1] = 2; // the number of headers of record 10, which has none
+    bytes[HEADER_LEN + 11 * 509 - 1] = 2; // the header count of record 10, which has no headers
     let crc = crc32c(&bytes[21..log.size() as usize]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     std::fs::OpenOptions::new().write(true).open(&path).unwrap().write_all_at(&bytes, 0).unwrap();

@@ -1,4 +1,4 @@
-//! Records that were fetched, checked, and can be looked at.
+//! The validated records of a fetch, and the iterator over them.
 
 use bytes::Bytes;
 
@@ -11,48 +11,48 @@ use crate::record::{Batch, Compression, Record, RecordIter};
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
 
-/// Records of one partition, in offset order. Keys and values are slices of the mapped log; only the records of
-/// compressed batches have been copied, by inflating them.
+/// Records of one partition, in offset order. Keys and values are slices of the memory-mapped log. Only the records of
+/// compressed batches have been copied, by decompression.
 ///
-/// It owns what it shows: it borrows from nobody, can be sent to other threads, and stays what it is when records are
-/// deleted or the broker is closed. Control records and holes that compaction left are passed over, and what is not
-/// committed where only committed records were asked for.
+/// It shares ownership of its data, so it can be sent to other threads, and stays valid after the records are deleted
+/// or the broker is closed. Control records and the offset gaps left by compaction are skipped. At `read_committed`, so
+/// are uncommitted records.
 #[derive(Clone, Debug)]
 pub struct Records {
     partition: TopicPartition,
-    /// What was fetched. From `start` on, `count` records of it were checked.
+    /// The fetched batches. The `count` records from `start` on have been validated.
     slices: Pieces<Slice>,
-    /// The records of the compressed batches among them that are shown, one batch behind the other.
+    /// The decompressed records of all returned compressed batches, concatenated.
     inflated: Option<Arc<Inflated>>,
-    /// What is to be passed over.
+    /// The uncommitted transactions, whose batches are skipped.
     transactions: Option<Arc<Transactions>>,
-    /// Where the first record is.
+    /// Position of the first record.
     start: Cursor,
     count: usize,
     next_offset: Offset,
 }
 
-/// A place before a record.
+/// The position of a record within [`Records`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Cursor {
     slice: usize,
-    /// Bytes of the slice before the batch.
+    /// Byte position of the batch within its slice.
     batch: usize,
-    /// Inflated bytes before those of the batch.
+    /// Byte position of the batch's records within the decompression buffer.
     inflated: usize,
-    /// Bytes of the batch's records, inflated, before the record, and records from it on; `None` at the beginning of a
-    /// batch.
+    /// The byte position of the record within the batch's decompressed records, and the number of records from it on.
+    /// `None` at the start of a batch.
     record: Option<(usize, usize)>,
 }
 
 impl Records {
-    /// No records.
+    /// Creates an empty set of records.
     pub(crate) fn empty(partition: TopicPartition, next_offset: Offset) -> Self {
         let (slices, start) = (Pieces::new(), Cursor::default());
         Records { partition, slices, inflated: None, transactions: None, start, count: 0, next_offset }
     }
 
-    /// The `count` records of `slice`, whose batches are not compressed and have been checked.
+    /// Wraps the `count` records of `slice`, whose batches are uncompressed and have been validated.
     pub(in crate::log) fn of_slice(partition: TopicPartition, slice: Slice, count: usize, next_offset: Offset) -> Self {
         let mut records = Records::empty(partition, next_offset);
         records.slices.push(slice);
@@ -60,35 +60,35 @@ impl Records {
         records
     }
 
-    /// Has them begin at `at`, where the batch with the next offset is. There are none before this, and none yet after it.
+    /// Points these records, which must be empty, at the batch of `fetched` at `cursor`. Does not add any record yet.
     pub(in crate::log) fn begin(&mut self, fetched: &Fetched, at: Place) {
         self.slices = fetched.parts().iter().skip(at.slice).cloned().collect();
         (self.inflated, self.transactions) = (None, fetched.transactions.clone());
         self.start = Cursor { batch: at.position, ..Cursor::default() };
     }
 
-    /// Adds the next batch, of which `count` records are shown. `next_offset` is the one behind it.
+    /// Adds the next batch, which contributes `count` records. `next_offset` is the offset after it.
     pub(in crate::log) fn extend(&mut self, count: usize, next_offset: Offset) {
         self.count += count;
         self.next_offset = next_offset;
     }
 
-    /// Has them begin with `count` records somewhere in their first batch, which are all that was inflated of it.
+    /// Marks the first batch as streamed: only a chunk of `count` records from it has been decompressed.
     pub(in crate::log) fn begin_within(&mut self, count: usize) {
         self.start.record = Some((0, count));
     }
 
-    /// Shows what the compressed batches among them were inflated to.
+    /// Attaches the buffer that holds the decompressed records.
     pub(in crate::log) fn show_inflated(&mut self, inflated: Arc<Inflated>) {
         self.inflated = Some(inflated);
     }
 
-    /// Whether there are, or were, records of compressed batches among them.
+    /// Returns whether a decompression buffer is attached.
     pub(in crate::log) fn has_inflated(&self) -> bool {
         self.inflated.is_some()
     }
 
-    /// Leaves out the first `count`.
+    /// Drops the first `count` records.
     pub(in crate::log) fn skip(&mut self, count: usize) {
         if 0 < count {
             let mut iter = self.iter();
@@ -97,37 +97,39 @@ impl Records {
         }
     }
 
-    /// The partition.
+    /// Returns the partition that the records belong to.
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none. [`next_offset`](Records::next_offset) may have moved all the same.
+    /// Returns whether there are no records. [`next_offset`](Records::next_offset) may still have advanced.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The offset to go on with: behind the last record, and behind what was passed over after it.
+    /// Returns the offset at which to continue: after the last record, and after any skipped offsets that follow it.
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
-    /// The records, without an allocation and without a `Result`: everything was checked when they were decoded.
+    /// Returns an iterator over the records. It does not allocate and cannot fail, because decoding has validated
+    /// everything.
     #[inline]
     pub fn iter(&self) -> RecordsIter<'_> {
         RecordsIter { records: RecordIter::empty(), behind: self.count, of: self, at: self.start, entered: None }
     }
 
-    /// Shares `part`, which must be (part of) a key, value or header of these records, as bytes that stay valid by
-    /// themselves. `None` if it is not from here. Costs one allocation; [`iter`](Records::iter) costs none.
+    /// Returns `part` as [`Bytes`] that stay valid independently of these records, without copying. `part` must be all
+    /// or part of a key, value or header of these records; otherwise the result is `None`. Costs one allocation,
+    /// whereas [`iter`](Records::iter) costs none.
     ///
-    /// A part of a compressed batch keeps alive what was inflated with it, which is a few MiB at most unless a single
-    /// batch is larger; other parts keep the segment.
+    /// Bytes from a compressed batch keep the whole decompression buffer alive, which is at most a few MiB unless a
+    /// single batch is larger. Other bytes keep their segment alive.
     pub fn share(&self, part: &[u8]) -> Option<Bytes> {
         let within = |whole: &[u8]| {
             let at = (part.as_ptr() as usize).checked_sub(whole.as_ptr() as usize)?;
@@ -142,7 +144,7 @@ impl Records {
         self.slices.iter().find_map(|slice| Some(slice.share().slice(within(slice.bytes())?)))
     }
 
-    /// Takes the first `count` records out. The rest stays, and what was passed over behind them with it.
+    /// Removes and returns the first `count` records. Skipped offsets after them stay with the remainder.
     pub(crate) fn split_to(&mut self, count: usize) -> Records {
         if count >= self.count {
             let rest = Records::empty(self.partition.clone(), self.next_offset);
@@ -166,12 +168,12 @@ impl Records {
         first
     }
 
-    /// The same, gone on from `next_offset`.
+    /// Returns the same records with a different `next_offset`.
     pub(crate) fn ending_at(self, next_offset: Offset) -> Records {
         Records { next_offset, ..self }
     }
 
-    /// Whether the records of `batch`, which was decoded, are among these.
+    /// Returns whether the records of a decoded `batch` are returned rather than skipped.
     fn shows(&self, batch: &Batch<'_>) -> bool {
         !batch.is_control() && outcome(self.transactions.as_deref(), batch) == Outcome::Committed
     }
@@ -187,21 +189,21 @@ impl<'a> IntoIterator for &'a Records {
     }
 }
 
-/// Iterator over [`Records`].
+/// An iterator over [`Records`].
 #[derive(Clone, Debug)]
 pub struct RecordsIter<'a> {
-    /// What is left of the batch at hand.
+    /// The remaining records of the current batch.
     records: RecordIter<'a>,
-    /// Records in the batches behind it.
+    /// Number of records in later batches.
     behind: usize,
     of: &'a Records,
-    /// The batch at hand, or the next one.
+    /// Position of the current batch, or of the next one if there is none.
     at: Cursor,
-    /// Whether there is a batch at hand.
+    /// The current batch, if any.
     entered: Option<Entered>,
 }
 
-/// What is to be known of a batch in order to leave it.
+/// The properties of the current batch that are needed to advance past it.
 #[derive(Clone, Copy, Debug)]
 struct Entered {
     size: usize,
@@ -209,9 +211,9 @@ struct Entered {
 }
 
 impl RecordsIter<'_> {
-    /// At the records of the next batch that has any to show. `None` behind the last record.
+    /// Advances to the next batch that is not skipped. Returns `None` after the last record.
     ///
-    /// It is handed over and back, so that an iterator nobody has a reference to can stay in registers.
+    /// Takes and returns the iterator by value, so that no reference to it exists and it can stay in registers.
     #[inline(never)]
     fn at_next_batch(mut self) -> Option<Self> {
         if let Some(entered) = self.entered.take() {
@@ -245,13 +247,13 @@ impl RecordsIter<'_> {
         None
     }
 
-    /// Passes over `count` records, and returns the offset of the last of them. Plain batches before the one that it is
-    /// in are not looked into.
+    /// Skips `count` records, and returns the offset of the last of them. Uncompressed batches that are skipped
+    /// entirely are not parsed.
     fn pass_over(&mut self, mut count: usize) -> Option<Offset> {
         while self.records.left() < count {
             count -= self.records.left();
             if self.entered.is_some_and(|entered| entered.compressed) {
-                self.records.nth(self.records.left()); // the next batch's bytes begin where these end
+                self.records.nth(self.records.left()); // finds where the next batch's bytes start
             }
             *self = self.clone().at_next_batch()?;
         }
@@ -267,7 +269,7 @@ impl RecordsIter<'_> {
 impl<'a> Iterator for RecordsIter<'a> {
     type Item = Record<'a>;
 
-    #[inline(always)] // as that of one batch
+    #[inline(always)] // like the iterator of a single batch
     fn next(&mut self) -> Option<Record<'a>> {
         loop {
             if let Some(record) = self.records.next() {

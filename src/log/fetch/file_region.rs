@@ -1,4 +1,4 @@
-//! Where fetched batches lie, for those who send them from there.
+//! The file and byte range of fetched batches, so that the server can send them directly from the file.
 
 use std::ops::Range;
 
@@ -11,14 +11,14 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::FilePos;
 
-/// Whole batches of a segment.
+/// A range of whole batches in a segment file.
 #[derive(Debug)]
 pub(crate) struct InFile(Slice);
 
 impl InFile {
-    /// The file and their place in it. `None` if they are not mapped, or if the file cannot be had any more: retention may have removed
-    /// it, or compaction given its name to another.
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "others send from the map"))]
+    /// Opens the segment file, and returns it with the byte range of the batches. Returns `None` if the batches are not
+    /// mapped, or if retention or compaction has deleted or replaced the file.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "other systems send from the memory map"))]
     pub(crate) fn open(&self) -> Option<(Arc<dyn DiskFile>, Range<FilePos>)> {
         let SliceOf::Mapped(segment) = &self.0.segment else { return None };
         let file = segment.place().disk.open(&segment.place().path(SegmentFile::Log), OpenMode::Read).ok()?;
@@ -27,7 +27,7 @@ impl InFile {
 }
 
 impl Fetched {
-    /// Whether the batches have no run of `step` bytes or more that would have to be read from the device.
+    /// Samples the fetched bytes every `step` bytes, and returns whether all samples are in the page cache.
     pub(crate) fn are_samples_cached(&self, step: usize) -> bool {
         self.parts().iter().all(|slice| match &slice.segment {
             SliceOf::Mapped(segment) => segment.are_samples_cached(slice.range.clone(), step),
@@ -35,7 +35,7 @@ impl Fetched {
         })
     }
 
-    /// As [`slices`](Fetched::slices), each with where it lies.
+    /// Like [`slices`](Fetched::slices), but pairs each slice with its file region.
     pub(crate) fn slices_in_files(&self) -> impl Iterator<Item = (Bytes, InFile)> {
         self.parts().iter().map(|slice| (slice.share(), InFile(slice.clone())))
     }

@@ -1,4 +1,4 @@
-//! Offsets by time: the targets of Kafka's ListOffsets.
+//! Offset lookup by timestamp and by the special targets of Kafka's ListOffsets request.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -11,38 +11,39 @@ use crate::segment::{DamageAt, End, ReadFailure, Segment, SegmentReader, bad_off
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// Which offset of a partition is asked for: the targets of Kafka's ListOffsets, by the names of its `OffsetSpec`.
+/// The offset to look up in a partition. The variants are the targets of Kafka's ListOffsets request, named as in its
+/// `OffsetSpec`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OffsetSpec {
-    /// The log start (-2).
+    /// The log start offset (-2).
     Earliest,
-    /// The first offset that is on this machine (-4): the log start, since there is no tiered storage.
+    /// The first offset in local storage (-4). It equals the log start offset, because there is no tiered storage.
     EarliestLocal,
-    /// The end of what can be read (-1).
+    /// The end (exclusive) of the readable records (-1).
     Latest,
     /// The first record with the largest timestamp (-3).
     MaxTimestamp,
-    /// The last offset in tiered storage (-5): there is none.
+    /// The last offset in tiered storage (-5). There is no tiered storage, so nothing is found.
     LatestTiered,
-    /// The first offset that waits for tiered storage (-6): there is none.
+    /// The first offset that awaits upload to tiered storage (-6). There is no tiered storage, so nothing is found.
     EarliestPendingUpload,
-    /// The first record, in offset order, with this timestamp (milliseconds) or a later one. Timestamps may be out of
-    /// order: records behind it can have earlier ones.
+    /// The first record, in offset order, whose timestamp in milliseconds is at least this value. Timestamps may be out
+    /// of order, so records after it can have earlier ones.
     Timestamp(Timestamp),
 }
 
-/// An offset, and the time that goes with it.
+/// An offset and the timestamp of its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampOffset {
-    /// The record's timestamp, in milliseconds; [`NO_TIMESTAMP`] for the ends of the log.
+    /// The record's timestamp in milliseconds, or [`NO_TIMESTAMP`] for the start and the end of the log.
     pub timestamp: Timestamp,
-    /// The offset.
+    /// The offset that was found.
     pub offset: Offset,
 }
 
 impl Log {
-    /// Answers one target of ListOffsets. `None` if there is no such record or place.
+    /// Looks up one ListOffsets target. Returns `None` if there is no such offset.
     pub(crate) fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
         let place = |offset| Ok(Some(TimestampOffset { timestamp: NO_TIMESTAMP, offset }));
         match spec {
@@ -54,10 +55,11 @@ impl Log {
         }
     }
 
-    /// The first record, in offset order, with `timestamp` or a later one, between log start and high watermark.
+    /// Returns the first record between the log start offset and the high watermark whose timestamp is at least
+    /// `timestamp`.
     ///
-    /// Rule: Kafka's `UnifiedLog.fetchOffsetByTimestamp`; where the segment that can hold such a record has none any
-    /// more, the next one is searched.
+    /// Follows Kafka's `UnifiedLog.fetchOffsetByTimestamp`. If a candidate segment no longer has such a record, the
+    /// search continues in the next one.
     fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>> {
         let view = self.view.load();
         let (end_base, end) = view.high_watermark();
@@ -76,10 +78,10 @@ impl Log {
         Ok(None)
     }
 
-    /// The first record that carries the largest timestamp from the log start on; `None` if no record has one, or if it
-    /// cannot be read yet.
+    /// Returns the first record with the largest timestamp from the log start offset on. Returns `None` if no record
+    /// has a timestamp, or if that record is not yet below the high watermark.
     ///
-    /// Of segments with the same largest timestamp the first one counts, and a result behind the high watermark is no answer.
+    /// If several segments have the same largest timestamp, the first one wins.
     fn max_timestamp(&self) -> Result<Option<TimestampOffset>> {
         let view = self.view.load();
         let log_start = self.log_start();
@@ -89,19 +91,20 @@ impl Log {
             let largest = segment.largest_timestamp().map_err(|error| self.unread(segment, Unreadable::Io(error)))?;
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
             let Some((largest, _)) = largest.filter(|(largest, _)| known < *largest) else { continue };
-            // What carries it may lie below the log start, or be newer than `end`: then the others are looked at.
+            // The record with that timestamp may be below the log start offset or beyond `end`. The other records are
+            // scanned then.
             let found = match self.find_in(segment, largest, log_start, end)? {
                 None => self.largest_in(segment, log_start, end)?,
                 found => found,
             };
             newest = newest.into_iter().chain(found).reduce(|a, b| if a.timestamp < b.timestamp { b } else { a });
         }
-        // Asked for last: what was appended while the others were looked at can be read by now, mostly.
+        // Loaded last, so that records appended during the search are usually visible by now.
         let high_watermark = self.high_watermark();
         Ok(newest.filter(|newest| newest.offset < high_watermark))
     }
 
-    /// The first record of a segment, from `log_start` on, with `timestamp` or a later one.
+    /// Returns the segment's first record from `log_start` on whose timestamp is at least `timestamp`.
     fn find_in(
         &self,
         segment: &Arc<Segment>,
@@ -125,7 +128,7 @@ impl Log {
         )
     }
 
-    /// The first record of a segment, from `log_start` on, with the largest timestamp, by a walk over all of it.
+    /// Scans a whole segment for the first record with the largest timestamp from `log_start` on.
     fn largest_in(&self, segment: &Arc<Segment>, log_start: Offset, end: End) -> Result<Option<TimestampOffset>> {
         let newest: Cell<Option<TimestampOffset>> = Cell::new(None);
         let known = || newest.get().map_or(-1, |newest| newest.timestamp);
@@ -148,7 +151,7 @@ impl Log {
         Ok(newest.get())
     }
 
-    /// Shows the data batches of a segment whose headers are `wanted` to `look` until it has found something.
+    /// Calls `visit` with each data batch of a segment whose header passes `filter`, until it returns a value.
     fn walk<T>(
         &self,
         segment: &Arc<Segment>,
@@ -163,7 +166,8 @@ impl Log {
         let mut inflated = Inflater::default();
         let mut at = begin(&reader).map_err(|failure| failed(segment.base(), failure))?;
         let mut headers = reader.headers(end);
-        // The first offset that was not looked at: unknown where it begins in the middle, whose batch has been looked at.
+        // The next expected offset. It is unknown if the scan starts mid-segment, where the index lookup has checked
+        // the first batch.
         let (mut next, mut is_known) = (segment.base(), at == 0);
         while let Some(header) = headers.at(at).map_err(|failure| failed(next, failure))? {
             if is_known && !follows(header, next, self.gaps_below()) {

@@ -1,4 +1,4 @@
-//! Fetching: whole batches, as slices of the mapped segments, or as copies where nothing is mapped.
+//! Fetching whole batches, as slices of the memory-mapped segments or as copies from unmapped ones.
 
 use std::io;
 use std::ops::Range;
@@ -19,11 +19,11 @@ use crate::segment::{End, ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, TopicPartition};
 
-/// What a fetch returned: slices of the log, each a row of whole batches. Nothing is decoded yet, and nothing copied,
-/// unless the broker's [`read_mode`](crate::BrokerConfig::read_mode) is to copy.
+/// The result of a fetch: slices of the log, each a sequence of whole batches. Nothing has been decoded yet, and
+/// nothing has been copied unless the broker's [`read_mode`](crate::BrokerConfig::read_mode) copies.
 ///
-/// It keeps the segments it shows alive, also after the records were deleted and after the broker was closed. Keeping
-/// it for long keeps their disk space.
+/// It keeps its segments alive, even after the records are deleted or the broker is closed. Their disk space is not
+/// freed while it is held.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     partition: TopicPartition,
@@ -34,119 +34,121 @@ pub struct Fetched {
     pub(in crate::log) last_stable: Offset,
     log_start: Offset,
     gaps_below: Offset,
-    /// Why there is not more.
+    /// The reason why the fetch returned no more batches.
     stop: Stop,
-    /// Where the batch or the segment behind the slices begins, if that was looked at.
+    /// Base offset of the batch or segment after the slices, if the fetch has seen it.
     behind: Option<Offset>,
-    /// Where what can be seen ends, or where the reader is if that is further on, in bytes: see [`View::position`].
+    /// The byte position of the high watermark, or of the fetch offset if that is later. See [`View::position`].
     position: i64,
-    /// What is to be passed over, if only committed records are to be shown and there may be others.
+    /// The uncommitted transactions to skip at `read_committed`, if there may be any.
     pub(in crate::log) transactions: Option<Arc<Transactions>>,
 }
 
-/// How much a fetch may return.
+/// The size limits of a fetch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchBudget {
-    /// Most bytes.
+    /// Maximum number of bytes to return.
     pub(crate) bytes_max: usize,
-    /// Whether the first batch is returned in any case.
+    /// Whether the first batch is returned even if it exceeds `bytes_max`.
     pub(crate) at_least_one: bool,
-    /// Whether to go on in the next segment. Kafka does not.
+    /// Whether the fetch may continue into the next segment, which Kafka's does not.
     pub(crate) crosses_segments: bool,
 }
 
 #[cfg(test)]
 impl FetchBudget {
-    /// `bytes_max` bytes, but at least one batch, over as many segments as it takes.
+    /// Creates a budget of `bytes_max` bytes that spans segments and allows at least one batch.
     pub(crate) fn new(bytes_max: usize) -> Self {
         FetchBudget { bytes_max, at_least_one: true, crosses_segments: true }
     }
 }
 
-/// Why a fetch ended where it did.
+/// The reason why a fetch returned no more batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// There is nothing more to see yet.
+    /// The fetch reached the high watermark.
     End,
-    /// What comes next waits for the end of a transaction.
+    /// The fetch reached the last stable offset, which an open transaction holds back.
     Transaction,
-    /// The next batch was too much.
+    /// The next batch would exceed the budget.
     Budget,
-    /// What comes next cannot be read.
+    /// The next batch is corrupt or cannot be read.
     Damage,
 }
 
 impl Fetched {
-    /// The partition.
+    /// Returns the partition that was fetched from.
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
     }
 
-    /// The slices, as reference-counted bytes that a server can send unchanged: batches end to end, in offset order.
-    /// The first batch may begin below the offset that was asked for. Whatever the isolation level, everything is there.
+    /// Returns the slices as reference-counted bytes that a server can send unchanged. They contain contiguous batches
+    /// in offset order. The first batch may start below the requested offset. Control batches and aborted batches are
+    /// included at every isolation level.
     pub fn slices(&self) -> impl Iterator<Item = Bytes> + '_ {
         self.slices.iter().map(Slice::share)
     }
 
-    /// Bytes in all slices.
+    /// Returns the total size of the slices in bytes.
     pub fn len(&self) -> usize {
         self.slices.iter().map(Slice::len).sum()
     }
 
-    /// Whether there was nothing to return.
+    /// Returns whether the fetch found no batch.
     pub fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
 
-    /// Why there is not more.
+    /// Returns the reason why the fetch returned no more batches.
     pub(crate) fn stop(&self) -> Stop {
         self.stop
     }
 
-    /// Where a reader waits that has found no more, in bytes.
+    /// Returns the byte position in the log from which a delayed fetch counts newly visible bytes.
     pub(crate) fn position(&self) -> i64 {
         self.position
     }
 
-    /// The offset that was asked for.
+    /// Returns the offset that was requested.
     pub fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// The offset to fetch next. It lies behind everything in the slices.
+    /// Returns the offset to fetch next, which follows all batches in the slices.
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
-    /// End (exclusive) of what readers could see at the time of the fetch.
+    /// Returns the high watermark at the time of the fetch: the end (exclusive) of the visible records.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// End (exclusive) of what readers of committed records could see at the time of the fetch: where the oldest open transaction
-    /// begins, else the [high watermark](Fetched::high_watermark). A [`ReadOnlyBroker`](crate::ReadOnlyBroker) knows of open
-    /// transactions only at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), once a fetch has met one.
+    /// Returns the last stable offset at the time of the fetch: the first offset of the oldest open transaction, or
+    /// else the [high watermark](Fetched::high_watermark). A [`ReadOnlyBroker`](crate::ReadOnlyBroker) detects open
+    /// transactions only at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), once a fetch has encountered one.
     pub fn last_stable_offset(&self) -> Offset {
         self.last_stable
     }
 
-    /// The first offset that could be read at the time of the fetch.
+    /// Returns the log start offset at the time of the fetch.
     pub fn log_start(&self) -> Offset {
         self.log_start
     }
 
-    /// Checks the batches, inflates compressed ones, and gives access to the records from [`offset`](Fetched::offset)
-    /// on; fetched at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), to the committed ones. With `check_crcs` the
-    /// checksum of every batch is compared (Kafka's `check.crcs`); its framing always is.
+    /// Validates the batches, decompresses the compressed ones, and returns the records from
+    /// [`offset`](Fetched::offset) on. After a fetch at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), it
+    /// returns only committed records. With `check_crcs`, the checksum of every batch is verified (Kafka's
+    /// `check.crcs`). The framing is always validated.
     ///
-    /// The records of compressed batches take memory, 4 MiB at most unless the first batch alone takes more: what goes
-    /// beyond is left to a fetch at [`Records::next_offset`]. Plain batches take none.
+    /// Decompression uses at most 4 MiB, unless the first batch alone needs more. Batches beyond that limit are left
+    /// for a fetch at [`Records::next_offset`]. Uncompressed batches need no memory.
     ///
     /// # Errors
     ///
     /// `CorruptRecord` with file and position, or `UnsupportedCompression`, if the first batch cannot be read. If a
-    /// later one cannot, the records before it are returned and a fetch at their [`Records::next_offset`] gives the
-    /// error.
+    /// later batch cannot be read, the records before it are returned, and a fetch at their [`Records::next_offset`]
+    /// gives the error.
     pub fn decode(&self, check_crcs: bool) -> Result<Records> {
         let next_offset = if self.is_empty() { self.next_offset } else { self.offset };
         let mut records = Records::empty(self.partition.clone(), next_offset);
@@ -154,14 +156,14 @@ impl Fetched {
         Ok(records)
     }
 
-    /// The offset of the first batch, which can be below the one that was asked for, or above it where compaction removed
-    /// what was between; `None` if there is no batch.
+    /// Returns the base offset of the first batch, or `None` if there is no batch. It can be below the requested
+    /// offset, or above it if compaction has removed the records in between.
     pub fn base_offset(&self) -> Option<Offset> {
         let first = Batch::first(self.slices.iter().next()?.bytes()).ok()??;
         Some(first.base_offset())
     }
 
-    /// The mapped segment of the last slice, and where the slice ends in it.
+    /// Returns the segment of the last slice and the file position at which the slice ends, if the segment is mapped.
     pub(in crate::log) fn last_place(&self) -> Option<(&SegmentReader, FilePos)> {
         match self.slices.last() {
             Some(Slice { segment: SliceOf::Mapped(segment), range }) => Some((segment, range.end)),
@@ -169,13 +171,13 @@ impl Fetched {
         }
     }
 
-    /// Says so if it has come as far as an open transaction lets a reader of committed records.
+    /// Sets the stop reason to `Transaction` if the fetch has reached a last stable offset below the high watermark.
     pub(in crate::log) fn held_back(self) -> Self {
         let is_held = self.last_stable <= self.next_offset && self.last_stable < self.high_watermark;
         if is_held { self.stopped_by(Stop::Transaction) } else { self }
     }
 
-    /// With the batches of `front` alone, which are those of its own that are stable.
+    /// Replaces the batches with those of `front`, which is the prefix of this fetch below the last stable offset.
     pub(in crate::log) fn cut_to(self, front: Fetched) -> Self {
         let Fetched { slices, next_offset, behind, .. } = front;
         Fetched { slices, next_offset, behind, stop: Stop::Transaction, ..self }
@@ -190,40 +192,43 @@ impl Fetched {
         &self.slices
     }
 
-    /// Where what lies behind the slices begins, if that is known.
+    /// Returns the base offset of the batch or segment after the slices, if it is known.
     pub(in crate::log) fn behind(&self) -> Option<Offset> {
         self.behind
     }
 
-    /// Below it there may be gaps in the offsets.
+    /// Returns the offset below which the log may have offset gaps.
     pub(in crate::log) fn gaps_below(&self) -> Offset {
         self.gaps_below
     }
 }
 
-/// Bytes per read when the records of an open transaction are checked.
+/// Bytes per fetch in [`Log::for_each_batch`].
 const SCAN_BYTES: usize = 1 << 20;
 
 impl Log {
-    /// Reads whole batches from `offset` on, within `budget`. Takes no lock, and makes no system call but for opening a segment
-    /// that is not open, and for reading where nothing is mapped. An offset between high watermark and log end gives nothing.
+    /// Reads whole batches from `offset` on, within `budget`. Takes no lock, and makes system calls only to open a
+    /// segment or to read an unmapped one. An offset between the high watermark and the log end offset returns no
+    /// batches.
     ///
-    /// It goes on across segments until the budget is used. Each bound is read once.
+    /// Continues across segments until the budget is used up. The log start offset and the high watermark are each
+    /// loaded once.
     ///
     /// # Errors
     ///
-    /// `OffsetOutOfRange` outside `log_start..=log_end`; `CorruptRecord` where the batch headers do not hold.
+    /// `OffsetOutOfRange` outside `log_start..=log_end`, and `CorruptRecord` for an invalid batch header.
     pub(crate) fn fetch(&self, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
         self.fetch_by(|view| self.fetch_in(view, offset, budget).map(Some))
     }
 
-    /// Calls `fetch` with the segments of the log, and again where others are needed.
+    /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
     fn fetch_by(&self, fetch: impl Fn(&View) -> Result<Option<Fetched>>) -> Result<Fetched> {
         self.refresh()?;
         loop {
             let view = self.view.load();
             match fetch(&view) {
-                // Its files went between a look at the segments and the use of one that was not open.
+                // The owning process may have deleted a segment after the directory was listed and before the segment
+                // was opened.
                 Err(error) if error.is_storage() && self.following.is_some() => {
                     self.refresh()?;
                     if self.is_current(&view) {
@@ -238,7 +243,7 @@ impl Log {
         }
     }
 
-    /// Whether no segment was added, removed or replaced since `view` was loaded.
+    /// Returns whether no segment has been added, removed or replaced since `view` was loaded.
     fn is_current(&self, view: &Arc<View>) -> bool {
         Arc::ptr_eq(&self.view.load(), view)
     }
@@ -247,7 +252,8 @@ impl Log {
         let (end_base, end) = view.high_watermark();
         let end_offset = end.offset;
         let log_start = self.log_start();
-        // The view is older than the start: what was rolled and removed in between is not in it.
+        // The segment list is older than the log start offset, so it may lack segments that were rolled and deleted in
+        // between.
         let log_end = self.at_least_damaged(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
             let high_watermark = self.at_least_damaged(end_offset).max(log_start);
@@ -279,7 +285,7 @@ impl Log {
             fetched.position = self.position_of(view, offset).unwrap_or(fetched.position);
         }
         if end_offset <= offset {
-            return Ok(fetched); // there is nothing yet
+            return Ok(fetched); // nothing is visible at this offset yet
         }
         let mut left = budget.bytes_max;
         let mut segments = view.segments_from(offset).iter().peekable();
@@ -306,7 +312,7 @@ impl Log {
                 Err(unreadable) => Err(unreadable),
             };
             if let Err(unreadable) = whole {
-                // What was found before is handed out; the next fetch meets this first.
+                // Return the batches read so far. The next fetch starts at the damage and reports it.
                 if fetched.slices.is_empty() {
                     return Err(self.unreadable(segment, fetched.offset, unreadable));
                 }
@@ -317,13 +323,14 @@ impl Log {
             }
         }
         if fetched.slices.is_empty() {
-            // Nothing is left from the offset to the end: it was compacted away. Or the offset lies behind the end.
+            // Compaction has removed everything from the offset to the high watermark, or the offset is beyond it.
             fetched.next_offset = offset.max(end.offset);
         }
         Ok(fetched)
     }
 
-    /// The damage that opening found between two offsets. Where gaps are allowed nothing else tells it from one.
+    /// Returns the damage that recovery found between two offsets. Where gaps are allowed, nothing else distinguishes
+    /// damage from a gap.
     fn damage_between(&self, from: Offset, to: Offset) -> Option<&Error> {
         self.view
             .damaged()
@@ -332,8 +339,8 @@ impl Log {
             .map(|damaged| &damaged.error)
     }
 
-    /// Whether the batches of `segment` reach up to the next one. Records between them are missing, unless compaction may
-    /// have taken them.
+    /// Checks that the batches of `segment` reach the base offset of the next segment, unless compaction may have left
+    /// a gap there.
     fn check_gap(&self, segment: &Arc<Segment>, next_base: Offset) -> std::result::Result<(), Unreadable> {
         if next_base <= self.gaps_below() {
             return Ok(());
@@ -349,12 +356,13 @@ impl Log {
                     format!("the records from {from} to the next segment at {next_base} are missing"),
                 )
             }
-            Ok(None) => corrupt(segment.base(), 0, "the segment is empty, with another one behind it".to_owned()),
+            Ok(None) => corrupt(segment.base(), 0, "the segment is empty, but it is not the last one".to_owned()),
             Err(failure) => Err(Unreadable::of(failure, next_base)),
         }
     }
 
-    /// Takes what fits from one segment. Returns why that is all: with `End` the next segment is to be looked at.
+    /// Adds the batches of one segment that fit into `left` bytes, and returns the stop reason. `End` means that the
+    /// fetch may continue in the next segment.
     fn take(
         &self,
         segment: &Arc<Segment>,
@@ -367,7 +375,7 @@ impl Log {
         let offset = fetched.next_offset;
         let found = reader.find_vouched(offset, end).map_err(|failure| Unreadable::of(failure, offset))?;
         let Some((from, first, is_vouched)) = found else {
-            return Ok(Stop::End); // everything from the offset on was compacted away here
+            return Ok(Stop::End); // compaction has removed the rest of this segment
         };
         if first.size() > *left && !at_least_one {
             return Ok(Stop::Budget);
@@ -377,7 +385,7 @@ impl Log {
         fetched.behind = None;
         let taken = (to.file_pos - from) as usize;
         let stop = if to.file_pos < end.file_pos && is_vouched && taken == first.size() && limit - taken < HEADER_LEN {
-            Stop::Budget // whatever comes next, which need not be touched
+            Stop::Budget // no further batch can fit, so the next header is not read
         } else {
             match reader.headers(end).at(to.file_pos) {
                 Ok(None) => Stop::End,
@@ -432,12 +440,13 @@ impl Log {
         Ok(())
     }
 
-    /// As [`fetch`](Log::fetch); with `ReadCommitted` it ends at the last stable offset, and what was fetched decodes to committed
-    /// records only. The first fetch that meets a transactional batch walks the whole log, and others that do wait for it.
+    /// Like [`fetch`](Log::fetch), but with `ReadCommitted` it stops at the last stable offset, and the result decodes
+    /// to committed records only. The first fetch that encounters a transactional batch scans the whole log, and other
+    /// such fetches wait for that scan.
     ///
     /// # Errors
     ///
-    /// Those of [`fetch`](Log::fetch), and what the system refuses when it has to open the other segments.
+    /// The errors of [`fetch`](Log::fetch), and I/O errors from opening the other segments.
     pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
         match level {
             IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
@@ -445,13 +454,14 @@ impl Log {
         }
     }
 
-    /// What is committed by now, also behind transactions that go on: for those who read a log once, for its state.
+    /// Fetches all records committed so far, including those after open transactions. Intended for replaying a state
+    /// log once.
     pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
         let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
         self.fetch_by(|view| self.isolate(self.fetch_in(view, offset, budget)?, view))
     }
 
-    /// End (exclusive) of what readers of committed records see. A log that another process writes is walked for it.
+    /// Returns the last stable offset. If another process writes the log, this scans it for open transactions.
     pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
         let mut stable = self.open_transactions.stable_below(self.high_watermark());
         if self.is_followed() {
@@ -464,7 +474,8 @@ impl Log {
     fn fetch_stable(&self, view: &View, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
         let only = |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
         if self.open_transactions.has_any() {
-            // Who waits in front of one looks again with every append: nothing is read for that.
+            // A reader that waits at an open transaction retries after every append, so check that case without reading
+            // any batch.
             let nothing = only(0)?;
             if nothing.last_stable <= offset {
                 return Ok(Some(nothing.held_back()));
@@ -481,8 +492,8 @@ impl Log {
         Ok(Some(fetched.cut_to(front)))
     }
 
-    /// Lets `fetched` know what is not committed, if it may need that. `None` if the log has other segments than those of `view`
-    /// by now: the list says nothing of what is gone.
+    /// Attaches the uncommitted transactions to `fetched` if it may need them. Returns `None` if `view` is outdated,
+    /// because the transaction list does not cover deleted segments.
     pub(in crate::log) fn isolate(&self, fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
         let is_plain = !self.is_followed() && self.open_transactions.has_had_none_from(fetched.offset());
         if is_plain || !(self.transactions.is_made() || fetched.has_transaction()) {
@@ -492,16 +503,16 @@ impl Log {
     }
 }
 
-/// Why a segment cannot be read.
+/// The reason why a segment cannot be read.
 pub(in crate::log) enum Unreadable {
-    /// The system does not open it, or does not give its bytes.
+    /// The file cannot be opened or read.
     Io(io::Error),
-    /// The first offset that cannot be read, where that is in the file, and what is wrong.
+    /// The first unreadable offset, its file position, and a description of the defect.
     Corrupt(Offset, FilePos, String),
 }
 
 impl Unreadable {
-    /// Damage takes the records from `offset` on.
+    /// Converts a failure to read the records from `offset` on.
     #[cold]
     pub(in crate::log) fn of(failure: ReadFailure, offset: Offset) -> Self {
         match failure {

@@ -1,28 +1,28 @@
-//! Reading ahead of those who are far behind.
+//! Read-ahead for sequential readers that lag far behind the end of the log.
 
 use super::read::{Fetched, Stop};
 use crate::types::{FilePos, Offset};
 
-/// Has the system read ahead of a reader that goes forward and is not at the end yet. Otherwise each first look at a page
-/// that is not in memory waits for the device, which could have read meanwhile.
+/// Asks the kernel to read ahead of a sequential reader that has not reached the end of the log. Otherwise each first
+/// access to an uncached page would wait for the device.
 ///
-/// Costs a system call for each [`DISTANCE`] / 2 bytes, which asks whether they are in memory, and a second one if they are
-/// not; nothing at the end of the log.
+/// Costs one system call per [`DISTANCE`] / 2 bytes to check whether they are cached, and a second one if they are not.
+/// It costs nothing at the end of the log.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// Where the reader goes on, if it goes forward.
+    /// The offset of the next fetch, if the reader is sequential.
     next_offset: Offset,
-    /// Base of the segment that it reads.
+    /// Base offset of the segment being read.
     base: Offset,
-    /// Up to here the system was asked.
+    /// The file position up to which read-ahead has been requested.
     to: FilePos,
 }
 
-/// Bytes that are read ahead: what the fastest reader takes 0.3 ms for.
+/// Bytes to read ahead. The fastest reader consumes them in 0.3 ms.
 const DISTANCE: FilePos = 8 << 20;
 
 impl ReadAhead {
-    /// Takes note of what was fetched, and asks the system for what comes behind.
+    /// Records a fetch, and requests read-ahead of the bytes after it if the reader is sequential.
     pub(crate) fn note(&mut self, fetched: &Fetched) {
         let Some((segment, end)) = fetched.last_place() else { return };
         let goes_forward = fetched.offset() == self.next_offset;

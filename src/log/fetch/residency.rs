@@ -1,4 +1,4 @@
-//! What of a log is in memory.
+//! Checking whether a fetch would be served from the page cache, and loading its data into the cache.
 
 use super::read::Unreadable;
 use crate::error::{Error, ErrorKind, Result};
@@ -8,7 +8,7 @@ use crate::sync::Arc;
 use crate::types::Offset;
 
 impl Log {
-    /// Whether a fetch of `bytes` from `offset` on is known to find everything in memory.
+    /// Returns whether a fetch of `bytes` from `offset` on is known to need only cached pages.
     pub(crate) fn is_cached(&self, offset: Offset, bytes: usize) -> Result<bool> {
         let mut left = bytes;
         for (segment, end) in self.visible_from(offset)? {
@@ -22,7 +22,7 @@ impl Log {
         Ok(true)
     }
 
-    /// Reads what a fetch of `bytes` from `offset` on will look at into memory.
+    /// Loads the pages that a fetch of `bytes` from `offset` on will read into the page cache.
     pub(crate) fn warm_up(&self, offset: Offset, bytes: usize) -> Result<()> {
         let mut left = bytes;
         for (segment, end) in self.visible_from(offset)? {
@@ -35,7 +35,7 @@ impl Log {
         Ok(())
     }
 
-    /// The segments from `offset` on, each with the end of what can be seen of it.
+    /// Returns the segments from `offset` on, each with the end of its visible data.
     fn visible_from(&self, offset: Offset) -> Result<Vec<(Arc<Segment>, End)>> {
         self.refresh()?;
         let view = self.view.load();

@@ -1,4 +1,4 @@
-//! Whole batches of a segment, and a few such pieces in a row.
+//! Slices of whole batches from one segment, and a small list type for them.
 
 use std::io;
 use std::ops::Range;
@@ -10,35 +10,35 @@ use crate::segment::{SegmentFile, SegmentPlace, SegmentReader};
 use crate::sync::Arc;
 use crate::types::FilePos;
 
-/// Whole batches of one segment.
+/// A byte range of whole batches in one segment.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Slice {
     pub(in crate::log) segment: SliceOf,
     pub(in crate::log) range: Range<FilePos>,
 }
 
-/// What a slice is a part of.
+/// The memory that backs a [`Slice`].
 #[derive(Clone, Debug)]
 pub(in crate::log) enum SliceOf {
-    /// A mapped segment.
+    /// A memory-mapped segment.
     Mapped(Arc<SegmentReader>),
-    /// What was read of a segment that is not mapped, and is not held open for it.
+    /// Bytes copied from an unmapped segment, which need not stay open.
     Copied(Arc<Copied>),
-    /// Nothing: batches that are in no log.
+    /// Batches that were built in memory and belong to no log.
     Made(Arc<Vec<u8>>),
 }
 
-/// A part of a segment.
+/// Bytes that were copied from a segment file.
 #[derive(Debug)]
 pub(in crate::log) struct Copied {
     place: Arc<SegmentPlace>,
-    /// Where it begins in the file.
+    /// File position of the first copied byte.
     from: FilePos,
     bytes: Vec<u8>,
 }
 
 impl SliceOf {
-    /// The file, for an error.
+    /// Returns the path of the segment file, for error messages.
     #[cold]
     pub(in crate::log) fn path(&self) -> PathBuf {
         match self {
@@ -50,7 +50,8 @@ impl SliceOf {
 }
 
 impl Slice {
-    /// The bytes of `range`, which are whole batches: where they are mapped nothing is copied, else all of it at once.
+    /// Creates a slice of `range`, which must consist of whole batches. Copies the bytes only if the segment is not
+    /// mapped.
     pub(in crate::log) fn of(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
         let segment = match segment.is_mapped() {
             true => SliceOf::Mapped(segment),
@@ -62,7 +63,7 @@ impl Slice {
         Ok(Slice { segment, range })
     }
 
-    /// Batches that are in no log. `None` if a slice cannot be that long.
+    /// Creates a slice of batches that belong to no log. Returns `None` if they are too large for a slice.
     pub(in crate::log) fn made(bytes: Vec<u8>) -> Option<Self> {
         let range = 0..FilePos::try_from(bytes.len()).ok()?;
         Some(Slice { segment: SliceOf::Made(Arc::new(bytes)), range })
@@ -78,14 +79,14 @@ impl Slice {
                 copied.bytes.get(start..end)
             }
         };
-        bytes.unwrap_or_default() // a fetch made it from published bytes
+        bytes.unwrap_or_default() // a fetch uses only ranges of published bytes
     }
 
     pub(in crate::log) fn len(&self) -> usize {
         self.range.len()
     }
 
-    /// Bytes that keep the segment, or the copy, alive by themselves.
+    /// Returns the content as `Bytes` that keep the segment or the copy alive.
     pub(in crate::log) fn share(&self) -> Bytes {
         Bytes::from_owner(self.clone())
     }
@@ -97,8 +98,7 @@ impl AsRef<[u8]> for Slice {
     }
 }
 
-/// Pieces in offset order. Up to two, as many as an answer has that goes over the end of a segment, take no memory of
-/// their own.
+/// A list that stores up to two items without allocating, which suffices for a fetch that crosses one segment boundary.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Pieces<T> {
     first: [Option<T>; 2],
@@ -140,7 +140,9 @@ impl<T> Pieces<T> {
 impl<T> FromIterator<T> for Pieces<T> {
     fn from_iter<I: IntoIterator<Item = T>>(pieces: I) -> Self {
         let mut collected = Pieces::new();
-        pieces.into_iter().for_each(|piece| collected.push(piece));
+        for piece in pieces {
+            collected.push(piece);
+        }
         collected
     }
 }
@@ -150,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_stay_in_order() {
+    fn inline_list_keeps_insertion_order() {
         let mut pieces = Pieces::new();
         assert!(pieces.is_empty());
         for count in 1..6 {

@@ -1,7 +1,7 @@
-//! The checkpoint of a partition: how far everything is known to be durable.
+//! The checkpoint file of a partition, which records how far the log is known to be durable.
 //!
-//! A text file in the manner of Kafka's checkpoints: the version, the number of lines, one `key value` a line, and a
-//! last line with the CRC-32 of all before it.
+//! It is a text file in the style of Kafka's checkpoints: the version, the number of entries, one `key value` per line,
+//! and a last line with the CRC-32 of everything before it.
 //!
 //! ```text
 //! 0
@@ -18,23 +18,26 @@
 //! crc32 1c291ca3
 //! ```
 //!
-//! The last two entries name its [owner](super::checkpoint_owner). A checkpoint of another partition counts as damaged.
+//! The last two entries name its [owner](super::checkpoint_owner). A checkpoint of another partition is treated as
+//! damaged.
 //!
-//! One without `gaps-below` is from before there was compaction: what it calls `cleaner-offset` is where gaps end, and
-//! nothing was compacted here.
+//! A checkpoint without `gaps-below` predates compaction. Its `cleaner-offset` is the offset below which there may be
+//! gaps, and nothing has been compacted locally.
 //!
-//! Numbers have 20 digits, so that every checkpoint has the same length. It is written beside and renamed, after what it
-//! speaks of was synced. It may lag behind the log, never run ahead. A log has one from the beginning, so where it is
-//! missing or damaged it was not a crash that took it: the next open then walks the whole log and takes nothing out of it
-//! on the word of an order of writes that it cannot know.
+//! Numbers have 20 digits, so that every checkpoint has the same length. It is written to a temporary file and renamed,
+//! after the data that it covers has been synced. It may lag behind the log, but is never ahead of it. Every log has a
+//! checkpoint from its creation, so a crash cannot explain a missing or damaged one. In that case the next open scans
+//! the whole log, and removes nothing on the basis of an assumed order of writes.
 //!
 //! # The second copy
 //!
-//! Nothing in the log tells which records were deleted, so `thalweg-checkpoint.copy` says the same. It is written behind the
-//! first one, in place, so that a power cut tears one of the two at most; and it is synced only if the log start has moved,
-//! since an older one will do for the rest. While the first one is whole, it alone counts. Where it is damaged, the copy
-//! tells where the log starts and what was durable, and where it is gone, the former. What the copy says of places in files
-//! may be out of date, and is not used. Versions that do not know it leave it alone, so each open brings it up to date.
+//! The segments do not show which records were deleted, so `thalweg-checkpoint.copy` duplicates the checkpoint. It is
+//! written in place after the primary file, so a power cut tears at most one of the two. It is synced only if the log
+//! start offset has changed, because an older copy suffices for the other values.
+//!
+//! A valid primary file takes precedence. If the primary is damaged, the copy supplies the log start offset and the
+//! recovery point. If the primary is missing, it supplies only the log start offset. File positions in the copy may be
+//! outdated and are never used. Older versions do not maintain the copy, so every open updates it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -45,52 +48,52 @@ use crate::segment::End;
 use crate::sys::{Disk, OpenMode, SyncPoint, damage_of, write_atomically, write_copy};
 use crate::types::{FilePos, Offset};
 
-/// Name of the file in a partition's directory.
+/// Name of the checkpoint file in a partition's directory.
 pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
 
-/// Name of its second copy.
+/// Name of the checkpoint's second copy.
 pub(crate) const CHECKPOINT_COPY: &str = "thalweg-checkpoint.copy";
 
-/// In the place of the active segment's base, where that is not known. No segment has it.
+/// The value of `active_base` if the active segment is unknown. No segment has this base offset.
 const NO_BASE: Offset = -1;
 
-/// What the checkpoint file says.
+/// The values stored in a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
-    /// All records below are durable.
+    /// All records below this offset are durable.
     pub(crate) recovery_point: Offset,
     /// The first offset that clients may read.
     pub(crate) log_start: Offset,
-    /// Compaction has been over everything below (Kafka's `firstDirty`).
+    /// All offsets below this one have been compacted (Kafka's `firstDirty`).
     pub(crate) cleaner_offset: Offset,
-    /// Below it there may be gaps, which compaction leaves, here or where the log comes from. At or above it every offset
-    /// has its record.
+    /// Offsets below this one may have gaps, left by compaction here or by a previous owner of the log. From this
+    /// offset on, every offset has a record.
     pub(crate) gaps_below: Offset,
-    /// The offset after the last record, when the file was written.
+    /// The log end offset when the checkpoint was written.
     pub(crate) log_end: Offset,
-    /// Base of the active segment, when the file was written.
+    /// Base offset of the active segment when the checkpoint was written.
     pub(crate) active_base: Offset,
-    /// Bytes in the active segment, when the file was written.
+    /// Size of the active segment in bytes when the checkpoint was written.
     pub(crate) active_size: FilePos,
 }
 
 impl Checkpoint {
-    /// The place of the recovery point in the active segment, if it is known: where everything was durable when the
-    /// file was written.
+    /// Returns the position of the recovery point in the active segment. It is known only if the whole log was durable
+    /// when the checkpoint was written.
     pub(in crate::log) fn anchor(&self) -> Option<End> {
         let end = End { offset: self.log_end, file_pos: self.active_size };
         (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_base)).then_some(end)
     }
 
-    /// Which of the segments with these bases is the first that may have changed since the file was written: the one
-    /// that was active. It can be the one before that of the recovery point, with nothing appended to it and room
-    /// reserved.
+    /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the one
+    /// that was active then. It can precede the segment of the recovery point, and then have a preallocated tail but no
+    /// new batches.
     pub(crate) fn first_unfinished(&self, bases: impl Iterator<Item = Offset>) -> usize {
         let active_base = self.active_base.min(self.recovery_point);
         bases.take_while(|base| *base <= active_base).count().saturating_sub(1)
     }
 
-    /// Writes the file, and then its second copy; durable when it returns.
+    /// Writes the checkpoint file and then its second copy. The checkpoint is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         Stored { checkpoint: *self, owner: Owner::of(disk, dir)? }.store(disk, dir)
     }
@@ -103,17 +106,18 @@ impl Checkpoint {
         }
     }
 
-    /// Brings the second copy up to date with a valid first one. Returns the copy, if it was damaged.
+    /// Updates the second copy from a valid primary file. Returns a report if the copy was damaged.
     pub(in crate::log) fn renew_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
         parse_file(disk, &path(dir)).ok().flatten().flatten()?.renew_copy(disk, dir)
     }
 
-    /// As [`store`](Checkpoint::store), over the old file, which takes no new block: deleting records has to work on a disk
-    /// that is full to the last byte. A power cut in the middle leaves a checkpoint that is seen to be damaged, and its copy.
+    /// Like [`store`](Checkpoint::store), but overwrites the old file, which needs no new disk block. Deleting records
+    /// must work on a completely full disk. A power cut during the write leaves a detectably damaged checkpoint, and
+    /// its second copy.
     pub(in crate::log) fn store_in_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let file = disk.open(&path(dir), OpenMode::Write)?;
         let len = file.len()?;
-        // The file keeps its format, and with it its length.
+        // Choose the format of the existing file, so that its length does not change.
         let formats =
             [(Owner::of(disk, dir)?, Format::Current), (None, Format::Current), (None, Format::BeforeCompaction)];
         let mut texts = formats.into_iter().map(|(owner, format)| {
@@ -122,22 +126,24 @@ impl Checkpoint {
         });
         let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
         if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY), OpenMode::Write) {
-            copy.sync(SyncPoint::CheckpointInPlace)?; // it may be half written as well
+            copy.sync(SyncPoint::CheckpointInPlace)?; // the copy may be half written too
         }
-        disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both may have got their names just now
+        disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both files may have just been created or renamed
         file.write_at(text.as_bytes(), 0)?;
         file.sync(SyncPoint::CheckpointInPlace)?;
         stored.renew_copy(disk, dir);
         Ok(())
     }
 
-    /// Reads the file, or what its second copy knows if it is damaged, missing or another partition's; `None` if there is neither.
-    /// The other value says what is wrong, if anything is: a log that never had a checkpoint has no damaged one.
+    /// Reads the checkpoint, falling back to the second copy if the primary file is damaged, missing or belongs to
+    /// another partition. Returns `None` if neither is usable. The second value describes the problem, if any; a log
+    /// that never had a checkpoint has none.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
         Self::choose(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
     }
 
-    /// Like [`load`](Checkpoint::load), and also returns whether a release that did not name the owner wrote the file.
+    /// Like [`load`](Checkpoint::load), but also returns whether the file was written by a release that did not record
+    /// the owner.
     pub(in crate::log) fn load_and_detect_legacy(
         disk: &dyn Disk,
         dir: &Path,
@@ -158,28 +164,33 @@ impl Checkpoint {
         };
         let what = match (first, &mut second) {
             (FileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
-                "it names no partition and disagrees with its second copy, which says where the log starts"
+                "it names no partition and disagrees with its second copy: the log start offset was taken from \
+                 the second copy"
             }
             (FileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
             (FileState::Missing, None) => return Ok((None, None)),
             (FileState::Missing, Some(copy)) => {
-                copy.recovery_point = 0; // whoever removed it wants the log looked at without it
-                "missing: its second copy says where the log starts"
+                copy.recovery_point = 0; // it was deleted on purpose, so scan the whole log
+                "missing: the log start offset was taken from its second copy"
             }
-            (FileState::Damaged, Some(_)) => "damaged: its second copy says where the log starts",
+            (FileState::Damaged, Some(_)) => "damaged: the log start offset was taken from its second copy",
             (FileState::Damaged, None) => {
-                "damaged, without a second copy: the log starts with its first segment, and deleted records may be back"
+                "damaged, without a second copy: the log starts at its first segment, and deleted records may \
+                 be back"
             }
-            (FileState::Foreign, Some(_)) => "it belongs to another log: its second copy says where the log starts",
+            (FileState::Foreign, Some(_)) => {
+                "it belongs to another log: the log start offset was taken from its second copy"
+            }
             (FileState::Foreign, None) => {
-                "it belongs to another log, and there is no valid second copy: the log starts with its first segment, and \
-                 deleted records may be back"
+                "it belongs to another log, and there is no valid second copy: the log starts at its first \
+                 segment, and deleted records may be back"
             }
         };
         Ok((second, Some(what)))
     }
 
-    /// What another owner of the log knew of it, who may have left gaps anywhere.
+    /// Creates a checkpoint from the offsets that a previous owner recorded, such as a Kafka broker. It allows gaps
+    /// anywhere.
     pub(crate) fn of_elsewhere(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
         let log_end = recovery_point.max(log_start);
         let known = Checkpoint {
@@ -194,7 +205,7 @@ impl Checkpoint {
         Checkpoint { cleaner_offset, ..known.without_places() }
     }
 
-    /// That of a log which has had no record.
+    /// Returns the checkpoint of a log that has never had a record.
     pub(crate) fn of_an_empty_log() -> Self {
         Checkpoint {
             recovery_point: 0,
@@ -207,12 +218,13 @@ impl Checkpoint {
         }
     }
 
-    /// Whether it is the log's own, and the last: what lies behind its recovery point was written in the order that we know.
+    /// Returns whether this is the log's own latest checkpoint, so that data after its recovery point was written in a
+    /// known order.
     pub(crate) fn has_places(&self) -> bool {
         self.active_base != NO_BASE
     }
 
-    /// What still holds when files may have changed since.
+    /// Drops the values that may be outdated if the files have changed since the checkpoint was written.
     fn without_places(self) -> Self {
         Checkpoint { cleaner_offset: 0, gaps_below: Offset::MAX, active_base: NO_BASE, active_size: 0, ..self }
     }
@@ -226,7 +238,7 @@ struct Stored {
     owner: Option<Owner>,
 }
 
-/// The entries that a checkpoint file has.
+/// The set of entries in a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Current,
@@ -234,11 +246,11 @@ enum Format {
     BeforeCompaction,
 }
 
-/// The result of reading one of the two files.
+/// The result of reading the checkpoint file or its second copy.
 enum FileState {
     Missing,
     Damaged,
-    /// Well formed, but it describes another log.
+    /// The file is well formed, but describes another log.
     Foreign,
     Valid(Stored),
 }
@@ -251,14 +263,14 @@ impl Stored {
         Ok(())
     }
 
-    /// Brings the second copy up to date. If that cannot be done now, the next checkpoint does it: the first copy is whole.
-    /// Returns the file, if it was damaged.
+    /// Updates the second copy, and returns a report if it was damaged. A failure is ignored, because the primary file
+    /// is valid and the next checkpoint tries again.
     fn renew_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
         let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
         let found = parse_file(disk, &path).ok().flatten();
         let former = found.as_ref().and_then(Option::as_ref);
         if former == Some(self) || (found.is_none() && new.log_end == 0) {
-            return None; // of a new log nothing can be lost
+            return None; // an empty log has nothing to lose
         }
         let damage = match former {
             Some(former) => {
@@ -276,7 +288,7 @@ impl Stored {
                 file.sync(SyncPoint::CheckpointInPlace).and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName))
             }
         });
-        damage.map(|damage| DamagedFile::new(path, format!("{damage}: written anew")))
+        damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
     }
 
     /// Returns whether the whole directory seems to have been copied from another partition of the same topic: both files name
@@ -294,8 +306,9 @@ impl Stored {
 
     /// Returns whether this checkpoint, which has no owner, must yield to a second copy with a different log start.
     ///
-    /// The copy is durable before a deletion returns and before any segment is removed. So a higher start in the first file is
-    /// either an unfinished deletion or another partition's, unless the segments confirm it. A lower start is never right.
+    /// The copy is durable before a deletion returns and before any segment is removed. So a higher log start offset in
+    /// the primary file comes from an unfinished deletion or from another partition, unless the segments confirm it. A
+    /// lower one is never correct.
     fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {
@@ -347,7 +360,7 @@ impl Stored {
             Some(id) => Some(Owner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? }),
             None => None,
         };
-        // Version, count, CRC and order in one go.
+        // Re-encoding checks the version, the entry count, the CRC and the order together.
         Some(Stored { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
     }
 }
@@ -367,13 +380,13 @@ fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<FileState> {
     Ok(if is_own { FileState::Valid(stored) } else { FileState::Foreign })
 }
 
-/// What the file at `path` says: `None` if it is missing, and within if it is damaged.
+/// Parses the checkpoint file at `path`. Returns `None` if it is missing, and `Some(None)` if it is damaged.
 fn parse_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Option<Stored>>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
-    let mut content = vec![0; 1024]; // longer than any such file
+    let mut content = vec![0; 1024]; // longer than any checkpoint file
     let read = file.read_at(&mut content, 0)?;
     let text = content.get(..read).and_then(|text| std::str::from_utf8(text).ok());
     Ok(Some(text.and_then(Stored::from_text)))
@@ -401,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trip() {
+    fn stored_checkpoint_loads_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Checkpoint::load(&RealDisk::default(), dir.path()).unwrap(), (None, None));
         SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
@@ -409,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn one_copy_is_enough_and_damage_is_told() {
+    fn either_checkpoint_copy_suffices_and_damage_is_reported() {
         let spoil: [fn(&Path); 5] = [
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
@@ -429,16 +442,16 @@ mod tests {
             let found = found.unwrap();
             let recovery_point = if number == 0 { 0 } else { 4711 };
             assert_eq!((found.log_start, found.recovery_point, found.anchor()), (3, recovery_point, None), "{number}");
-            assert!(what.unwrap().contains("second copy says"), "{number}");
+            assert!(what.unwrap().contains("taken from its second copy"), "{number}");
             spoil(&dir.path().join(CHECKPOINT_COPY));
             assert_eq!(load().0, None);
-            assert_eq!(load().1.is_none(), number == 0, "only what never was is not missed");
+            assert_eq!(load().1.is_none(), number == 0, "only two missing files should go unreported");
         }
     }
 
-    /// Wherever it ends between the two copies, the log starts where it did, or where it was to.
+    /// Wherever the write stops, the log start offset is either the old or the new one.
     #[test]
-    fn one_that_is_cut_short_anywhere_leaves_the_old_or_the_new_one() {
+    fn interrupted_store_leaves_old_or_new_checkpoint() {
         let new = Checkpoint { log_start: 4000, ..SAMPLE };
         for changes in 0.. {
             let dir = tempfile::tempdir().unwrap();
@@ -461,9 +474,9 @@ mod tests {
         }
     }
 
-    /// What version 0.1.0 wrote before it compacted anything.
+    /// The text is in the format of version 0.1.0, which had no compaction.
     #[test]
-    fn one_from_before_compaction_is_read() {
+    fn checkpoint_without_gaps_below_entry_is_parsed() {
         let text = "0\n6\nrecovery-point 00000000000000004711\nlog-start-offset 00000000000000000003\n\
                     cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
                     active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";
@@ -474,10 +487,10 @@ mod tests {
     }
 
     #[test]
-    fn no_damage_goes_unnoticed() {
+    fn every_truncation_and_bit_flip_of_checkpoint_is_detected() {
         let text = sample_text();
         for len in 0..text.len() {
-            assert_eq!(Stored::from_text(&text[..len]), None, "cut to {len}");
+            assert_eq!(Stored::from_text(&text[..len]), None, "truncated to {len}");
         }
         for at in 0..text.len() {
             for bit in 0..7 {

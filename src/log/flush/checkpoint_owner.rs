@@ -1,7 +1,8 @@
-//! The check that a checkpoint describes the log in whose directory it lies.
+//! The check that a checkpoint describes the log in its directory.
 //!
-//! A checkpoint decides which records are deleted, so one that was restored into the wrong directory must not be believed. It names
-//! its topic id and partition. A checkpoint of an earlier release does not, and is compared with the segments instead.
+//! A checkpoint decides which records are deleted, so one that was restored into the wrong directory must not be
+//! trusted. It therefore names its topic id and partition. A checkpoint from an earlier release does not, and is
+//! compared with the segments instead.
 
 use std::io;
 use std::ops::ControlFlow;

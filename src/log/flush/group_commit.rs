@@ -1,11 +1,12 @@
-//! Group commit: one caller syncs for all who wait.
+//! Group commit: one thread calls fsync for all threads that are waiting.
 //!
-//! Whoever wants a sync joins the group that is forming, or forms one and leads it. The leader waits until the sync that is
-//! under way has ended, closes its group, and syncs for all in it; who comes later forms the next group meanwhile. A lone
-//! caller pays for no hand-over. Where groups follow each other without a pause, a thread that does nothing else can
-//! [take over](Log::take_over): waking the next leader would cost the device a part of its time.
+//! A thread that needs a sync joins the waiting group, or creates one and becomes its leader. The leader waits until
+//! the running sync has finished, closes its group, and syncs for all members. Threads that arrive meanwhile form the
+//! next group. A single caller thus syncs without any thread handoff. When groups follow each other without a pause, a
+//! dedicated sync thread can [take over](Log::take_over), because the device would be idle while the next leader wakes
+//! up.
 //!
-//! The members of a group wake each other and need no lock afterwards: they look at the ends of the log.
+//! The members of a group wake each other. They need no lock afterwards, because they only load the log's offsets.
 
 use std::io;
 
@@ -17,56 +18,59 @@ use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::Offset;
 
-/// How far a log is durable, who makes it so, and who waits for that.
+/// The durable offset of a log, and the groups of threads that are waiting for an fsync.
 #[derive(Debug)]
 pub(in crate::log) struct Syncing {
-    /// All records below are durable. Raised by the one caller that syncs, after its sync; a stale value only makes a
-    /// reader wait for what is there.
+    /// All records below this offset are durable. Raised by the sync leader after its fsync, and when the log start
+    /// offset passes it. A stale value only makes a thread wait for data that is already durable.
     durable: AtomicI64,
     groups: Ordered<SyncGroups>,
 }
 
 impl Syncing {
-    /// Of a log whose records below `durable` are.
+    /// Creates the sync state of a log that is durable below offset `durable`.
     pub(in crate::log) fn new(durable: Offset) -> Self {
         Syncing { durable: AtomicI64::new(durable), groups: Ordered::new(Place::Grouping, SyncGroups::default()) }
     }
 
-    /// End (exclusive) of what is known to be durable.
+    /// Returns the offset below which all records are known to be durable.
     #[inline]
     pub(in crate::log) fn durable(&self) -> Offset {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// There is nothing below `log_start` any more that could be synced.
+    /// Raises the durable offset to a new log start offset, because deleted records need no sync.
     pub(super) fn leave_behind(&self, log_start: Offset) {
         self.durable.fetch_max(log_start, Ordering::Release);
     }
 
-    /// Returns once every record below `target` is durable and, in mode `fsync`, visible.
+    /// Blocks until every record below `target` is durable and, with durability `fsync`, visible.
     ///
     /// # Errors
     ///
-    /// `Storage` if this sync or an earlier one failed. Nothing is retried: after a failure the system may have dropped
-    /// the pages, and a second sync would report success for what is not there. `Io` if there were no file handles to
-    /// try it with; the records are in the log and can become durable later.
+    /// `Storage` if this sync or an earlier one failed. A failed sync is never retried, because the kernel may have
+    /// dropped the dirty pages, and a second fsync would report success for lost data. `Io` if file descriptors ran
+    /// out; the records are then still in the log, and can become durable later.
     pub(in crate::log) fn sync_to(&self, log: &Log, target: Offset) -> Result<()> {
-        let target = target.min(log.view.load().log_end()); // nobody can make more durable than there is
+        let target = target.min(log.view.load().log_end()); // only appended records can be synced
         while self.durable() < target {
             self.sync_after(log, Some(target), || {}, || false)?;
         }
         Ok(())
     }
 
-    /// Has a sync done that begins after this call, here or by another caller, and waits until it has ended; the ends of
-    /// the log tell what came of it. If it is done here, `write` is called before: what it appends is covered, too. And
-    /// `hand_over` is called afterwards if the next group has formed: it returns whether somebody will take it over.
+    /// Waits for an fsync that starts after this call, performed by this thread or by another. The caller then reads
+    /// the result from the log's offsets.
     ///
-    /// With a `target`, the sync that is under way will do, if that covers it.
+    /// If this thread leads the group, it calls `write` before the fsync, so that the fsync also covers what `write`
+    /// appends. If the next group has formed afterwards, it calls `delegate`, which returns whether another thread will
+    /// sync for that group.
+    ///
+    /// With a `target`, the running fsync suffices if it covers that offset.
     ///
     /// # Errors
     ///
-    /// As [`sync_to`](Log::sync_to), of a sync that was done here.
+    /// The errors of [`sync_to`](Log::sync_to).
     pub(in crate::log) fn sync_after(
         &self,
         log: &Log,
@@ -93,7 +97,7 @@ impl Syncing {
             former.released.wait();
         }
         let Some(turn) = self.close_group(log, |forming| Arc::ptr_eq(forming, &group)) else {
-            group.end(); // it was taken over, and is over
+            group.end(); // another thread took the group over and has synced it
             return group.outcome();
         };
         write();
@@ -102,7 +106,7 @@ impl Syncing {
         outcome
     }
 
-    /// Takes the turn to sync if nobody has it or waits for it.
+    /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
     pub(in crate::log) fn try_turn<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
         let mut groups = self.groups.lock();
         let is_under_way = groups.closed.as_ref().is_some_and(|group| group.released.get().is_none());
@@ -114,12 +118,13 @@ impl Syncing {
         Some(Turn { log, group, former, ended: false })
     }
 
-    /// Takes the turn of a group that was handed over.
+    /// Becomes the sync leader of the waiting group, which the previous leader has delegated.
     pub(in crate::log) fn take_over<'a>(&self, log: &'a Log) -> Option<Turn<'a>> {
         self.close_group(log, |_| true)
     }
 
-    /// From here on those who come form the next group. The turn of those who came before is the caller's, if it `is_its`.
+    /// Closes the waiting group if `matches` accepts it, and makes the caller its sync leader. Later threads form a new
+    /// group.
     fn close_group<'a>(&self, log: &'a Log, is_its: impl FnOnce(&Arc<SyncGroup>) -> bool) -> Option<Turn<'a>> {
         let mut groups = self.groups.lock();
         let group = groups.forming.take_if(|forming| is_its(forming))?;
@@ -127,25 +132,28 @@ impl Syncing {
         Some(Turn { log, group, former, ended: false })
     }
 
-    /// Whether a group waits for its turn.
+    /// Returns whether a group is waiting for the next fsync to start.
     #[cfg(test)]
     pub(in crate::log) fn has_forming_group(&self) -> bool {
         self.groups.lock().forming.is_some()
     }
 
-    /// Whether a sync would have nothing to do.
+    /// Returns whether all appended records are durable and visible, so that a sync has nothing to do.
     pub(super) fn is_all_durable(&self, log: &Log) -> bool {
         let end = log.view.load().log_end();
         end <= self.durable() && end <= log.high_watermark()
     }
 
-    /// Syncs all that is written now, oldest segment first, and moves the ends. One caller at a time.
+    /// Syncs everything written so far, oldest segment first, and advances the durable offset and the high watermark.
+    /// Only the sync leader calls this.
     ///
-    /// Before anything in a new segment is called durable, those before it are sealed and the checkpoint says so. From
-    /// that follows what recovery relies on: where a segment behind the recovery point is torn, nothing in the segments
-    /// behind it was ever promised. Only where the checkpoint cannot be written, for want of room or of file
-    /// handles, is there an exception: those before are durable then all the same, and recovery finds them whole, unless there
-    /// is [damage](super::inherited) in them.
+    /// Before any record in a new segment is declared durable, the earlier segments are sealed and checkpointed.
+    /// Recovery relies on this: if a segment after the recovery point is torn, no record in a later segment was ever
+    /// acknowledged as durable.
+    ///
+    /// The only exception is a checkpoint that cannot be written for lack of disk space or file descriptors. The
+    /// earlier segments are still durable then, and recovery finds them intact. That does not hold if they contain
+    /// [damage](crate::log::recovery::unverified_tail), so in that case the sync fails.
     fn sync_written(&self, log: &Log) -> Result<()> {
         log.inherited.settle_inherited(log)?;
         let view = log.view.load_full();
@@ -162,52 +170,55 @@ impl Syncing {
         Ok(())
     }
 
-    /// Moves the ends after a sync of the last segment that was not durable.
+    /// Handles the result of syncing the oldest segment that was not durable. On success, advances the high watermark
+    /// and the durable offset.
     pub(super) fn note_synced(&self, log: &Log, segment: &Segment, synced: io::Result<End>) -> Result<()> {
         let end = synced.map_err(|error| log.not_synced(segment, error))?;
-        // Visible first: who finds them durable may look for them.
+        // Publish the records first, because a thread that sees them as durable may fetch them.
         segment.show(end);
         self.durable.fetch_max(end.offset, Ordering::Release);
         Ok(())
     }
 }
 
-/// The groups of one log.
+/// The waiting and the most recent sync group of one log.
 #[derive(Debug, Default)]
 struct SyncGroups {
-    /// The group that is forming.
+    /// The group that is waiting for the next fsync, which new threads join.
     forming: Option<Arc<SyncGroup>>,
-    /// The last one that was closed.
+    /// The group that was closed last. Its fsync is running or has finished.
     closed: Option<Arc<SyncGroup>>,
 }
 
-/// Those for whom one sync is done.
+/// The threads that one fsync serves.
 #[derive(Debug, Default)]
 struct SyncGroup {
-    /// Number of members, without the leader.
+    /// Number of members, excluding the leader.
     members: AtomicUsize,
-    /// End of what the sync makes durable, once it has begun. A stale value costs one more sync.
+    /// The offset below which this fsync makes records durable, set when it starts. A stale value costs one more fsync.
     covers: AtomicI64,
-    /// Where they wait for the end of the sync, a few each: see [`wait`](SyncGroup::wait).
+    /// Signals that the fsync has finished. A few members wait on each slot; see [`wait`](SyncGroup::wait).
     ended: [OnceLock<()>; PLACES],
-    /// Why nothing was synced, if that can be tried again: what fails for good the log says.
+    /// The error of the sync, for the members. A retriable error is stored only here, and a permanent one also in the
+    /// log.
     refusal: OnceLock<Error>,
-    /// Set when the leader of the next group need not wait any longer: its turn has come, or somebody took it over and has
-    /// done it.
+    /// Set when the leader of the next group may stop waiting: either it can start its fsync, or another thread has
+    /// synced for it.
     released: OnceLock<()>,
 }
 
-/// Places where members of a group wait.
+/// Number of slots on which the members of a group wait.
 const PLACES: usize = 15;
 
-/// Members that wait in one place, but for the last, which takes the rest.
+/// Number of members per wait slot. The last slot takes all remaining members.
 const MEMBERS_OF_PLACE: usize = 8;
 
 impl SyncGroup {
-    /// Waits until the sync has ended, as one more member.
+    /// Joins the group and blocks until its fsync has finished.
     ///
-    /// To wake a thread that sleeps on an idle processor takes longer than that thread has to do: one that wakes all the
-    /// others would be all that runs. So the first members wake those behind them, in the order of a heap.
+    /// Waking a thread on an idle CPU takes longer than the work which that thread then does, so a single thread that
+    /// woke all members would be the bottleneck. Instead the slots form a binary heap, and the first two members of
+    /// each slot wake its children.
     fn wait(&self) -> Result<()> {
         let number = self.members.fetch_add(1, Ordering::Relaxed);
         let place = (number / MEMBERS_OF_PLACE).min(PLACES - 1);
@@ -223,23 +234,25 @@ impl SyncGroup {
         self.outcome()
     }
 
-    /// What its members are told.
+    /// Returns the result of the sync for the members.
     fn outcome(&self) -> Result<()> {
         self.refusal.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Lets the members go on.
+    /// Wakes the members of the first slot, which wake the others.
     fn end(&self) {
         self.ended.first().map(|first| first.set(()));
     }
 }
 
-/// The turn of the caller that syncs. If it panics, the log takes no more appends and those who wait are told.
+/// The exclusive right to sync a log for one group. If it is dropped by a panic, the log fails and the waiting threads
+/// are woken.
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
     log: &'a Log,
     group: Arc<SyncGroup>,
-    /// The group before. If the turn was taken over, the leader still waits for it to be released.
+    /// The previous group. If this group was taken over, its original leader is still waiting for the previous group to
+    /// be released.
     former: Option<Arc<SyncGroup>>,
     ended: bool,
 }
@@ -249,11 +262,11 @@ impl<'a> Turn<'a> {
         self.log
     }
 
-    /// Makes durable what is written now.
+    /// Makes all records that have been appended so far durable.
     ///
     /// # Errors
     ///
-    /// As [`Log::sync_to`].
+    /// The errors of [`Log::sync_to`].
     pub(crate) fn sync(&self) -> Result<()> {
         self.log.check_failure()?;
         self.begin();
@@ -261,21 +274,21 @@ impl<'a> Turn<'a> {
         if log.syncing.is_all_durable(log) { Ok(()) } else { log.syncing.sync_written(log) }
     }
 
-    /// The sync begins: what is written now will be durable.
+    /// Records that the fsync is starting, and covers everything appended so far.
     pub(super) fn begin(&self) {
         self.group.covers.store(self.log.view.load().log_end(), Ordering::Relaxed);
     }
 
-    /// Wakes the members of the group. If the next one has formed, `hand_over` is asked whether somebody takes it over;
-    /// otherwise its leader is woken. Returns whether it was handed over.
+    /// Ends the sync and wakes the members of the group. If the next group has formed, calls `delegate` to offer it to
+    /// another thread, and wakes its leader if that returns `false`. Returns whether the next group was delegated.
     pub(crate) fn end(mut self, outcome: &Result<()>, hand_over: impl FnOnce() -> bool) -> bool {
         if let Err(error) = outcome {
-            let _ = self.group.refusal.set(error.clone()); // there is one turn for a group
+            let _ = self.group.refusal.set(error.clone()); // a group has only one sync leader
         }
         let next_has_formed = {
             let groups = self.log.syncing.groups.lock();
             if groups.forming.is_none() {
-                let _ = self.group.released.set(()); // under the lock: who comes next does not wait
+                let _ = self.group.released.set(()); // under the lock, so that a later thread does not wait
             }
             groups.forming.is_some()
         };
@@ -291,13 +304,15 @@ impl<'a> Turn<'a> {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         if !self.ended {
-            self.log.fail(Error::storage("a sync panicked: nothing more is accepted; open the broker again"));
+            self.log.fail(Error::storage(
+                "a sync panicked, so the partition accepts no more writes; open the broker again",
+            ));
             let _ = self.group.released.set(());
         }
-        let members = self.group.members.load(Ordering::Relaxed); // who joins now is woken by those before
+        let members = self.group.members.load(Ordering::Relaxed); // earlier members wake any that join now
         let released = self.former.as_ref().is_some_and(|former| former.released.set(()).is_ok());
         if !released || members <= MEMBERS_OF_PLACE {
             self.group.end();
-        } // else the leader, who was never called, wakes the others: who synced for them is at the next group
+        } // else the original leader wakes the members, so that this thread can serve the next group
     }
 }

@@ -1,4 +1,4 @@
-//! One sync for the logs of many partitions.
+//! Concurrent fsyncs for the logs of many partitions.
 
 use super::group_commit::Turn;
 use crate::error::Result;
@@ -8,8 +8,8 @@ use crate::sync::Arc;
 use crate::sys::SyncPoint;
 
 impl Turn<'_> {
-    /// Makes durable what is written now in all logs whose turns these are: as [`Turn::sync`] does for each of them, at the
-    /// same time. One result per turn, in their order.
+    /// Does [`Turn::sync`] for each of `leaders`, with the fsyncs running concurrently. Returns one result per leader,
+    /// in the same order.
     pub(in crate::log) fn sync_together(turns: &[Turn<'_>]) -> Vec<Result<()>> {
         for turn in turns {
             turn.begin();
@@ -25,14 +25,14 @@ impl Turn<'_> {
             None => turn.sync(),
             Some(segment) => match synced.next().flatten() {
                 Some(end) => turn.log().syncing.note_synced(turn.log(), &segment, end),
-                None => turn.sync(), // somebody else was at it
+                None => turn.sync(), // another thread was syncing the file
             },
         };
         turns.iter().zip(segments).map(end).collect()
     }
 }
 
-/// The active segment, if a sync has to do with no other, and has something to do.
+/// Returns the active segment if it needs an fsync, and the log needs no other work such as sealing.
 fn only_unsynced(log: &Log) -> Option<Arc<Segment>> {
     let view = log.view.load();
     let active = view.active();

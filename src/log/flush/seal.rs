@@ -1,4 +1,4 @@
-//! Sealing: what is finished becomes durable, gets its index files, and the checkpoint says so.
+//! Sealing of segments: syncing them, writing their index files, and advancing the recovery point in the checkpoint.
 
 use super::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
@@ -11,34 +11,37 @@ use crate::sync::{AtomicI64, Ordering};
 use crate::sys::{SyncPoint, is_full};
 use crate::types::{FilePos, Offset};
 
-/// How far to seal.
+/// The part of a log that a sealing pass covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum Seal {
-    /// The segments that were rolled over. The recovery point moves to the base of the active one.
+    /// Seals the rolled segments, and moves the recovery point to the base offset of the active segment.
     Rolled,
-    /// These, and what is written to the active one by now becomes durable: the recovery point moves to its end.
+    /// Also syncs the active segment, and moves the recovery point to its current end.
     Synced,
-    /// All of them, when nothing is appended any more.
+    /// Seals all segments including the active one, while no appends can happen.
     All,
 }
 
-/// A place in a segment up to which everything is durable, as the checkpoint says.
+/// The position in a segment up to which the checkpoint declares everything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) struct Anchor {
-    /// Base of the segment.
+    /// Base offset of the segment.
     pub(in crate::log) base: Offset,
     pub(in crate::log) end: End,
 }
 
-/// Bytes that recovery may have to read: a new checkpoint is not worth its syncs for fewer.
+/// The bytes after the last checkpoint that justify a new one. For fewer, scanning them in recovery is cheaper than the
+/// fsyncs.
 const UNCHECKED_MAX: FilePos = 4 << 20;
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
 #[derive(Debug)]
 pub(in crate::log) struct Checkpointer {
-    /// Held while segments are sealed and the checkpoint is written, so that checkpoints never go backwards. Contains the file position of the recovery point, if the checkpoint records one.
+    /// Held while segments are sealed and the checkpoint is written, so that checkpoints never go backwards. Contains
+    /// the file position of the recovery point, if the checkpoint records one.
     sealing: Ordered<Option<Anchor>>,
-    /// The recovery point in the checkpoint file: all records below it are durable. Raised under `sealing`; a stale value only causes a redundant sealing pass.
+    /// The recovery point in the checkpoint file: all records below it are durable. Raised under `sealing`. A stale
+    /// value only causes a redundant sealing pass.
     recovery_point: AtomicI64,
 }
 
@@ -69,39 +72,39 @@ impl Checkpointer {
         self.recovery_point.store(recovery_point, Ordering::Release);
     }
 
-    /// Makes segments that were rolled over durable, writes their index files, and moves the recovery point to the
-    /// base of the active segment.
+    /// Syncs the rolled segments, writes their index files, and moves the recovery point to the base offset of the
+    /// active segment.
     ///
     /// # Errors
     ///
-    /// One that stays if the disk failed; no append follows then. For want of room or of file handles the segments are
-    /// durable and only the checkpoint could not be written, or the room behind one could not be given back: call it again
-    /// later.
+    /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
+    /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
     pub(in crate::log) fn seal_rolled(&self, log: &Log) -> Result<()> {
         self.seal(log, Seal::Rolled)
     }
 
-    /// Whether segments were rolled over that [`seal_rolled`](Log::seal_rolled) has something to do for.
+    /// Returns whether rolled segments are waiting for [`seal_rolled`](Log::seal_rolled).
     pub(in crate::log) fn has_unsealed(&self, log: &Log) -> bool {
         log.failure.get().is_none() && !self.is_rolled_sealed(&log.view.load())
     }
 
-    /// The recovery point alone does not tell: after a close it is where the log ended, which is where the next segment
-    /// begins if the first append after the open finds no room.
+    /// Returns whether all rolled segments are sealed. The recovery point alone does not show that: after a clean close
+    /// it is the log end offset, which becomes the next base offset if the first append after reopening rolls the
+    /// segment.
     fn is_rolled_sealed(&self, view: &View) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
     }
 
-    /// Keeps short what the next open has to read after a crash: if much was written since the last checkpoint, it becomes
-    /// durable and the checkpoint says so, whatever the topic's durability. Called every now and then.
+    /// Bounds the recovery scan after a crash. If enough has been appended since the last checkpoint, syncs the log and
+    /// writes a new checkpoint, regardless of the topic's durability. Called periodically.
     ///
     /// # Errors
     ///
-    /// As [`seal_rolled`](Log::seal_rolled).
+    /// The errors of [`seal_rolled`](Log::seal_rolled).
     pub(in crate::log) fn checkpoint(&self, log: &Log) -> Result<()> {
         if log.is_settling() {
-            return Ok(()); // whoever does that calls it afterwards
+            return Ok(()); // the thread that verifies the tail writes a checkpoint afterwards
         }
         let active = log.view.load().active().clone();
         let unchecked = {
@@ -115,12 +118,13 @@ impl Checkpointer {
         self.seal(log, Seal::Synced)
     }
 
+    /// Seals the segments in `scope`, and writes the checkpoint.
     pub(in crate::log) fn seal(&self, log: &Log, which: Seal) -> Result<()> {
         self.seal_with_start(log, which, log.log_start())
     }
 
-    /// As [`seal`](Checkpointer::seal), and moves the log start to `log_start`, if it is behind the present one: on the disk
-    /// first, then for readers.
+    /// Like [`seal`](Checkpointer::seal), but also raises the log start offset to `log_start`: first on disk, then for
+    /// readers.
     pub(in crate::log) fn seal_with_start(&self, log: &Log, which: Seal, log_start: Offset) -> Result<()> {
         log.check_failure()?;
         log.inherited.settle_inherited(log)?;
@@ -130,31 +134,31 @@ impl Checkpointer {
         let view = log.view.load_full();
         let (active, segments) = (view.active(), view.segments());
         if which == Seal::Rolled && !moves_start && self.is_rolled_sealed(&view) {
-            return Ok(()); // somebody else has done it, or a close has done more
+            return Ok(()); // another thread or a close has already sealed them
         }
         let is_known = *sealed == Some(Anchor { base: active.base(), end: active.written() });
         if which == Seal::All && !moves_start && is_known && active.is_sealed() {
-            write_snapshot(log, which); // one that only says that the log has to be read, or none
+            write_snapshot(log, which); // at most an empty snapshot that forces a replay
             return Ok(()); // nothing was appended since the checkpoint was written
         }
         if which == Seal::All {
-            log.writer.lock().let_go(); // the next append would open the segment again
+            log.writer.lock().let_go(); // a later append would reopen the segment
         }
         let finished = if which == Seal::All { segments.len() } else { segments.len().saturating_sub(1) };
         for segment in segments.iter().take(finished).filter(|segment| !segment.is_sealed()) {
             trim(log, segment)?;
             segment.seal().map_err(|error| log.not_synced(segment, error))?;
             if which != Seal::All {
-                // Who removes records gets a turn: what goes with them need not become durable.
+                // Let retention run between segments, because the segments that it deletes need no fsync.
                 drop(sealed);
                 sealed = self.begin_sealing();
-                log.check_failure()?; // the directory may be gone, and its name another log's
+                log.check_failure()?; // the directory may now belong to another log
                 if !moves_start && active.is_sealed() && log.is_closed() {
-                    return Ok(()); // the close has done the rest
+                    return Ok(()); // the close has sealed the rest
                 }
             }
         }
-        let known = self.recovery_point(); // which a removal can have moved meanwhile
+        let known = self.recovery_point(); // retention may have advanced it meanwhile
         let (base, end, recovery_point) = match which {
             Seal::Rolled => {
                 let (view, recovery_point) = (log.view.load_full(), active.base().max(known));
@@ -164,13 +168,13 @@ impl Checkpointer {
             Seal::Synced => {
                 let end = active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.not_synced(active, error))?;
                 if end.offset < known {
-                    return Ok(()); // all of it went meanwhile
+                    return Ok(()); // retention has deleted all of it meanwhile
                 }
                 (active.base(), end, end.offset)
             }
             Seal::All => (active.base(), active.written(), active.written().offset),
         };
-        write_snapshot(log, which); // its name becomes durable with the checkpoint's
+        write_snapshot(log, which); // the checkpoint's directory sync also covers this file's name
         store_checkpoint(log, recovery_point, log_start, base, end)?;
         let anchor = (recovery_point == end.offset).then_some(Anchor { base, end });
         self.note_checkpoint(&mut sealed, recovery_point, anchor);
@@ -178,22 +182,22 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Writes the checkpoint anew, with the recovery point that it has, for what compaction has to say.
+    /// Rewrites the checkpoint with the same recovery point, to persist the cleaner offset and `gaps_below`.
     pub(in crate::log) fn renew_checkpoint(&self, log: &Log) -> Result<()> {
         self.begin_at(log, log.log_start())
     }
 
-    /// Makes `log_start`, where a segment begins, the log start: on the disk first, then for readers. What lies below goes, so that
-    /// it need not become durable: the log is found to begin where the segment does, whatever a crash leaves of that.
+    /// Advances the log start offset to `log_start`, the base offset of a segment: first on disk, then for readers. The
+    /// records below it need no fsync, because recovery starts the log at that segment whatever a crash leaves of them.
     pub(in crate::log) fn begin_at(&self, log: &Log, log_start: Offset) -> Result<()> {
         let mut sealed = self.begin_sealing();
         log.check_failure()?;
         let (view, known) = (log.view.load_full(), self.recovery_point());
         let recovery_point = known.max(log_start);
-        // Those before it are finished, which those behind the recovery point need not be.
+        // The segments before this one are sealed. Those after the recovery point may not be.
         let open = view.segments_from(recovery_point).first().unwrap_or(view.active());
         if known < recovery_point {
-            open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.not_synced(open, error))?; // and its name
+            open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.not_synced(open, error))?; // also syncs its name
             self.note_checkpoint(&mut sealed, known, None);
         }
         let (base, end) = sealed.map_or((open.base(), open.written()), |anchor| (anchor.base, anchor.end));
@@ -206,12 +210,12 @@ impl Checkpointer {
     }
 }
 
-/// Before the recovery point moves past a segment, its file ends where its batches end. One that cannot be cut now
-/// keeps the recovery point where it is, and nothing else: recovery takes zeros for what they are.
+/// Truncates the preallocated tail of a segment, which must happen before the recovery point moves past it. A failure
+/// only holds back the recovery point, because recovery recognizes trailing zeros.
 fn trim(log: &Log, segment: &Segment) -> Result<()> {
     log.place
         .reserve
-        .with_half_io(|| segment.trim()) // some file systems write anew what they cut
+        .with_half_io(|| segment.trim()) // some file systems need space to truncate
         .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(log.partition()))
 }
 
@@ -226,10 +230,10 @@ fn store_checkpoint(log: &Log, recovery_point: Offset, log_start: Offset, active
         active_size: end.file_pos,
     };
     let LogPlace { disk, dir, reserve, .. } = &log.place;
-    // Another program may take each piece of the reserve as it is released. Commits must still find some afterwards.
+    // Another process may take each part of the reserve as it is released, so leave half of it for offset commits.
     let stored = match reserve.with_half_io(|| checkpoint.store(&**disk, dir)) {
         Err(full) if is_full(&full) => match checkpoint.store_in_place(&**disk, dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has none to write over
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has no file to overwrite
             stored => stored,
         },
         stored => stored,
@@ -240,7 +244,8 @@ fn store_checkpoint(log: &Log, recovery_point: Offset, log_start: Offset, active
             return refused;
         }
         let reason =
-            "the checkpoint could not be written: nothing more is accepted; close the broker and open it again";
+            "the checkpoint could not be written, so the partition accepts no more writes; close the broker and \
+             open it again";
         log.fail(Error::storage(reason).at_file(dir).caused_by(refused))
     })
 }

@@ -1,20 +1,22 @@
-//! What is not committed: the list that reading at `read_committed` passes over.
+//! The list of uncommitted transactions, whose batches a `read_committed` fetch skips.
 //!
-//! Records of aborted transactions are in the log like all others; only a marker behind them says that they do not count.
-//! Kafka hands the list of aborted transactions to its readers with every fetch, out of `.txnindex` files. Here one walk
-//! over the batch headers of the log makes the list, when a reader first meets a transactional batch: index files are no
-//! evidence, and a log that has no transactions is never walked. Later readers go on where the walk has stopped, also in a log
-//! that another process writes.
+//! The records of an aborted transaction stay in the log, and only a later marker shows that they were aborted. Kafka
+//! reads the aborted transactions for each fetch from `.txnindex` files. This module does not trust index files. It
+//! builds the list by scanning the batch headers when a reader first encounters a transactional batch, so a log without
+//! transactions is never scanned. Later readers resume the scan where it stopped, even in a log that another process
+//! writes.
 //!
 //! # Invariants
 //!
-//! - A transaction without a marker stops readers in front of it, if it began at or above `gaps_below` of
-//!   [`LogPlace`](super::LogPlace): it was written here, and will be ended. Compaction never moves that offset past it.
-//! - One that began below came with a log from elsewhere, and can never be decided. It counts as not committed and is passed
-//!   over.
-//! - Where the walk meets damage, nothing is guessed: a batch whose marker may lie there has no known outcome.
+//! - A transaction without a marker blocks readers if it started at or above the `gaps_below` of
+//!   [`LogPlace`](crate::log::LogPlace). It was written by thalweg, and will be ended. Compaction never moves
+//!   `gaps_below` past it.
+//! - A transaction without a marker that started below that offset was imported with the log, and can never be decided.
+//!   It is treated as uncommitted and skipped.
+//! - The scan does not guess at damage: a batch whose marker may be in a damaged range has an unknown outcome.
 //!
-//! Retention may have taken the beginning of a transaction, or all of it but its marker: what is left has the same outcome.
+//! Retention may delete the start of a transaction, or everything except its marker. The remaining batches keep their
+//! outcome.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
@@ -29,50 +31,50 @@ use crate::segment::{End, ReadFailure, Segment, SegmentReader, follows};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
-/// What is known of a batch.
+/// The transaction outcome of a batch, as readers need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum Outcome {
-    /// It counts: its transaction was committed, or it is in none.
+    /// The batch belongs to a committed transaction, or to none.
     Committed,
-    /// It does not count: its transaction was aborted, or never ended.
+    /// The batch's transaction was aborted or has not ended.
     NotCommitted,
-    /// The end of its transaction may lie in a part of the log that cannot be read.
+    /// The transaction's marker may be in a part of the log that cannot be read.
     Unknown,
 }
 
-/// What compaction has to know of a batch.
+/// The transaction outcome of a batch, as compaction needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum Fate {
-    /// It counts like any other.
+    /// The batch is committed or not transactional, and is compacted normally.
     Counts,
-    /// An abort marker says that it does not.
+    /// The batch's transaction has an abort marker, so its records are removed.
     Aborted,
-    /// Its transaction has no end that is known: it neither counts nor goes.
+    /// The transaction has no known marker. Its records are retained, but do not supersede other records.
     Undecided,
 }
 
-/// The transactions in a part of a log that are not committed.
+/// The uncommitted transactions in a range of a log.
 #[derive(Debug)]
 pub(in crate::log) struct Transactions {
-    /// Sorted by producer, then by offset. Those of one producer do not overlap.
+    /// Sorted by producer id, then by offset. The ranges of one producer do not overlap.
     spans: Vec<Span>,
-    /// Offsets that the walk could not see.
+    /// The offset ranges that the scan could not read.
     unseen: Vec<Range<Offset>>,
 }
 
-/// The batches of one transaction.
+/// The offset range of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Span {
     producer_id: i64,
-    /// Base offset of the first batch that is left.
+    /// Base offset of the transaction's first remaining batch.
     first: Offset,
-    /// The marker, or the last offset at which the transaction was known to go on.
+    /// Offset of the marker, or the last offset at which the transaction was known to be open.
     last: Offset,
     outcome: Outcome,
 }
 
 impl Transactions {
-    /// What is known of `batch`, which is transactional and no marker.
+    /// Returns the outcome of a transactional data batch.
     pub(in crate::log) fn outcome(&self, batch: &Batch<'_>) -> Outcome {
         if self.unseen.iter().any(|unseen| unseen.contains(&batch.base_offset())) {
             return Outcome::Unknown;
@@ -80,7 +82,7 @@ impl Transactions {
         self.span_of(batch).map_or(Outcome::Committed, |span| span.outcome)
     }
 
-    /// What becomes of the records of such a batch.
+    /// Returns how compaction must treat a transactional data batch.
     pub(in crate::log) fn fate(&self, batch: &Batch<'_>) -> Fate {
         match self.outcome(batch) {
             Outcome::Committed => Fate::Counts,
@@ -89,7 +91,7 @@ impl Transactions {
         }
     }
 
-    /// The transaction of `batch`, if it is in the list.
+    /// Returns the uncommitted transaction that contains `batch`, if any.
     fn span_of(&self, batch: &Batch<'_>) -> Option<&Span> {
         let (producer_id, offset) = (batch.producer_id()?, batch.base_offset());
         let behind = self.spans.partition_point(|span| (span.producer_id, span.first) <= (producer_id, offset));
@@ -98,27 +100,28 @@ impl Transactions {
     }
 }
 
-/// A transaction that was aborted, or never ended: what a reader of raw batches at `read_committed` has to know.
+/// A transaction that was aborted or never ended. A `read_committed` reader of raw batches must skip its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTransaction {
-    /// The producer that wrote it.
+    /// The id of the producer that wrote the transaction.
     pub producer_id: i64,
-    /// Offset of its first record that is left. It ends at the producer's next abort marker.
+    /// Offset of the transaction's first remaining record. The transaction ends at the producer's next abort marker.
     pub first_offset: Offset,
 }
 
 impl Fetched {
-    /// The transactions of which there may be records in the slices that do not count: the list that Kafka sends along with
-    /// a fetch at `read_committed`. Their batches, from the first offset to the producer's next abort marker, are to be
-    /// passed over, as [`decode`](Fetched::decode) does. There is none for a fetch at `read_uncommitted`.
+    /// Returns the aborted transactions that may have records in the slices, like the list in Kafka's `read_committed`
+    /// fetch response. A reader must skip their batches, from the first offset to the producer's next abort marker, as
+    /// [`decode`](Fetched::decode) does. The list is empty for a fetch at `read_uncommitted`.
     ///
-    /// A transaction whose marker may lie in a damaged part of the log is not listed: only decoding refuses its batches.
+    /// A transaction whose marker may be in a damaged part of the log is not listed. Only decoding rejects its batches.
     ///
-    /// Rule: Kafka's `LocalLog.addAbortedTransactions`.
+    /// Follows Kafka's `LocalLog.addAbortedTransactions`.
     pub fn aborted_transactions(&self) -> impl Iterator<Item = AbortedTransaction> + '_ {
         let mut aborted = BTreeSet::new();
         if let Some(transactions) = &self.transactions {
-            // Told of one whose marker compaction has taken, a reader would pass over the producer's later transactions.
+            // Omit a transaction whose marker compaction has emptied, or the reader would also skip the producer's
+            // later transactions.
             let is_left =
                 |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
             let spans = self.raw_batches().filter(is_left).filter_map(|batch| transactions.span_of(&batch));
@@ -128,18 +131,19 @@ impl Fetched {
         aborted.into_iter().map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
     }
 
-    /// Bytes in front of the first batch of unknown outcome, which a reader of raw batches would take for committed.
+    /// Returns the number of bytes before the first batch with an unknown outcome, which a reader of raw batches would
+    /// treat as committed.
     ///
     /// # Errors
     ///
-    /// `CorruptRecord` if that is the first batch.
+    /// `CorruptRecord` if the very first batch has an unknown outcome.
     #[cfg(feature = "server")]
     pub(crate) fn decided_len(&self) -> Result<usize> {
         if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unseen.is_empty()) {
             let mut len = 0;
             for batch in self.raw_batches() {
                 match crate::log::decode::batch_check::outcome(Some(transactions), &batch) {
-                    Outcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // which says why and where
+                    Outcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // builds the error
                     Outcome::Unknown => return Ok(len),
                     Outcome::Committed | Outcome::NotCommitted => len += batch.size(),
                 }
@@ -153,32 +157,32 @@ impl Fetched {
         self.raw_batches().any(|batch| batch.is_transactional() && !batch.is_control())
     }
 
-    /// The batches of each slice, as far as their framing holds.
+    /// Returns the batches of each slice, up to the first framing error.
     fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
         self.parts().iter().flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))
     }
 }
 
-/// The walk over a log, as far as it has come.
+/// An incremental scan of a log's batch headers that tracks transactions.
 #[derive(Debug, Default)]
 struct Walk {
-    /// Below it there may be gaps in the offsets.
+    /// The offset below which there may be offset gaps.
     gaps_below: Offset,
-    /// Everything below was walked.
+    /// All offsets below this one have been scanned.
     end: Offset,
-    /// The first offset of each producer's transaction that goes on.
+    /// The first offset of each producer's open transaction.
     open: HashMap<i64, Offset>,
-    /// Transactions that have ended otherwise than by a commit, in the order of their ends.
+    /// The transactions that were aborted or have an unknown outcome, ordered by their last offset.
     ended: VecDeque<Span>,
-    /// Most offsets between the beginning and the end of one of these.
+    /// The largest offset span of any transaction in `ended`, which bounds range searches.
     longest: Offset,
-    /// Offsets that it could not see.
+    /// The offset ranges that the scan could not read.
     unseen: Vec<Range<Offset>>,
 }
 
 impl Walk {
-    /// Goes on to the high watermark of `view`, which is not older than that of the last call. `damaged` is what cannot be read.
-    /// The error names the segment that the system does not let be read.
+    /// Continues the scan to the high watermark of `view`, which must not be older than in the previous call. `damaged`
+    /// lists the unreadable ranges. An I/O error is returned with the segment that caused it.
     fn catch_up(
         &mut self,
         view: &View,
@@ -189,7 +193,7 @@ impl Walk {
         let (last_base, last_end) = view.high_watermark();
         let is_overtaken = self.end < gaps_below && self.gaps_below < Offset::MAX && self.end < last_end.offset;
         if self.end < first_base || (is_overtaken && !self.open.is_empty()) {
-            *self = Walk { end: first_base, ..Walk::default() }; // markers may be gone that it has not seen
+            *self = Walk { end: first_base, ..Walk::default() }; // unscanned markers may have been removed
         }
         self.gaps_below = gaps_below;
         self.ended.drain(..self.ended.partition_point(|span| span.last < first_base));
@@ -206,7 +210,7 @@ impl Walk {
             if let Some(offset) = walked.map_err(|error| (Arc::clone(segment), error))? {
                 self.skip(offset..to);
             }
-            // In the view a segment ends where its damage begins.
+            // In the segment list, a damaged segment ends where its damage starts.
             let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
             let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
             for damaged in unread {
@@ -217,12 +221,12 @@ impl Walk {
         Ok(())
     }
 
-    /// Where the oldest transaction begins that is still to be ended.
+    /// Returns the first offset of the oldest open transaction, ignoring imported ones that will never end.
     fn first_open(&self, log: &Log) -> Option<Offset> {
         self.open.values().copied().filter(|first| log.is_written_here(*first)).min()
     }
 
-    /// What is not committed among `offsets`; `None` if all is.
+    /// Returns the uncommitted transactions that overlap `offsets`, or `None` if everything is committed.
     fn within(&self, offsets: Range<Offset>) -> Option<Transactions> {
         let ended = self.ended.range(self.ended.partition_point(|span| span.last < offsets.start)..).copied();
         let ended = ended.take_while(|span| span.last.saturating_sub(self.longest) < offsets.end);
@@ -233,8 +237,8 @@ impl Walk {
         (!spans.is_empty() || !self.unseen.is_empty()).then(|| Transactions { spans, unseen: self.unseen.clone() })
     }
 
-    /// Walks what is left of one segment. Returns the offset from which on nothing is known up to the next segment, if there is
-    /// one.
+    /// Scans the rest of one segment. If the data up to the next segment is damaged or missing, returns the first
+    /// affected offset.
     fn segment(
         &mut self,
         segment: &SegmentReader,
@@ -277,21 +281,21 @@ impl Walk {
         Ok(Some(expected).filter(|_| !ends_there))
     }
 
-    /// A producer has one transaction at a time, from its first batch to its marker.
+    /// Records a transactional data batch, which opens a transaction unless its producer already has one.
     fn note(&mut self, batch: &BatchHeader) {
         if let Some(producer_id) = batch.producer_id() {
             self.open.entry(producer_id).or_insert(batch.base_offset());
         }
     }
 
-    /// The end of a transaction.
+    /// Records a control batch, which ends its producer's transaction.
     fn note_marker(&mut self, batch: &Batch<'_>) -> std::result::Result<(), Malformed> {
         let Some(producer_id) = batch.producer_id() else { return Ok(()) };
         let marker = read_marker(batch)?;
         if matches!(marker, Some(ControlType::Other(_))) {
             return Ok(());
         }
-        // A marker without its record is left of a transaction that was compacted away.
+        // A marker without its record remains from a transaction that compaction has removed.
         let first = self.open.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
@@ -300,7 +304,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Goes on behind `unseen`: whatever goes on at its beginning may have ended in it.
+    /// Skips an unreadable range. Every open transaction may have ended within it, so its outcome becomes unknown.
     fn skip(&mut self, unseen: Range<Offset>) {
         for (producer_id, first) in std::mem::take(&mut self.open) {
             self.note_ended(Span { producer_id, first, last: unseen.start, outcome: Outcome::Unknown });
@@ -314,22 +318,23 @@ impl Walk {
     }
 }
 
-/// The type of a control batch's one record; `None` if compaction has taken it. A marker decides about records far away
-/// from it, so it is believed only with its checksum.
+/// Returns the type of a control batch's single record, or `None` if compaction has removed the record. The checksum is
+/// always verified, because a marker decides the outcome of records far away from it.
 pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Option<ControlType>, Malformed> {
     batch.verify_crc()?;
     if batch.compression()? != Compression::None {
-        return Err(Malformed::BadControl); // it is never compressed
+        return Err(Malformed::BadControl); // control batches are never compressed
     }
     batch.check_records(batch.records_bytes())?;
     let record = RecordIter::new(*batch, batch.records_bytes()).next();
     record.map(|record| ControlType::from_key(record.key().unwrap_or_default())).transpose()
 }
 
-/// Where a log keeps its list.
+/// The lazily built list of a log's uncommitted transactions.
 #[derive(Debug, Default)]
 pub(in crate::log) struct TransactionList {
-    /// Whether the walk has begun. Set once; who does not see it yet looks at what it has fetched.
+    /// Whether the scan has started. Set once. A reader that sees a stale `false` checks its own batches for
+    /// transactions instead.
     is_made: AtomicBool,
     walk: Mutex<Walk>,
 }
@@ -339,8 +344,8 @@ impl TransactionList {
         self.is_made.load(Ordering::Relaxed)
     }
 
-    /// Compaction has taken the aborted records below `end`. If there were any, the walk begins anew and finds what is left: a log
-    /// whose start never moves would keep their transactions for ever.
+    /// Restarts the scan if compaction has removed aborted transactions below `end`. Otherwise a log whose start offset
+    /// never advances would keep them in memory forever.
     pub(in crate::log) fn forget_cleaned(&self, end: Offset) {
         let mut walk = self.walk.lock();
         if walk.ended.front().is_some_and(|span| span.last < end) {
@@ -348,12 +353,13 @@ impl TransactionList {
         }
     }
 
-    /// Returns the first offset of the oldest open transaction that was written here, according to a scan of the log.
+    /// Scans the log, and returns the first offset of the oldest open transaction that was not imported.
     pub(in crate::log) fn first_open(&self, log: &Log) -> Result<Option<Offset>> {
         self.walked(log, |walk, _| walk.first_open(log))
     }
 
-    /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
+    /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open
+    /// transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
     #[inline]
     pub(in crate::log) fn annotate(&self, log: &Log, mut fetched: Fetched, view: &View) -> Result<Option<Fetched>> {
         self.walked(log, |walk, walked| {
@@ -365,7 +371,7 @@ impl TransactionList {
         })
     }
 
-    /// What becomes of a batch's records, as far as its transaction has a say in it.
+    /// Returns how compaction must treat a batch, based on the outcome of its transaction.
     pub(in crate::log) fn fate(&self, log: &Log, batch: &Batch<'_>) -> Result<Fate> {
         if !batch.is_transactional() {
             return Ok(Fate::Counts);
@@ -374,7 +380,7 @@ impl TransactionList {
         Ok(list.map_or(Fate::Counts, |list| list.fate(batch)))
     }
 
-    /// Shows the walk to `look` when it has reached the high watermark, with the segments that it knows.
+    /// Advances the scan to the high watermark, and calls `inspect` with it and with the segment list that it used.
     fn walked<T>(&self, log: &Log, look: impl FnOnce(&Walk, &View) -> T) -> Result<T> {
         let mut walk = self.walk.lock();
         self.is_made.store(true, Ordering::Relaxed);

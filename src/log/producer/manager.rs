@@ -1,29 +1,29 @@
-//! The producers of a log on the disk: which snapshots there are, and how what is known comes back after a restart.
+//! The life cycle of a log's producer state: loading it after a restart, and writing and deleting its snapshots.
 //!
-//! # When what is read and written
+//! # Loading and writing
 //!
-//! - Opening a log removes damaged snapshots, and takes nothing from the others. What is known of producers comes back with
-//!   the first append that needs it: the newest snapshot between the first segment's base and the log end that holds, then
-//!   the headers of the batches from there to the log end.
-//! - A roll takes a copy of what is known, in memory; it is written when the segment that was left is sealed, in the
-//!   background. A close writes one at the log end. A log that never had a producer with an id has none.
-//! - Kept are the snapshots at the last two segment bases and the newest. Retention removes those below the first segment,
-//!   and sees to it first that what they know is not lost.
+//! - Opening a log deletes damaged snapshots, but loads no state. The first append that needs the state loads it from
+//!   the newest valid snapshot between the first segment's base offset and the log end offset, and then replays the
+//!   batch headers after that snapshot.
+//! - A roll copies the state in memory. The copy is written in the background when the rolled segment is sealed.
+//!   Closing the log writes a snapshot at the log end offset. A log that never had an idempotent producer has no
+//!   snapshot.
+//! - The snapshots at the last two segment base offsets and the newest snapshot are retained. Retention deletes those
+//!   below the first segment, after preserving their state.
 //!
 //! # Invariants
 //!
-//! - A snapshot is a hint. It is not synced: one that is torn has the wrong checksum, and then an older one and a longer
-//!   replay take its place, in the end the whole log.
-//! - None above the log end is left when a log is open: what came there later would not be what it speaks of. It is gone
-//!   for good before anything is appended.
-//! - After a close in order a log without a snapshot has no producers. Names are synced with the checkpoint that follows
-//!   them, so where a power cut takes the content of the last one, its name is there. Where it was not a close, or
-//!   nobody looked at the producers after one, a snapshot without a producer at the first base says that the log has to
-//!   be read.
-//! - A snapshot that cannot be written is reported to the log of the process, and fails neither an append nor a close.
+//! - A snapshot is only a hint, and is not synced. A torn one has a wrong checksum, and is replaced by an older one and
+//!   a longer replay, at worst of the whole log.
+//! - An open log has no snapshot above its log end offset, because later appends would not match it. Such a snapshot is
+//!   durably deleted before the first append.
+//! - After a clean close, a log without a snapshot has no producers. A snapshot's file name is synced with the
+//!   following checkpoint, so the name survives even if a power cut loses the content. If the state was never loaded
+//!   after an unclean shutdown, an empty snapshot at the first base offset records that the log must be replayed.
+//! - A failure to write a snapshot is logged as a warning, and fails neither an append nor a close.
 //!
-//! Differently from Kafka, a snapshot counts as long as it is not below the first segment, instead of above the log start:
-//! producers outlive the retention of all their records.
+//! Unlike in Kafka, a snapshot stays valid as long as it is not below the first segment, rather than above the log
+//! start offset. Producer state thus outlives the deletion of all the producer's records.
 
 use std::collections::HashMap;
 use std::io;
@@ -44,36 +44,36 @@ use crate::sync::Arc;
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// Largest snapshot that is read, in bytes: some ten million producers.
+/// Maximum size of a snapshot that is read, in bytes. It holds roughly ten million producers.
 const SNAPSHOT_LEN_MAX: u64 = 1 << 31;
 
-/// The producers of a log, as far as they are known. Changed under the writer's lock.
+/// The producer state of a log and the list of its snapshots. Protected by the writer lock.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Producers {
-    /// `None` until somebody has to know.
+    /// The state of each producer, or `None` until it is first needed.
     states: Option<ProducerStates>,
-    /// Offsets of the snapshots in the directory, the smallest first.
+    /// Offsets of the snapshot files in the directory, in ascending order.
     files: Vec<Offset>,
-    /// Whether the log may have producers although there is no snapshot.
+    /// Whether the log may have producers even if there is no snapshot, so that it must be replayed.
     may_be_lost: bool,
-    /// What was known at the last roll, and where that was, until it is written.
+    /// The offset and the state at the last roll, until they have been written as a snapshot.
     rolled: Option<(Offset, ProducerStates)>,
 }
 
 impl Producers {
-    /// Those of a log without a record.
+    /// Creates the producer state of a log without records.
     pub(in crate::log) fn none() -> Self {
         Producers { states: Some(ProducerStates::default()), ..Producers::default() }
     }
 
-    /// Those of a log with the snapshots `files`. `is_closed` is whether it was closed in order, and is what its checkpoint
-    /// says.
+    /// Creates the unloaded state of a log with snapshots at the offsets `snapshot_offsets`. `is_closed` is whether the
+    /// log was closed cleanly and matches its checkpoint.
     pub(in crate::log) fn unknown(mut files: Vec<Offset>, is_closed: bool) -> Self {
         files.sort_unstable();
         Producers { files, may_be_lost: !is_closed, ..Producers::default() }
     }
 
-    /// Takes note of an append that succeeded.
+    /// Updates the state after `batch` has been appended.
     pub(in crate::log) fn note(&mut self, batch: &Batch<'_>, now: Timestamp) {
         match &mut self.states {
             Some(states) if batch.is_control() => note_marker(states, batch, now),
@@ -82,20 +82,21 @@ impl Producers {
         }
     }
 
-    /// The producer of a batch, if the batch is the one that has to come next of it.
+    /// Returns the state of the batch's producer, if the batch has exactly the next expected sequence number.
     #[inline]
     pub(in crate::log) fn expecting(&mut self, batch: &BatchHeader) -> Option<&mut ProducerState> {
         self.states.as_mut()?.expecting(batch)
     }
 
-    /// Takes a copy of what is known where a new segment begins.
+    /// Copies the state when a new segment starts at `base`, for a later snapshot.
     pub(in crate::log) fn note_roll(&mut self, base: Offset) {
         if let Some(states) = self.states.as_ref().filter(|states| !states.is_empty() || !self.files.is_empty()) {
             self.rolled = Some((base, states.clone()));
         }
     }
 
-    /// The snapshot with which a log is closed that goes from `first_base` to `end`, unless it is there or not needed.
+    /// Returns the offset and content of the snapshot to write when a log with offsets `first_base..end` is closed, if
+    /// one is needed.
     fn at_close(&mut self, first_base: Offset, end: Offset) -> Option<(Offset, Vec<u8>)> {
         self.rolled = None;
         match &self.states {
@@ -108,12 +109,12 @@ impl Producers {
         }
     }
 
-    /// The batch that `batch` repeats, if it does: then it must not be written. The caller holds the writer's lock and
-    /// appends the batch under it, or does not.
+    /// Validates the sequence number of `batch`. Returns the original batch if `batch` is a duplicate, which must not
+    /// be written. The caller must keep the writer lock until it has appended or discarded the batch.
     ///
     /// # Errors
     ///
-    /// Why the batch is refused, and what the system answers when the log has to be read.
+    /// The reason why the batch is rejected, or an I/O error from loading the state.
     #[inline]
     pub(in crate::log) fn find_duplicate(
         &mut self,
@@ -125,20 +126,21 @@ impl Producers {
         if self.states.is_none() && (has_id || !self.files.is_empty()) {
             match self.load_producers(log, now) {
                 Err(error) if has_id => return Err(error),
-                _ => {} // the next one that needs it will find out again
+                _ => {} // the next append that needs the state tries again
             }
         }
         let Some(states) = self.states.as_ref().filter(|_| has_id) else { return Ok(None) };
         match states.check(batch) {
             Check::Append => Ok(None),
-            // Offsets that the engine writes for a producer are not numbered.
+            // Transactional offset commits, which the broker writes for a producer, have no sequence numbers.
             _ if batch.is_transactional() && log.place.uses_reserve => Ok(None),
             Check::Duplicate(original) => Ok(Some(original)),
             Check::Refuse(kind) => Err(Error::new(kind).in_partition(log.partition())),
         }
     }
 
-    /// Finds out what the log knows of producers. The caller holds the writer's lock.
+    /// Loads the producer state from the newest valid snapshot and the batches after it. The caller holds the writer
+    /// lock.
     #[cold]
     fn load_producers(&mut self, log: &Log, now: Timestamp) -> Result<()> {
         let view = log.view.load_full();
@@ -148,17 +150,20 @@ impl Producers {
             if offset < first_base {
                 break;
             }
-            let read = log.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
-                true => {
-                    Err("its newest batch is not the one in the log, so it belongs to another partition".to_owned())
-                }
-                false => Ok(states),
-            });
+            let read =
+                log.place.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
+                    true => Err("its newest batch differs from the one in the log, so it belongs to another partition"
+                        .to_owned()),
+                    false => Ok(states),
+                });
             match read {
                 Ok(states) => found = Some((offset, states)),
                 Err(why) => {
-                    tracing::warn!("{}: the producer snapshot at {offset} does not count: {why}", log.partition());
-                    let _ = log.place.remove_snapshot(offset); // it is not read again, as long as this log is open
+                    tracing::warn!(
+                        "{}: ignoring the invalid producer snapshot at offset {offset}: {why}",
+                        log.partition()
+                    );
+                    let _ = log.place.remove_snapshot(offset); // on failure it is still ignored while the log is open
                     self.files.pop();
                     self.may_be_lost = true;
                 }
@@ -174,8 +179,8 @@ impl Producers {
         Ok(())
     }
 
-    /// Before segments below `first_base` go: what only they and the snapshots below it know becomes known. Returns whether
-    /// it has to be written down. The caller holds the writer's lock.
+    /// Preserves the producer state before the segments and snapshots below `first_base` are deleted. `end` is the log
+    /// end offset. Returns whether a new snapshot must be written. The caller holds the writer lock.
     pub(in crate::log) fn keep_producers(
         &mut self,
         log: &Log,
@@ -183,7 +188,7 @@ impl Producers {
         end: Offset,
         now: Timestamp,
     ) -> bool {
-        // Without a snapshot, what is known may lie in the batches alone.
+        // Without a snapshot, the state may exist only in the batches.
         let goes = self.files.first().map_or(self.may_be_lost, |offset| *offset < first_base);
         if self.states.is_none() && goes && self.load_producers(log, now).is_err() {
             return false;
@@ -210,7 +215,7 @@ impl Producers {
         Ok(self.states.as_ref().map(look).unwrap_or_default())
     }
 
-    /// What is known of producers, as a snapshot would have it.
+    /// Returns the producer state as the entries that a snapshot would contain.
     #[cfg(test)]
     pub(in crate::log) fn known_producers(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
         if self.states.is_none() {
@@ -220,8 +225,8 @@ impl Producers {
         parse_snapshot(&encode_snapshot(states)).unwrap()
     }
 
-    /// For a copy of the log that begins at `first_base` and ends at `end`: the newest snapshot that speaks of nothing else,
-    /// and whether the copy needs one.
+    /// Returns the newest snapshot within the offsets `first_base..=end` of a backup, and whether the backup needs a
+    /// snapshot.
     pub(in crate::log) fn snapshot_of_copy(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
         let Producers { states, files, may_be_lost, .. } = self;
         let fits = files.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
@@ -229,7 +234,7 @@ impl Producers {
         (fits.max(), has_some || !files.is_empty())
     }
 
-    /// The last batch of every producer that is remembered.
+    /// Returns the last batch of every known producer.
     pub(in crate::log) fn last_of_producers(
         &mut self,
         log: &Log,
@@ -238,27 +243,27 @@ impl Producers {
         self.look_at_producers(log, now, ProducerStates::last_of_each)
     }
 
-    /// Every producer that is remembered, by id.
+    /// Returns the state of every known producer, sorted by producer id.
     pub(in crate::log) fn producers(&mut self, log: &Log, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
         self.look_at_producers(log, now, |states| states.sorted().into_iter().map(|(id, state)| (id, *state)).collect())
     }
 
-    /// Forgets producers that were idle for `limit` milliseconds or longer. Returns how many.
+    /// Drops the producers that have been idle for at least `limit` milliseconds, and returns their number.
     ///
-    /// Rule: Kafka's `ProducerStateManager.removeExpiredProducers`. Differently from Kafka, what counts is when they were
-    /// appended to, and not the time that their records claim to be from.
+    /// Follows Kafka's `ProducerStateManager.removeExpiredProducers`, but uses the time of the last append instead of
+    /// the timestamps in the records.
     pub(in crate::log) fn expire_producers(&mut self, now: Timestamp, limit: i64) -> usize {
         self.states.as_mut().map_or(0, |states| states.expire(now, limit))
     }
 }
 
-/// Offsets of the snapshots among the names of a partition's directory.
+/// Returns the offsets of the snapshot files among the file names of a partition's directory.
 pub(in crate::log) fn snapshots(names: &[String]) -> Vec<Offset> {
     names.iter().filter_map(|name| snapshot_offset(name)).collect()
 }
 
 impl LogPlace {
-    /// Removes a snapshot; it may be gone.
+    /// Deletes the snapshot at `offset`. A missing file is not an error.
     pub(in crate::log) fn remove_snapshot(&self, offset: Offset) -> io::Result<()> {
         match self.disk.remove_file(&self.dir.join(snapshot_name(offset))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -266,7 +271,7 @@ impl LogPlace {
         }
     }
 
-    /// Whether a snapshot is there and was written in part only, as a power cut leaves it.
+    /// Returns whether the snapshot at `offset` exists but cannot be parsed, as after a power cut.
     pub(in crate::log) fn is_snapshot_torn(&self, offset: Offset) -> bool {
         self.snapshot_bytes(offset).is_ok_and(|bytes| parse_snapshot(&bytes).is_err())
     }
@@ -280,11 +285,11 @@ impl LogPlace {
         Ok(bytes)
     }
 
-    /// What a snapshot says, or why it does not count.
+    /// Reads the snapshot at `offset`. The inner error describes why it is invalid.
     ///
     /// # Errors
     ///
-    /// `Io` for a want of something that comes back: nothing is known of the snapshot then.
+    /// A retriable I/O error, such as a lack of file descriptors, which says nothing about the snapshot.
     fn read_snapshot(&self, offset: Offset, now: Timestamp) -> Result<std::result::Result<ProducerStates, String>> {
         match self.snapshot_bytes(offset) {
             Ok(bytes) => Ok(parsed(&bytes, offset, now)),
@@ -298,20 +303,20 @@ impl LogPlace {
     }
 }
 
-/// What the content of the snapshot at `offset` says, or why it does not count.
+/// Parses the content of the snapshot at `offset`, or describes why it is invalid.
 fn parsed(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<ProducerStates, String> {
     let mut states = ProducerStates::default();
     for mut entry in parse_snapshot(bytes)? {
         if entry.state.batches().iter().any(|batch| offset < batch.end()) {
-            return Err("it knows of batches behind its own offset".to_owned());
+            return Err("it contains batches after its own offset".to_owned());
         }
-        entry.state.seen = entry.state.seen.min(now); // a clock that went back must not keep it for ever
+        entry.state.seen = entry.state.seen.min(now); // so that it still expires if the clock went back
         states.restore(entry.producer_id, entry.state);
     }
     Ok(states)
 }
 
-/// Adds what the batches from `from` on say. Damage in between hides the rest of its segment, and nothing else.
+/// Applies the batches from offset `from` on to `states`. Damage skips the rest of its segment, but not later segments.
 fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerStates, now: Timestamp) -> Result<()> {
     for segment in view.segments_from(from).iter().filter(|segment| from < segment.written().offset) {
         let refused = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
@@ -319,7 +324,8 @@ fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerS
             Ok(()) => {}
             Err(ReadFailure::Io(error)) => return Err(refused(error)),
             Err(ReadFailure::Damage(damage)) => tracing::warn!(
-                "{}: producers may be unknown that wrote to {} behind byte {}",
+                "{}: the state of producers that wrote to {} after byte {} may be lost, because the segment is \
+                 damaged there",
                 log.partition(),
                 segment.path().display(),
                 damage.file_pos
@@ -329,19 +335,19 @@ fn replay_producers(log: &Log, view: &View, from: Offset, states: &mut ProducerS
     Ok(())
 }
 
-/// Removes the snapshots below the first segment.
+/// Deletes the snapshots below `first_base`, the base offset of the first segment.
 pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
     let gone: Vec<_> = {
         let mut writer = log.writer.lock();
         writer.producers().files.extract_if(.., |offset| *offset < first_base).collect()
     };
     for offset in gone {
-        let _ = log.place.remove_snapshot(offset); // does not count, and goes with the next open
+        let _ = log.place.remove_snapshot(offset); // on failure it is ignored, and deleted by the next open
     }
 }
 
-/// Writes down what is known of producers: what was known at the last roll, or all of it where the log is closed. The
-/// caller holds `sealing`. What fails is left undone.
+/// Writes a producer snapshot: of the current state if the log is being closed, otherwise of the state at the last
+/// roll. The caller holds the `sealing` lock. A failure is only logged.
 pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
     let view = log.view.load_full();
     let first_base = view.segments().first().map_or(0, |first| first.base());
@@ -361,9 +367,9 @@ pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
     let path = log.place.dir.join(snapshot_name(offset));
     let disk = &log.place.disk;
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    let written = log.place.reserve.with_half_io(write); // what it speaks of may be removed next
+    let written = log.place.reserve.with_half_io(write); // the batches that it covers may be deleted next
     if let Err(error) = written {
-        tracing::warn!("{}: the producer snapshot at {offset} was not written: {error}", log.partition());
+        tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
         let _ = disk.remove_file(&path);
         return;
     }
@@ -378,7 +384,7 @@ pub(in crate::log) fn write_snapshot(log: &Log, which: Seal) {
         files.extract_if(.., |file| !kept.contains(file)).collect()
     };
     for offset in gone {
-        let _ = log.place.remove_snapshot(offset); // one that stays does no harm
+        let _ = log.place.remove_snapshot(offset); // a leftover snapshot is harmless
     }
 }
 
@@ -397,7 +403,7 @@ fn contradicts_log(states: &ProducerStates, view: &View) -> bool {
     })
 }
 
-/// Adds what the batches of a segment from `from` on say.
+/// Applies the batches of one segment from offset `from` on to `states`.
 fn replay_segment(
     segment: &Arc<Segment>,
     from: Offset,
@@ -410,7 +416,7 @@ fn replay_segment(
         match reader.find(from, end) {
             Ok(Some((found, _))) => file_pos = found,
             Ok(None) => return Ok(()),
-            Err(ReadFailure::Damage(_)) => {} // from the beginning, as far as it goes
+            Err(ReadFailure::Damage(_)) => {} // replay from the segment's start up to the damage
             Err(error) => return Err(error),
         }
     }
@@ -445,14 +451,15 @@ fn replay_batch(
     Ok(())
 }
 
-/// A marker without its record, or with another one than announced, ends nothing.
+/// Applies a transaction marker to `states`. Ignores a control batch whose record is missing or is not a commit or
+/// abort marker.
 fn note_marker(states: &mut ProducerStates, marker: &Batch<'_>, now: Timestamp) {
     if let Some(coordinator_epoch) = coordinator_epoch(marker) {
         states.end_transaction(marker, coordinator_epoch, now);
     }
 }
 
-/// The epoch of the coordinator that ended a transaction, if that is what the marker does.
+/// Returns the coordinator epoch of a commit or abort marker, or `None` for any other control batch.
 fn coordinator_epoch(marker: &Batch<'_>) -> Option<i32> {
     let kind = read_marker(marker).ok().flatten()?;
     if !matches!(kind, ControlType::Abort | ControlType::Commit) {

@@ -1,7 +1,7 @@
-//! The transactions that go on in a log, from which its last stable offset follows.
+//! The open transactions of a log, which determine its last stable offset.
 //!
-//! A transaction holds readers back from its first batch until its marker is below the high watermark. So the last stable offset
-//! moves only when the high watermark does, and those who wait need no other wake-up.
+//! A transaction holds back readers from its first batch until its marker is below the high watermark. The last stable
+//! offset therefore moves only when the high watermark does, so waiting readers need no separate wake-up.
 
 use std::ops::Range;
 
@@ -14,15 +14,16 @@ use crate::segment::Segment;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, Ordering};
 use crate::types::Offset;
 
-/// The transactions that this process has to end.
+/// The transactions in a log that this process is responsible for ending.
 #[derive(Debug)]
 pub(in crate::log) struct OpenTransactions {
-    /// The oldest first. Held while a batch of one of them is written: a sync can show the batch at any moment. No other lock of
-    /// the log is taken under it.
+    /// The transactions, oldest first. Locked while a transactional batch is written, because a concurrent sync can
+    /// make the batch visible at any moment. No other lock of the log is taken while it is held.
     list: Mutex<Vec<Open>>,
-    /// Whether the list has to be looked at. Stored under its lock, before the write; loaded after the high watermark.
+    /// Whether the list may be non-empty. Stored under its lock before the batch is written, and loaded after the high
+    /// watermark.
     has_any: AtomicBool,
-    /// No batch from here on is transactional. Stored and loaded like `has_any`.
+    /// No batch from this offset on is transactional. Stored and loaded like `has_any`.
     plain_from: AtomicI64,
 }
 
@@ -34,7 +35,7 @@ struct Open {
 }
 
 impl OpenTransactions {
-    /// Of a log that is opened with this end.
+    /// Creates an empty list for a log that is opened with the log end offset `log_end`.
     pub(in crate::log) fn new(log_end: Offset) -> Self {
         OpenTransactions {
             list: Mutex::default(),
@@ -48,12 +49,12 @@ impl OpenTransactions {
         self.has_any.load(Ordering::Acquire)
     }
 
-    /// Whether it is known that no batch from `offset` on is transactional.
+    /// Returns whether it is known that no batch from `offset` on is transactional.
     pub(in crate::log) fn has_had_none_from(&self, offset: Offset) -> bool {
         self.plain_from.load(Ordering::Acquire) <= offset
     }
 
-    /// The last stable offset that goes with a high watermark.
+    /// Returns the last stable offset for the given high watermark.
     #[cold]
     pub(in crate::log) fn stable_below(&self, high_watermark: Offset) -> Offset {
         if !self.has_any() {
@@ -65,7 +66,8 @@ impl OpenTransactions {
         list.first().map_or(high_watermark, |oldest| oldest.first.min(high_watermark))
     }
 
-    /// Has `write` append a batch of a transaction, or its marker, to `active`. The caller holds the writer's lock.
+    /// Calls `write` to append a transactional batch or marker to `active`, and updates the list. The caller holds the
+    /// writer lock.
     #[cold]
     pub(in crate::log) fn write_transactional(
         &self,
@@ -94,7 +96,7 @@ impl OpenTransactions {
         Ok(())
     }
 
-    /// Has a transaction that an earlier process left open hold readers back until it is ended.
+    /// Registers a transaction that an earlier process left open, so that it holds back readers until it is ended.
     pub(in crate::log) fn resume_transaction(&self, producer_id: i64, first: Offset) {
         let mut list = self.list.lock();
         let at = list.partition_point(|open| open.first < first);
@@ -115,8 +117,8 @@ impl OpenTransactions {
         list.iter().map(|open| open.producer_id).collect()
     }
 
-    /// Whether the producer's open transaction is intact within `offsets`, which start and end with its records. Offsets below the
-    /// log start were deleted on purpose, and are not checked.
+    /// Returns whether the producer's open transaction is intact within `offsets`, which start and end with its
+    /// records. Offsets below the log start offset were deleted on purpose, and are not checked.
     ///
     /// Compaction never passes an open transaction, so a missing offset is a lost record, which may have been the producer's.
     pub(in crate::log) fn has_transaction_records(
@@ -149,7 +151,7 @@ fn forget_ended(list: &mut Vec<Open>, high_watermark: Offset) {
     list.retain(|open| open.marker.is_none_or(|marker| high_watermark <= marker));
 }
 
-/// What the index says of an abort marker; `None` if the producer has no records for it to end.
+/// Returns the transaction index entry for an abort marker, or `None` if the producer has no open transaction.
 fn aborted(list: &[Open], producer_id: i64, marker: Offset) -> Option<AbortedEntry> {
     let mut going_on = list.iter().filter(|open| open.marker.is_none());
     let first = going_on.clone().find(|open| open.producer_id == producer_id)?.first;

@@ -1,66 +1,66 @@
-//! Snapshots: what is known of producers, in a file beside the segments.
+//! The file format of producer snapshots.
 //!
-//! `<offset>.snapshot` says what was known before `offset`. Its first part is Kafka's, which has the newest
-//! batch of each producer; a Kafka broker that takes the directory over reads that, and passes over what lies behind. The
-//! second part has what is needed to answer repeats of all five batches after a restart.
+//! `<offset>.snapshot` holds the producer state before `offset`. Its first part is in Kafka's format, and has the
+//! newest batch of each producer. A Kafka broker that takes over the directory reads that part and ignores the rest.
+//! The second part allows detecting duplicates of all five recent batches after a restart.
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 2 | version, 1 |
-//! | 4 | CRC-32C of everything behind this field, the second part included |
+//! | 4 | CRC-32C of everything after this field, including the second part |
 //! | 4 | number of producers |
 //! | 46 each | producer id 8, epoch 2, last sequence 4, last offset 8, offset delta 4, timestamp 8, coordinator epoch 4, first offset of the open transaction 8; -1 for none |
 //! | 8 | `thalweg` and the version of this part, 1 |
-//! | for each producer, in the same order | when it was last seen 8, number of batches 1, and of each batch, the newest last: last sequence 4, offset delta 4, last offset 8, timestamp 8 |
+//! | for each producer, in the same order | time of the last append 8, number of batches 1, and for each batch, the newest last: last sequence 4, offset delta 4, last offset 8, timestamp 8 |
 //!
-//! All numbers are big-endian. A file that a Kafka broker wrote ends after the first part: then the newest batch of each
-//! producer is known. The checksum covers both parts, so a file that was torn or is of two minds is seen to be damaged.
+//! All numbers are big-endian. A file from a Kafka broker ends after the first part, so only the newest batch of each
+//! producer is known. The checksum covers both parts, so a torn or inconsistent file is detected.
 //!
-//! The alternatives were a file of its own, which can contradict Kafka's, and replaying from an earlier snapshot, which
-//! reads up to a whole segment at each open and finds no batch that retention has removed.
+//! Two alternatives were rejected. A separate file could contradict Kafka's. Replaying from an earlier snapshot would
+//! read up to a whole segment at each open, and would miss batches that retention has deleted.
 
 use super::state::{BATCHES_MAX, ProducerBatch, ProducerState, ProducerStates};
 use crate::record::crc32c;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
-/// Ending of a snapshot's name.
+/// File name extension of a snapshot.
 const EXTENSION: &str = ".snapshot";
 
 const VERSION: i16 = 1;
 
-/// Bytes of a producer in Kafka's part (Kafka's `ProducerSnapshot.json`).
+/// Size in bytes of a producer entry in the first part (Kafka's `ProducerSnapshot.json`).
 const ENTRY_LEN: usize = 46;
 
-/// The beginning of the second part, with its version at the end.
+/// The magic bytes that start the second part. The last byte is its version.
 const MARK: [u8; 8] = *b"thalweg\x01";
 
-/// Bytes in front of the first producer: version, checksum, number.
+/// Size in bytes of the header: version, checksum and number of producers.
 const HEADER_LEN: usize = 10;
 
-/// Where the checksum lies, and what it covers begins.
+/// Byte position of the checksum, which covers everything from `CRC_END` on.
 const CRC_OFFSET: usize = 2;
 const CRC_END: usize = 6;
 
-/// A producer in a snapshot.
+/// The entry of one producer in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerEntry {
     pub(crate) producer_id: i64,
     pub(crate) state: ProducerState,
 }
 
-/// The name of the snapshot of what is known before `offset`.
+/// Returns the file name of the snapshot of the state before `offset`.
 pub(crate) fn snapshot_name(offset: Offset) -> String {
     format!("{offset:020}{EXTENSION}")
 }
 
-/// The offset that a snapshot is named after, if that is what the file is.
+/// Returns the offset in the file name of a snapshot, or `None` for any other file name.
 pub(crate) fn snapshot_offset(name: &str) -> Option<Offset> {
     let stem = name.strip_suffix(EXTENSION)?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
     if is_offset { stem.parse().ok() } else { None }
 }
 
-/// The content of a snapshot.
+/// Serializes the producer state as the content of a snapshot file.
 pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
     let producers = states.sorted();
     let mut bytes = Vec::with_capacity(HEADER_LEN + MARK.len() + producers.len() * (ENTRY_LEN + 9 + BATCHES_MAX * 24));
@@ -68,11 +68,13 @@ pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
     bytes.extend([0; 4]);
     bytes.extend(i32::try_from(producers.len()).unwrap_or(i32::MAX).to_be_bytes());
     let producers = producers.get(..i32::MAX as usize).unwrap_or(&producers);
-    producers.iter().for_each(|(id, state)| put_entry(&mut bytes, *id, state));
+    for (id, state) in producers {
+        put_entry(&mut bytes, *id, state);
+    }
     bytes.extend(MARK);
     for (_, state) in producers {
         bytes.extend(state.seen.to_be_bytes());
-        bytes.push(u8::try_from(state.batches().len()).unwrap_or(0)); // 5 at most
+        bytes.push(u8::try_from(state.batches().len()).unwrap_or(0)); // at most 5
         for batch in state.batches() {
             bytes.extend(batch.last_sequence.to_be_bytes());
             bytes.extend(batch.offset_delta.to_be_bytes());
@@ -100,33 +102,33 @@ fn put_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
     bytes.extend(state.transaction_start.unwrap_or(-1).to_be_bytes());
 }
 
-/// Reads a snapshot, ours or a Kafka broker's, or says what is wrong with it.
+/// Parses a snapshot written by thalweg or by a Kafka broker, or describes why it is invalid.
 pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String> {
-    let short = || "it ends before its producers".to_owned();
+    let short = || "the file ends before its producer entries".to_owned();
     let mut fields = Fields(bytes);
     let version = fields.i16().ok_or_else(short)?;
     if version != VERSION {
-        return Err(format!("version {version} is not known here"));
+        return Err(format!("version {version} is not supported"));
     }
     let stored = fields.i32().ok_or_else(short)? as u32;
     let computed = crc32c(fields.0);
     if stored != computed {
-        return Err(format!("the checksum is {computed:08x} but the file says {stored:08x}"));
+        return Err(format!("the checksum is {computed:08x} but the file stores {stored:08x}"));
     }
     let count = fields.i32().ok_or_else(short)?;
     let len = usize::try_from(count).ok().and_then(|count| count.checked_mul(ENTRY_LEN));
     if len.is_none_or(|len| fields.0.len() < len) {
-        return Err(format!("{} bytes are not {count} producers", fields.0.len()));
+        return Err(format!("{} bytes cannot hold {count} producer entries", fields.0.len()));
     }
     let mut entries = (0..count).map(|_| entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
     if let Some(rest) = fields.0.strip_prefix(&MARK) {
         let mut fields = Fields(rest);
         let read = entries.iter_mut().all(|entry| put_batches(&mut fields, &mut entry.state).is_some());
         if !read || !fields.0.is_empty() {
-            return Err("what lies behind the producers are not their batches".to_owned());
+            return Err("the batch lists after the producer entries are malformed".to_owned());
         }
     } else if !fields.0.is_empty() {
-        return Err(format!("{} bytes are left behind {count} producers", fields.0.len()));
+        return Err(format!("{} unexpected bytes follow the {count} producer entries", fields.0.len()));
     }
     Ok(entries)
 }
@@ -145,7 +147,7 @@ fn entry(fields: &mut Fields<'_>) -> Option<ProducerEntry> {
     Some(ProducerEntry { producer_id, state })
 }
 
-/// Puts in what the second part says of a producer.
+/// Reads a producer's recent batches from the second part into `state`.
 fn put_batches(fields: &mut Fields<'_>, state: &mut ProducerState) -> Option<()> {
     let seen: Timestamp = fields.i64()?;
     let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= BATCHES_MAX)?;
@@ -162,7 +164,7 @@ fn put_batches(fields: &mut Fields<'_>, state: &mut ProducerState) -> Option<()>
     Some(())
 }
 
-/// The bytes that are left to be read.
+/// A reader of big-endian fields over the remaining bytes.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -201,12 +203,12 @@ mod tests {
             }
             states.restore(id, state);
         }
-        states.restore(1, ProducerState::new(0, 5)); // after a marker of a new epoch
+        states.restore(1, ProducerState::new(0, 5)); // as after a marker with a new epoch
         states
     }
 
     #[test]
-    fn round_trip() {
+    fn encoded_snapshot_parses_to_same_state() {
         for states in [ProducerStates::default(), sample()] {
             let mut again = ProducerStates::default();
             let bytes = encode_snapshot(&states);
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_part_alone_has_the_newest_batches() {
+    fn kafka_part_alone_yields_newest_batch_of_each_producer() {
         let states = sample();
         let mut bytes = encode_snapshot(&states);
         bytes.truncate(HEADER_LEN + 3 * ENTRY_LEN);
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damage_goes_unnoticed() {
+    fn every_truncation_and_bit_flip_of_snapshot_is_detected() {
         let bytes = encode_snapshot(&sample());
         for len in 0..bytes.len() {
             parse_snapshot(&bytes[..len]).unwrap_err();
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_cannot_be_with_a_right_checksum_do_no_harm() {
+    fn invalid_values_with_valid_checksum_do_not_panic() {
         let bytes = encode_snapshot(&sample());
         for at in CRC_END..bytes.len() {
             for value in [0x00, 0x7f, 0x80, 0xff] {
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kafkas() {
+    fn snapshot_file_names_match_kafka() {
         assert_eq!(snapshot_name(4711), "00000000000000004711.snapshot");
         assert_eq!(snapshot_offset("00000000000000004711.snapshot"), Some(4711));
         for other in ["4711.snapshot", "0000000000000000471x.snapshot", "00000000000000004711.log", ".snapshot"] {

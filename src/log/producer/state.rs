@@ -1,10 +1,10 @@
-//! What a log knows of the idempotent producers that write to it, and what it answers to their batches.
+//! The state of the idempotent producers of a log, and the validation of their batches.
 //!
-//! A retried batch carries the sequence numbers of the first try. The last five batches of each producer are remembered:
-//! a repeat of one of them is answered with the offsets that it got, and nothing is written. Five, because a producer has
-//! at most as many batches under way. Nothing here reads or writes a file, see [`producers`](super::producers).
+//! A retried batch has the same sequence numbers as the original. The last five batches of each producer are kept,
+//! because a producer has at most five in flight. A duplicate of one of them is acknowledged with the original offsets,
+//! and is not written. This module does no I/O; see [`manager`](super::manager) for that.
 //!
-//! Rule: Kafka's `ProducerStateManager`, `ProducerAppendInfo`, `ProducerStateEntry`.
+//! Follows Kafka's `ProducerStateManager`, `ProducerAppendInfo` and `ProducerStateEntry`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,21 +15,21 @@ use crate::error::ErrorKind;
 use crate::record::BatchHeader;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
-/// Batches of a producer that are remembered.
+/// Number of recent batches that are kept per producer for duplicate detection.
 pub(crate) const BATCHES_MAX: usize = 5;
 
-/// The epoch of a coordinator that never wrote a marker.
+/// The coordinator epoch of a producer for which no marker has been written.
 pub(in crate::log) const NO_COORDINATOR_EPOCH: i32 = -1;
 
-/// A batch that was appended.
+/// The metadata of an appended batch, kept for duplicate detection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProducerBatch {
-    /// Sequence number of its last record; -1 for none, which only a group coordinator's batch has.
+    /// Sequence number of the last record, or -1 for a group coordinator's batch, which has none.
     pub(crate) last_sequence: i32,
-    /// Last offset minus base offset, 0 or more.
+    /// The last offset minus the base offset. Never negative.
     pub(crate) offset_delta: i32,
     pub(crate) last_offset: Offset,
-    /// The largest of its records, or the time of its append where the topic stamps records.
+    /// The largest record timestamp, or the append time if the topic uses `LogAppendTime`.
     pub(crate) timestamp: Timestamp,
 }
 
@@ -43,43 +43,43 @@ impl ProducerBatch {
         }
     }
 
-    /// Sequence number of its first record.
+    /// Returns the sequence number of the first record.
     pub(crate) fn first_sequence(&self) -> i32 {
         // Sequence numbers wrap from 2^31 - 1 to 0.
         if self.last_sequence < 0 { -1 } else { self.last_sequence.wrapping_sub(self.offset_delta) & i32::MAX }
     }
 
-    /// Offset of its first record.
+    /// Returns the offset of the first record.
     pub(crate) fn base_offset(&self) -> Offset {
         self.last_offset.saturating_sub(Offset::from(self.offset_delta))
     }
 
-    /// The offset after its last record.
+    /// Returns the offset after the last record.
     pub(crate) fn end(&self) -> Offset {
         self.last_offset.saturating_add(1)
     }
 }
 
-/// What is known of one producer.
+/// The state of one producer id in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerState {
     pub(crate) epoch: i16,
-    /// Batches that are remembered.
+    /// Number of valid entries in `batches`.
     count: u8,
-    /// Of the coordinator that wrote the last marker.
+    /// Epoch of the coordinator that wrote the last marker.
     pub(crate) coordinator_epoch: i32,
-    /// The first `count` are remembered, the newest last.
+    /// The recent batches, newest last. Only the first `count` are valid.
     batches: [ProducerBatch; BATCHES_MAX],
-    /// That of the last batch or marker.
+    /// Timestamp of the producer's last batch or marker.
     pub(crate) last_timestamp: Timestamp,
-    /// When something of it was last appended, by the wall clock: records may have any time.
+    /// Wall-clock time of the producer's last append. Expiry uses this, because record timestamps are arbitrary.
     pub(crate) seen: Timestamp,
-    /// First offset of the transaction that is open.
+    /// First offset of the producer's open transaction, if any.
     pub(crate) transaction_start: Option<Offset>,
 }
 
 impl ProducerState {
-    /// A producer of which nothing is remembered but its epoch.
+    /// Creates the state of a producer with no known batches.
     pub(crate) fn new(epoch: i16, now: Timestamp) -> Self {
         ProducerState {
             epoch,
@@ -92,12 +92,12 @@ impl ProducerState {
         }
     }
 
-    /// The batches that are remembered, the newest last.
+    /// Returns the recent batches, newest last.
     pub(crate) fn batches(&self) -> &[ProducerBatch] {
         self.batches.get(..usize::from(self.count)).unwrap_or_default()
     }
 
-    /// Remembers `batch`, in the place of the oldest one where there are five.
+    /// Adds `batch` to the recent batches, evicting the oldest if there are already five.
     pub(crate) fn push(&mut self, batch: ProducerBatch) {
         if usize::from(self.count) == BATCHES_MAX {
             self.batches.copy_within(1.., 0);
@@ -109,12 +109,12 @@ impl ProducerState {
         }
     }
 
-    /// The sequence number that has to follow.
+    /// Returns the sequence number that the next batch must start with.
     fn next_sequence(&self) -> i32 {
         self.batches().last().map_or(0, |last| last.last_sequence.wrapping_add(1) & i32::MAX)
     }
 
-    /// Takes note of a batch or marker of `epoch`: what was remembered of another epoch does not count any more.
+    /// Updates the epoch and the timestamps for a batch or marker. A new epoch clears the recent batches.
     fn enter(&mut self, epoch: i16, timestamp: Timestamp, now: Timestamp) {
         if self.epoch != epoch {
             self.epoch = epoch;
@@ -123,7 +123,7 @@ impl ProducerState {
         (self.last_timestamp, self.seen) = (timestamp, now);
     }
 
-    /// Takes note of a batch that was appended.
+    /// Updates the state for an appended batch.
     pub(in crate::log) fn note(&mut self, header: &BatchHeader, now: Timestamp) {
         self.enter(header.producer_epoch(), header.max_timestamp(), now);
         self.push(ProducerBatch::of(header));
@@ -155,45 +155,48 @@ impl ProducerState {
     }
 }
 
-/// Where the newest batch of a producer is.
+/// The last batch of a producer, whose header compaction must retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastOfProducer {
-    /// The last offset of its newest batch; `None` if only a marker is known of its epoch.
+    /// Last offset of the producer's newest batch, or `None` if its current epoch has only a marker.
     pub(crate) data_offset: Option<Offset>,
     pub(crate) epoch: i16,
 }
 
-/// What is to be done with a batch.
+/// The result of validating a batch against its producer's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     Append,
-    /// It was appended before, as this one.
+    /// The batch duplicates this earlier batch.
     Duplicate(ProducerBatch),
     Refuse(ErrorKind),
 }
 
-/// All producers that a log knows.
+/// The state of all producers of a log, by producer id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProducerStates {
     by_id: HashMap<i64, ProducerState, RandomState>,
 }
 
 impl ProducerStates {
-    /// What is to be done with a batch that is to be appended. Nothing is remembered of it before [`note`](Self::note).
+    /// Validates a batch before it is appended. The state does not change until [`note`](Self::note) is called.
     ///
-    /// Rule: Kafka's `ProducerAppendInfo`: first the epoch is looked at, then whether the batch was seen, then the sequence.
+    /// Follows Kafka's `ProducerAppendInfo`: it checks the epoch, then for a duplicate, then the sequence number.
     pub(crate) fn check(&self, header: &BatchHeader) -> Check {
         let Some(producer_id) = header.producer_id() else { return Check::Append };
         if header.is_control() {
-            return Check::Append; // a coordinator's, which has its own rules
+            return Check::Append; // markers come from the coordinator, and have no sequence
         }
         if header.base_sequence() < 0 {
-            return Check::Refuse(ErrorKind::InvalidRecord { reason: "a producer with an id numbers its records" });
+            return Check::Refuse(ErrorKind::InvalidRecord {
+                reason: "a batch with a producer id must have a sequence number",
+            });
         }
         self.by_id.get(&producer_id).map_or(Check::Append, |state| state.check(producer_id, header))
     }
 
-    /// The producer of a batch, if [`check`](Self::check) would let it append for being the next one of an epoch that is known.
+    /// Returns the producer's state if the batch is non-transactional and has the current epoch and the next sequence
+    /// number, so that [`check`](Self::check) would accept it.
     #[inline]
     pub(in crate::log) fn expecting(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
         let state = self.by_id.get_mut(&header.producer_id()?)?;
@@ -202,15 +205,15 @@ impl ProducerStates {
         (is_next && is_plain).then_some(state)
     }
 
-    /// Takes note of a batch that was appended, or is found in the log: whatever it says is so. Of markers
-    /// [`end_transaction`](Self::end_transaction) takes note.
+    /// Updates the state for a batch that was appended or found in the log, without validating it. Markers go to
+    /// [`end_transaction`](Self::end_transaction) instead.
     pub(crate) fn note(&mut self, header: &BatchHeader, now: Timestamp) {
         let Some(producer_id) = header.producer_id().filter(|_| !header.is_control()) else { return };
         let state = self.by_id.entry(producer_id);
         state.or_insert_with(|| ProducerState::new(header.producer_epoch(), now)).note(header, now);
     }
 
-    /// Takes note of a marker, which ends the transaction of its producer.
+    /// Updates the state for a marker, which ends its producer's transaction.
     pub(crate) fn end_transaction(&mut self, header: &BatchHeader, coordinator_epoch: i32, now: Timestamp) {
         let Some(producer_id) = header.producer_id() else { return };
         let state = self.by_id.entry(producer_id);
@@ -220,15 +223,15 @@ impl ProducerStates {
         state.transaction_start = None;
     }
 
-    /// Puts in what a snapshot says of a producer, unless something is known of it.
+    /// Inserts a producer's state from a snapshot, unless the producer is already known.
     pub(crate) fn restore(&mut self, producer_id: i64, state: ProducerState) {
         if let Entry::Vacant(vacant) = self.by_id.entry(producer_id) {
             vacant.insert(state);
         }
     }
 
-    /// Forgets producers that have been idle for `limit` milliseconds or longer at `now` and have no transaction open.
-    /// Returns how many.
+    /// Drops the producers that have been idle for at least `limit` milliseconds at `now` and have no open transaction.
+    /// Returns their number.
     pub(crate) fn expire(&mut self, now: Timestamp, limit: i64) -> usize {
         let count = self.by_id.len();
         self.by_id.retain(|_, state| state.transaction_start.is_some() || now.saturating_sub(state.seen) < limit);
@@ -243,7 +246,7 @@ impl ProducerStates {
         self.by_id.is_empty()
     }
 
-    /// Where the newest batch of each producer is.
+    /// Returns the last batch of each producer.
     pub(crate) fn last_of_each(&self) -> HashMap<i64, LastOfProducer, RandomState> {
         let last_of = |state: &ProducerState| LastOfProducer {
             data_offset: state.batches().last().map(|batch| batch.last_offset),
@@ -252,7 +255,7 @@ impl ProducerStates {
         self.by_id.iter().map(|(id, state)| (*id, last_of(state))).collect()
     }
 
-    /// The producers, by id.
+    /// Returns all producers, sorted by id.
     pub(crate) fn sorted(&self) -> Vec<(i64, &ProducerState)> {
         let mut sorted: Vec<_> = self.by_id.iter().map(|(id, state)| (*id, state)).collect();
         sorted.sort_unstable_by_key(|(id, _)| *id);
@@ -268,7 +271,7 @@ mod tests {
     use super::*;
     use crate::record::{Batch, BatchBuilder, Compression, assign};
 
-    /// A batch as an append finds it.
+    /// The header fields of a test batch.
     #[derive(Clone, Copy, Debug)]
     struct Sent {
         id: i64,
@@ -315,7 +318,7 @@ mod tests {
         Check::Refuse(ErrorKind::OutOfOrderSequence { producer_id: 7, sequence, expected })
     }
 
-    /// Batches of ten records each, at offsets 100, 110 and so on.
+    /// Creates a state with `count` batches of ten records each, at offsets 100, 110 and so on.
     fn with_batches(count: i32) -> ProducerStates {
         let mut states = ProducerStates::default();
         for at in 0..count {
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_the_last_five_batches_is_answered_with_its_offsets() {
+    fn duplicates_of_last_five_batches_return_original_offsets() {
         let states = with_batches(7);
         for at in 2..7 {
             let Check::Duplicate(batch) = check(&states, sent(3, at * 10, 10)) else { panic!("batch {at}") };
@@ -333,12 +336,16 @@ mod tests {
             assert_eq!((batch.base_offset(), batch.end(), batch.timestamp), (base, base + 10, 1009));
         }
         for at in 0..2 {
-            assert_eq!(check(&states, sent(3, at * 10, 10)), out_of_order(at * 10, 70), "older than the five");
+            assert_eq!(
+                check(&states, sent(3, at * 10, 10)),
+                out_of_order(at * 10, 70),
+                "only the last five batches are kept"
+            );
         }
     }
 
     #[test]
-    fn a_part_of_a_batch_or_more_than_one_is_no_duplicate() {
+    fn partially_overlapping_batch_is_out_of_order_not_duplicate() {
         let states = with_batches(3);
         for (sequence, count) in [(20, 9), (20, 11), (21, 9), (10, 20), (19, 11)] {
             assert_eq!(check(&states, sent(3, sequence, count)), out_of_order(sequence, 30));
@@ -346,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_epoch_is_refused_even_with_the_sequences_of_a_batch() {
+    fn lower_epoch_is_fenced_even_for_duplicate_sequences() {
         let states = with_batches(3);
         let refused = |epoch| Check::Refuse(ErrorKind::InvalidProducerEpoch { producer_id: 7, epoch, current: 3 });
         for sequence in [0, 20, 30] {
@@ -355,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_producer_begins_with_any_sequence() {
+    fn unknown_producer_may_start_at_any_sequence() {
         let mut states = ProducerStates::default();
         append(&mut states, sent(5, 12345, 2));
         assert_eq!(check(&states, sent(5, 12347, 1)), Check::Append);
@@ -363,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_epoch_begins_with_0_and_forgets_the_batches() {
+    fn higher_epoch_must_start_at_zero_and_clears_recent_batches() {
         let mut states = with_batches(3);
         assert_eq!(check(&states, sent(4, 30, 10)), out_of_order(30, 0));
         assert_eq!(check(&states, sent(4, 20, 10)), out_of_order(20, 0));
@@ -373,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_sequence_is_appended_and_a_gap_is_not() {
+    fn next_sequence_is_accepted_and_gap_is_rejected() {
         let states = with_batches(3);
         assert_eq!(check(&states, sent(3, 30, 1)), Check::Append);
         for sequence in [29, 31, 1000, i32::MAX] {
@@ -382,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_wrap_from_the_largest_to_0() {
+    fn sequence_wraps_from_i32_max_to_zero() {
         let mut states = ProducerStates::default();
         append(&mut states, sent(0, i32::MAX - 1, 2));
         assert_eq!(check(&states, sent(0, 1, 1)), out_of_order(1, 0));
@@ -390,7 +397,7 @@ mod tests {
         assert!(
             matches!(check(&states, sent(0, i32::MAX - 1, 2)), Check::Duplicate(batch) if batch.base_offset() == 0)
         );
-        // A batch with the wrap inside of it.
+        // The sequence wraps in the middle of a batch.
         let mut states = ProducerStates::default();
         append(&mut states, Sent { offset: 40, ..sent(0, i32::MAX - 1, 5) });
         assert!(matches!(check(&states, sent(0, i32::MAX - 1, 5)), Check::Duplicate(batch) if batch.end() == 45));
@@ -399,12 +406,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_outside_the_open_transaction_is_refused() {
+    fn non_transactional_batch_during_open_transaction_is_rejected() {
         let mut states = ProducerStates::default();
         append(&mut states, Sent { transactional: true, ..sent(1, 0, 1) });
         let refused = Check::Refuse(ErrorKind::InvalidTxnState { producer_id: 7 });
         assert_eq!(check(&states, sent(1, 1, 1)), refused);
-        assert_eq!(check(&states, sent(1, 5, 1)), out_of_order(5, 1), "the sequence comes first");
+        assert_eq!(check(&states, sent(1, 5, 1)), out_of_order(5, 1), "the sequence should be checked first");
         append(&mut states, Sent { transactional: true, offset: 1, ..sent(1, 1, 1) });
         Sent { offset: 2, ..sent(1, -1, 1) }.with_header(|header| states.end_transaction(header, 9, 6000));
         append(&mut states, Sent { offset: 3, ..sent(1, 2, 1) });
@@ -412,34 +419,34 @@ mod tests {
     }
 
     #[test]
-    fn records_without_a_number_are_refused_and_those_without_an_id_are_not_looked_at() {
+    fn missing_sequence_is_rejected_only_with_producer_id() {
         let states = with_batches(1);
         assert!(matches!(check(&states, sent(3, -1, 1)), Check::Refuse(ErrorKind::InvalidRecord { .. })));
         assert_eq!(check(&states, Sent { id: -1, ..sent(-1, -1, 1) }), Check::Append);
     }
 
     #[test]
-    fn idle_producers_are_forgotten_but_those_with_an_open_transaction() {
-        let mut states = with_batches(1); // seen at 5000
+    fn idle_producers_expire_unless_transaction_is_open() {
+        let mut states = with_batches(1); // last append at time 5000
         note(&mut states, Sent { id: 8, transactional: true, ..sent(0, 0, 1) });
         Sent { id: 9, ..sent(0, 0, 1) }.with_header(|header| states.note(header, 5001));
         assert_eq!(states.expire(5999, 1000), 0);
         assert_eq!(states.expire(6000, 1000), 1);
         assert_eq!(states.sorted().iter().map(|(id, _)| *id).collect::<Vec<_>>(), [8, 9]);
-        assert_eq!(check(&states, sent(0, 555, 1)), Check::Append, "unknown again");
+        assert_eq!(check(&states, sent(0, 555, 1)), Check::Append, "an expired producer should be unknown");
         assert_eq!(states.expire(i64::MAX, 1000), 1);
-        assert_eq!(states.expire(0, 1000), 0, "a clock that went back");
+        assert_eq!(states.expire(0, 1000), 0, "nothing should expire when the clock goes back");
     }
 
     #[test]
-    fn whatever_is_found_in_a_log_is_taken() {
+    fn replayed_batches_are_applied_without_validation() {
         let mut states = with_batches(3);
         note(&mut states, Sent { offset: 900, ..sent(3, 77, 1) });
         note(&mut states, Sent { offset: 901, ..sent(1, 5, 1) });
         assert_eq!(check(&states, sent(1, 6, 1)), Check::Append);
     }
 
-    /// The table again, over all batches that were ever appended.
+    /// A naive model of the check, which searches all batches that were ever appended.
     fn naive(appended: &[Sent], batch: Sent) -> &'static str {
         let ours: Vec<_> = appended.iter().filter(|other| other.id == batch.id).collect();
         let Some(newest) = ours.last() else { return "append" };
@@ -462,12 +469,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_state_is_as_good_as_all_batches(steps in vec((0..3_i64, 0..3_i16, 0..12_u8, 1..4_i32, any::<bool>()), 1..120)) {
+        fn sequence_check_matches_naive_model(steps in vec((0..3_i64, 0..3_i16, 0..12_u8, 1..4_i32, any::<bool>()), 1..120)) {
             let (mut states, mut appended) = (ProducerStates::default(), Vec::<Sent>::new());
             for (id, epoch, pick, count, restarts) in steps {
                 let newest = appended.iter().rev().find(|other: &&Sent| other.id == id);
                 let next = newest.map_or(0, |newest| newest.sequence.wrapping_add(newest.count) & i32::MAX);
-                // What follows, what was there, what begins anew, and something near the wrap.
+                // Picks the next sequence, a duplicate, a sequence near the wrap, a gap, or a restart at zero.
                 let back = appended.iter().rev().filter(|other| other.id == id).nth(usize::from(pick));
                 let (epoch, sequence, count) = match (pick, back, newest) {
                     (0..=2, _, Some(newest)) => (newest.epoch, next, count),

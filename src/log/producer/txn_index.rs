@@ -1,11 +1,13 @@
-//! `<base>.txnindex`: the transactions whose abort markers lie in a segment, for a Kafka broker that is given the log.
+//! The transaction index `<base>.txnindex`, which lists the transactions whose abort markers are in a segment. It is
+//! written for a Kafka broker that takes over the log.
 //!
 //! ```text
-//! i16 version 0  i64 producer id  i64 first offset  i64 offset of the marker  i64 last stable offset behind the marker
+//! i16 version 0  i64 producer id  i64 first offset  i64 offset of the marker  i64 last stable offset after the marker
 //! ```
 //!
-//! Readers here do [not use it](super::transactions). An entry is durable before its marker is written. Where a crash takes the
-//! marker, the next open removes the entry, and writes both again if records of the transaction have survived.
+//! thalweg's own readers [do not use it](super::aborted_txns). An entry is durable before its marker is written. If a
+//! crash loses the marker, the next open removes the entry, and writes both again if any records of the transaction
+//! have survived.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,21 +19,21 @@ use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 use crate::types::Offset;
 
-/// Bytes of an entry (Kafka's `AbortedTxn.json`).
+/// Size of an entry in bytes (Kafka's `AbortedTxn.json`).
 const ENTRY_LEN: u64 = 34;
 
-/// Where the offset of the marker stands in it.
+/// Byte position of the marker's offset within an entry.
 const MARKER_AT: u64 = 18;
 
-/// What an entry says beside the offset of its marker.
+/// The fields of a transaction index entry, apart from the offset of the marker.
 pub(in crate::log) struct AbortedEntry {
     pub(in crate::log) producer_id: i64,
     pub(in crate::log) first: Offset,
     pub(in crate::log) last_stable: Offset,
 }
 
-/// Brings the index of the segment at `base` up to an abort marker that is about to be written. A failure does not keep the
-/// transaction from ending, since readers wait for that.
+/// Updates the transaction index of the segment at `base` for an abort marker that is about to be written. A failure is
+/// only logged, because readers are waiting for the transaction to end.
 pub(in crate::log) fn index_aborted(place: &LogPlace, base: Offset, marker: Offset, entry: Option<AbortedEntry>) {
     let (disk, path) = (&*place.disk, index_path(&place.dir, base));
     let write = || {
@@ -50,11 +52,14 @@ pub(in crate::log) fn index_aborted(place: &LogPlace, base: Offset, marker: Offs
     };
     if let Err(error) = write() {
         let path = path.display();
-        tracing::warn!("{path} lacks the abort at {marker}; a Kafka broker would have to recover the segment: {error}");
+        tracing::warn!(
+            "cannot add the abort at offset {marker} to {path}; a Kafka broker would have to recover the segment: \
+         {error}"
+        );
     }
 }
 
-/// Copies the index of the segment at `base`, if it has one, for a copy of the log that ends at `end`.
+/// Copies the transaction index of the segment at `base`, if there is one, into a backup that ends at offset `end`.
 pub(in crate::log) fn copy_aborted_index(place: &LogPlace, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
     let (disk, to) = (&*place.disk, index_path(target, base));
     if !copy_file(disk, &index_path(&place.dir, base), &to)? {
@@ -65,11 +70,11 @@ pub(in crate::log) fn copy_aborted_index(place: &LogPlace, base: Offset, end: Of
     file.sync(SyncPoint::Backup)
 }
 
-/// Removes the index of a segment that goes, if it has one.
+/// Deletes the transaction index of a deleted segment, if there is one.
 pub(in crate::log) fn remove_aborted_index(place: &LogPlace, base: Offset) {
     let path = index_path(&place.dir, base);
     if place.disk.entry(&path).is_ok() {
-        let _ = place.disk.remove_file(&path); // without its segment it means nothing
+        let _ = place.disk.remove_file(&path); // an index without its segment is harmless
     }
 }
 
@@ -86,7 +91,7 @@ pub(in crate::log) fn truncate_aborted_index(disk: &dyn Disk, path: &Path, end: 
     file.sync(SyncPoint::AbortedIndex)
 }
 
-/// Cuts off what is torn, and the entries of markers from `end` on. Returns the bytes that are left.
+/// Truncates a torn last entry, and the entries of markers at or after `end`. Returns the new file length.
 fn keep_below(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
     let whole = file.len()?;
     let mut len = whole - whole % ENTRY_LEN;

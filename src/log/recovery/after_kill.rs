@@ -1,10 +1,11 @@
-//! Recovery after a kill: what the process had written stands in the system's cache, and reads return it.
+//! Fast recovery after a process kill, when everything that the process wrote is still in the page cache.
 //!
-//! So of what lies behind the recovery point only headers are looked at, and the last batch of each segment as a whole: a write
-//! can have been cut short there. What is not exactly as a kill leaves it has the log recovered like after any other end.
+//! After the recovery point, only the batch headers are scanned. The last batch of each segment is verified in full,
+//! because its write may have been interrupted. If the files show anything that a process kill cannot explain, full
+//! recovery runs instead.
 //!
-//! None of it is known to be on the device: see [`inherited`](super::inherited). In mode `fsync` readers see only what is, so
-//! there the log is recovered as always.
+//! None of this data is known to be on disk; see [`unverified_tail`](super::unverified_tail). With durability `fsync`,
+//! readers may see only durable data, so full recovery always runs.
 
 use super::recover::{LeftBy, Recovering};
 use super::report::Cut;
@@ -17,12 +18,12 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{Durability, FilePos, Offset};
 
-/// The segments of a log, the last one apart, and what of them may be in the cache only.
+/// The sealed segments and the active segment of a log, and the ranges of them that may be only in the page cache.
 pub(in crate::log) type Believed = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<Part>);
 
-/// A segment of which headers were looked at.
+/// A segment whose batch headers have been scanned.
 struct Skimmed {
-    /// Where the batches begin that are not known to be on the device.
+    /// The start of the batches that are not known to be on disk.
     from: End,
     end: End,
     skim: Skim,
@@ -30,14 +31,14 @@ struct Skimmed {
 }
 
 impl Recovering<'_> {
-    /// The log as a killed process has left it; `None` if it is not what that leaves.
+    /// Recovers the log from the page cache after a process kill. Returns `None` if full recovery is needed.
     pub(in crate::log) fn believe_cache(&mut self, all: &[(Offset, FilePos)]) -> Result<Option<Believed>> {
         let shows_durable_only = self.place.config.get_durability() == Durability::Fsync;
         let is_whole = !self.stale && self.recovery.leftovers == 0;
         let checkpoint = self.checkpoint.filter(|_| self.left_by == LeftBy::Kill && is_whole && !shows_durable_only);
         let Some(checkpoint) = checkpoint else { return Ok(None) };
         if !self.place.disk.is_on_mount_of_parent(&self.place.dir) {
-            return Ok(None); // it is the mount of the data directory that is known to be the same
+            return Ok(None); // only the data directory's mount is known to be unchanged
         }
         let (finished, rest) = all.split_at(checkpoint.first_unfinished(all.iter().map(|(base, _)| *base)));
         let mut segments = self.open_unscanned(finished, rest.first().map_or(0, |(base, _)| *base));
@@ -51,9 +52,9 @@ impl Recovering<'_> {
             let Skimmed { from, mut end, skim, file } = found;
             let is_cut = end.file_pos < *len;
             skims.push((place.clone(), end.file_pos, skim, is_cut.then_some(file)));
-            end.offset = next_base.unwrap_or(end.offset); // behind compacted offsets it may begin later
+            end.offset = next_base.unwrap_or(end.offset); // after compaction, the next segment may start later
             let segment = Arc::new(Segment::open(place, end));
-            // The names of those before were synced with that of the checkpoint.
+            // The names of older segments were synced together with the checkpoint.
             let is_new = checkpoint.active_base < *base;
             if is_new {
                 segment.forget_entry();
@@ -64,12 +65,12 @@ impl Recovering<'_> {
             segments.push(segment);
         }
         let Some(active) = segments.pop() else { return Ok(None) };
-        // Nothing is changed before all of it is believed.
+        // No file is modified until all segments have been accepted.
         for (place, len, skim, file) in skims {
-            // Room, or a batch that nobody has seen. It comes back if the power goes before the segment is synced, and then
-            // the log is read from the recovery point on.
+            // Removes a preallocated tail, or a torn batch that no reader has seen. A power cut before the next sync
+            // can bring it back, but full recovery then scans from the recovery point.
             let cut = file.map_or(Ok(()), |file| file.set_len(u64::from(len)));
-            cut.map_err(|error| self.refused("cut the segment", &place.path(SegmentFile::Log), error))?;
+            cut.map_err(|error| self.refused("truncate the segment", &place.path(SegmentFile::Log), error))?;
             skim.write_indexes(&place, len);
         }
         self.is_closed = false;

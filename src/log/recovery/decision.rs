@@ -1,58 +1,59 @@
-//! What is damage in a log, and what opening does about it: the table. Tools that check and repair go by it as well.
+//! The decision table that classifies damage in a log and determines what recovery does about it. `verify` and `repair`
+//! use it too.
 
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::segment::Damage;
 use crate::types::{Offset, OnCorruption};
 
-/// What is found where the row of whole batches ends, before the end of the log's files or of what was vouched for.
+/// The kind of damage at the point where the valid batches of a log end too early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// A batch whose end is missing, or zeros, and no whole batch behind: what a write leaves that did not end.
+    /// An incomplete batch or zeros, with no valid batch after it, as an interrupted write leaves.
     Torn,
-    /// Anything else that is not a batch, or a torn one with whole batches behind.
+    /// Any other invalid data, or an incomplete batch that valid batches follow.
     Damaged,
-    /// Whole batches, but the next segment does not begin where they end.
+    /// The batches are valid, but the next segment does not start where they end.
     Gap,
-    /// Whole batches to the end of the file, but fewer than the checkpoint speaks of.
+    /// The batches are valid up to the end of the file, but end before the checkpoint says they should.
     Short,
-    /// Whole batches, but the first segment begins behind the log start.
+    /// The first segment starts after the log start offset.
     StartMissing,
 }
 
-/// Where it is found.
+/// The location of damage relative to the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Where {
-    /// At or behind the recovery point: nobody has vouched for it, unless it was the sync that was cut short.
+    /// At or after the recovery point, where the checkpoint does not guarantee durability.
     Behind,
-    /// Below the recovery point: it was durable.
+    /// Below the recovery point, where the data was durable.
     Below,
     /// In the last segment of a log without a checkpoint.
     ImportedEnd,
-    /// In a log without a checkpoint, with segments behind it.
+    /// In any segment but the last of a log without a checkpoint.
     ImportedMiddle,
-    /// Below the log start, all of it, where readers never come.
+    /// Below the log start offset, which readers never access.
     BelowStart,
 }
 
-/// What is done.
+/// The action that recovery takes for damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// The log ends there; the rest is removed.
+    /// Truncate the log at the damage, and discard the rest.
     Cut,
-    /// The log ends there; the rest is kept in side files.
+    /// Truncate the log at the damage, and keep the rest in quarantine files.
     CutAndKeep,
-    /// The log begins later: what is missing is passed over.
+    /// Advance the log start offset past the missing records.
     MoveStart,
-    /// Nothing is changed: what is whole can be read, the rest is an error, and nothing is appended.
+    /// Change nothing. Valid records stay readable, the damaged ones return an error, and appends are rejected.
     Refuse,
 }
 
-/// The table. A combination that cannot be met refuses.
+/// Returns the action for a kind and location of damage. A combination that cannot occur is rejected.
 pub(crate) fn decide(found: Found, place: Where, on_corruption: OnCorruption) -> Decision {
     match (found, place) {
         (Found::Torn, Where::Behind | Where::ImportedEnd) => Decision::Cut,
         (Found::Damaged, Where::Behind | Where::ImportedEnd) => Decision::CutAndKeep,
-        // The segments behind a gap were never promised: see the order of syncs.
+        // Because of the order of syncs, the segments after such a gap were never acknowledged as durable.
         (Found::Gap, Where::Behind) => Decision::CutAndKeep,
         (Found::StartMissing, _) if on_corruption != OnCorruption::Fail => Decision::MoveStart,
         (Found::Torn | Found::Damaged | Found::Gap | Found::Short, Where::Below | Where::ImportedMiddle) => {
@@ -62,33 +63,34 @@ pub(crate) fn decide(found: Found, place: Where, on_corruption: OnCorruption) ->
                 OnCorruption::Quarantine => Decision::CutAndKeep,
             }
         }
-        // To end a log below its start would be to begin it anew: only a repair does that.
+        // Truncating a log below its start offset would reset it, which only `repair` may do.
         _ => Decision::Refuse,
     }
 }
 
-/// What damage is told by: the checkpoint of the log, if it has one.
+/// Classifies damage by comparing a log with its checkpoint, if it has one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Judge(pub(crate) Option<Checkpoint>);
 
 impl Judge {
-    /// Below it there may be gaps in the offsets.
+    /// Returns the offset below which offset gaps are allowed.
     pub(crate) fn gaps_below(self) -> Offset {
         self.0.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below)
     }
 
-    /// The offset up to which the checkpoint vouches for the log.
+    /// Returns the offset up to which the checkpoint guarantees that the log extends.
     pub(crate) fn vouched_for(self) -> Offset {
         self.0.map_or(0, |checkpoint| checkpoint.recovery_point.max(checkpoint.log_start))
     }
 
-    /// Whether the segment behind one that ends at `end` may begin at `next`.
+    /// Returns whether a segment that ends at offset `end` may be followed by one with base offset `next`.
     pub(crate) fn leads_to(self, end: Offset, next: Offset) -> bool {
         end == next || (end < next && end < self.gaps_below())
     }
 
-    /// What is wrong where the batches of a segment end, at `end`, if anything is. `damage` is what stands there, `next` the
-    /// base of the next segment. Zeros are room in a segment that opening walks; the others have given theirs back.
+    /// Classifies the point at offset `end` where the valid batches of a segment end. Returns `None` if nothing is
+    /// wrong. `damage` is what the scan found there, and `next` is the base offset of the next segment. Trailing zeros
+    /// count as a preallocated tail only in a segment that recovery scans, because all others have been trimmed.
     pub(crate) fn look_at<E>(
         self,
         damage: Option<Damage>,
@@ -109,18 +111,18 @@ impl Judge {
         })
     }
 
-    /// How many of the segments with these bases lie below the log start as a whole: what a crash has left, or brought back, of a
-    /// removal. The next open finishes that.
+    /// Counts the segments in `bases` that lie entirely below the log start offset. They remain from a deletion that a
+    /// crash interrupted or undid, and the next open deletes them.
     pub(crate) fn count_below_start(self, bases: impl Iterator<Item = Offset>) -> usize {
         self.0.map_or(0, |checkpoint| bases.skip(1).take_while(|next| *next <= checkpoint.log_start).count())
     }
 
-    /// The first of the segments with these bases that opening walks. Those before it were finished and synced.
+    /// Returns the index in `bases` of the first segment that recovery scans. Earlier segments were sealed and synced.
     pub(crate) fn first_walked(self, bases: impl Iterator<Item = Offset>) -> usize {
         self.0.map_or(0, |checkpoint| checkpoint.first_unfinished(bases))
     }
 
-    /// Where `end` lies, in a segment that opening walks.
+    /// Returns the location of offset `end`, which is in a segment that recovery scans.
     pub(crate) fn place(self, end: Offset, is_last: bool) -> Where {
         match self.0 {
             Some(checkpoint) if end < checkpoint.log_start => Where::BelowStart,
@@ -131,8 +133,7 @@ impl Judge {
         }
     }
 
-    /// Whether the next open goes on by itself where this is found, without what is behind it. Asked of a log that fails
-    /// [on corruption](OnCorruption::Fail).
+    /// Returns whether the next open truncates the log at this damage even with [`OnCorruption::Fail`].
     pub(crate) fn is_cut(found: Found, place: Where) -> bool {
         matches!(decide(found, place, OnCorruption::Fail), Decision::Cut | Decision::CutAndKeep)
     }
@@ -142,9 +143,9 @@ impl Judge {
 mod tests {
     use super::*;
 
-    /// Every cell: what is found, and for each place what is done with `fail`, `truncate`, `quarantine`.
+    /// Each row is a kind of damage, and lists for each location the action under `fail`, `truncate` and `quarantine`.
     #[test]
-    fn every_cell() {
+    fn decision_table_matches_for_every_damage_location_and_policy() {
         use {Found::*, Where::*};
         const C: Decision = Decision::Cut;
         const K: Decision = Decision::CutAndKeep;
@@ -154,7 +155,7 @@ mod tests {
         let policies = [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine];
         #[rustfmt::skip]
         let table = [
-            //              Behind     Below      ImportedEnd ImportedMiddle BelowStart
+            // Columns: after and below the recovery point, imported end, imported middle, below the log start.
             (Torn,         [[C, C, C], [R, C, K], [C, C, C], [R, C, K], [R, R, R]]),
             (Damaged,      [[K, K, K], [R, C, K], [K, K, K], [R, C, K], [R, R, R]]),
             (Gap,          [[K, K, K], [R, C, K], [R, R, R], [R, C, K], [R, R, R]]),
@@ -168,7 +169,7 @@ mod tests {
         }
     }
 
-    /// A log from 10 on, of which everything below 50 is durable, with segments at 10, 30 and 50.
+    /// Returns a classifier for a log that starts at offset 10 and is durable below 50, with segments at 10, 30 and 50.
     fn judge() -> Judge {
         let [log_start, recovery_point] = [10, 50];
         Judge(Some(Checkpoint {
@@ -183,22 +184,22 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_room_where_nothing_is_missing_and_opening_looks() {
+    fn trailing_zeros_are_accepted_only_in_complete_scanned_segment() {
         let look = |damage, end, next, is_walked| judge().look_at(damage, end, next, is_walked, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);
         assert_eq!(judge().first_walked([10, 30, 50].into_iter()), 2);
         assert_eq!(look(zeros, 60, None, true), None);
-        assert_eq!(look(zeros, 49, None, true), Some(Found::Torn), "the checkpoint vouched for more");
-        assert_eq!(look(zeros, 30, Some(30), false), Some(Found::Torn), "a finished segment has no room");
+        assert_eq!(look(zeros, 49, None, true), Some(Found::Torn), "the checkpoint guarantees more records");
+        assert_eq!(look(zeros, 30, Some(30), false), Some(Found::Torn), "a sealed segment has no preallocated tail");
         assert_eq!(look(None, 30, Some(30), false), None);
         assert_eq!(look(None, 15, Some(30), false), None, "compaction may have left a gap there");
         assert_eq!(look(None, 25, Some(30), false), Some(Found::Gap));
         assert_eq!(look(None, 49, None, true), Some(Found::Short));
     }
 
-    /// What `verify` says about the next open is what the table has it do.
+    /// `verify` uses `is_truncated_on_open` to predict what the next open will do.
     #[test]
-    fn opening_cuts_what_nobody_vouched_for() {
+    fn open_truncates_only_data_that_checkpoint_does_not_cover() {
         let is_cut = |judge: Judge, end, is_last| Judge::is_cut(Found::Torn, judge.place(end, is_last));
         assert!(is_cut(judge(), 50, true) && is_cut(judge(), 50, false));
         assert!(!is_cut(judge(), 49, true) && !is_cut(judge(), 9, true));

@@ -15,7 +15,8 @@
 //!
 //! # Invariants
 //!
-//! - Records below the checkpoint's recovery point are never truncated. Damage there is reported, and left for `repair`.
+//! - By default, records below the checkpoint's recovery point are never truncated. Damage there is reported and left
+//!   in place, unless `on.corruption` is `truncate` or `quarantine`.
 //! - Data that was found only in the page cache does not count as durable until it has been synced and verified.
 //!
 //! # After a crash

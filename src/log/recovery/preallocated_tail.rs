@@ -1,4 +1,4 @@
-//! Recovery and the room behind the batches of a segment: zeros which are neither data nor damage.
+//! The preallocated tail of a segment in recovery: trailing zeros that are neither data nor damage.
 
 use std::io;
 
@@ -9,13 +9,13 @@ use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset};
 
 impl Recovering<'_> {
-    /// Bytes of a file that was walked, without the room behind its batches.
+    /// Returns the length of a scanned file without its preallocated tail.
     pub(in crate::log) fn without_room(&self, found: &Scan, len: FilePos) -> FilePos {
         without_room(found.valid_end, found.data_end, len)
     }
 
-    /// Bytes of a segment without the room that was reserved for it: 0 if it has nothing else. One that cannot be read has
-    /// no room.
+    /// Returns the length of the segment at `base` without its preallocated tail, which is 0 if it has only zeros.
+    /// Returns `len` if the file cannot be read.
     pub(in crate::log) fn len_without_room(&self, base: Offset, len: FilePos) -> FilePos {
         let file = self.place.disk.open(&self.place.segment(base).path(SegmentFile::Log), OpenMode::Read);
         let data_end = file.and_then(|file| data_end(&*file, 0, len));
@@ -23,14 +23,14 @@ impl Recovering<'_> {
     }
 }
 
-/// Bytes of a file without the zeros at its end, but for those that what stands before them can end in: they are kept with
-/// it, where it is kept.
+/// Returns the length of a file without its trailing zeros. Invalid data may itself end in zeros, so its end is rounded
+/// up to a page, and quarantine keeps those zeros with it.
 fn without_room(valid_end: FilePos, data_end: FilePos, len: FilePos) -> FilePos {
     const PAGE: FilePos = 4096;
     if data_end == valid_end { data_end } else { data_end.next_multiple_of(PAGE).min(len) }
 }
 
-/// Whether a whole batch ends at `end`, which the checkpoint says and nothing that follows can show.
+/// Returns whether a valid batch ends at `end`. Confirms a position from the checkpoint when no batch follows it.
 pub(in crate::log) fn ends_with_a_batch(place: &SegmentPlace, end: End) -> io::Result<bool> {
     Arc::new(Segment::open(place.clone(), end)).reader()?.ends_with_its_last_batch(end)
 }

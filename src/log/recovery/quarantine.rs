@@ -1,7 +1,7 @@
-//! Side files: where bytes go that are taken out of a log but may be of use to somebody.
+//! Quarantine files, which preserve bytes that were removed from a log for manual inspection.
 //!
-//! A piece from the middle or the end of a segment file is copied to `<base>.log.<position>.corrupt`, a segment as a whole
-//! is renamed to `<base>.log.corrupt`. A name that is taken gets a number behind it.
+//! A range from the middle or end of a segment is copied to `<base>.log.<position>.corrupt`. A whole segment is renamed
+//! to `<base>.log.corrupt`. If the name is taken, a number is appended.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,28 +10,31 @@ use std::path::{Path, PathBuf};
 
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 
-/// Ending of a side file's name, but for the number that a later one of the same name has.
+/// Suffix of a quarantine file's name, before any number that makes the name unique.
 pub(crate) const CORRUPT: &str = ".corrupt";
 
-/// Most side files of the same place, but for the first: where there are as many, somebody has to look.
+/// The largest number appended to a quarantine file's name. Beyond it, quarantining fails until an operator removes
+/// some files.
 const NUMBER_MAX: u32 = 1000;
 
-/// Copied in pieces of this size: large enough to stream, small enough to stay in the processor's cache.
+/// Bytes per copy step: large enough for streaming, and small enough to stay in the CPU cache.
 const PIECE: usize = 256 * 1024;
 
-/// Copies bytes `from..end` of `file`, which lies at `path`, into a side file; durable when it returns.
+/// Copies `range` of `file`, which is at `path`, into a new quarantine file, and returns its path. The copy is durable
+/// on return.
 pub(crate) fn keep_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
     let kept_in = free_name(disk, path, &format!(".{}{CORRUPT}", range.start))?;
     let copy = disk.open(&kept_in, OpenMode::Create)?;
     let copied = copy_range(file, &*copy, range).and_then(|()| copy.sync(SyncPoint::SideFile));
     copied.inspect_err(|_| {
-        let _ = disk.remove_file(&kept_in); // the next attempt takes another name, and others need the room
+        let _ = disk.remove_file(&kept_in); // frees the space; a retry creates a new file
     })?;
     sync_parent(disk, path)?;
     Ok(kept_in)
 }
 
-/// Renames the segment file at `path` to a side file; durable when it returns. One without a byte is removed.
+/// Durably renames the segment file at `path` to a quarantine file, and returns the new path. An empty file is deleted
+/// instead.
 pub(crate) fn set_aside(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Option<PathBuf>> {
     let kept_in = if len > 0 { Some(free_name(disk, path, CORRUPT)?) } else { None };
     match &kept_in {
@@ -42,7 +45,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Op
     Ok(kept_in)
 }
 
-/// Copies bytes `from..end` of `file` to the beginning of `copy`; fewer where the file ends before.
+/// Copies `range` of `file` to the start of `copy`. Stops early at the end of `file`.
 fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut piece = vec![0; PIECE];
     let mut at = range.start;
@@ -57,7 +60,7 @@ fn copy_range(file: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io
     Ok(())
 }
 
-/// Copies a file; not durable. False if there is no such file.
+/// Copies a file without syncing it. Returns `false` if `from` does not exist.
 pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<bool> {
     let file = match disk.open(from, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -68,7 +71,7 @@ pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<b
     Ok(true)
 }
 
-/// A name for a side file that no earlier one has.
+/// Returns an unused path for a quarantine file.
 fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> {
     let named = |number: u32| {
         let mut name = OsString::from(path);
@@ -95,7 +98,7 @@ mod tests {
     use crate::sys::RealDisk;
 
     #[test]
-    fn nothing_is_kept_over_something_else() {
+    fn quarantine_never_overwrites_earlier_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         let mut names = Vec::new();
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_name_is_not_used_twice() {
+    fn quarantine_fails_when_all_names_are_taken() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         for number in 0..=1000 {

@@ -1,41 +1,44 @@
-//! Opening a log: what is found on the disk becomes a log again.
+//! Opening a log from the files in its directory.
 //!
-//! After a clean close the checkpoint says where the log ends, and only the last batch is looked at. After a kill the system's
-//! cache can [tell](super::recover_killed). Otherwise everything
-//! from the recovery point on is synced, read back from the device, and walked with every check. What is found decides,
-//! by the table in [`decision`](super::decision):
+//! After a clean close, the checkpoint gives the end of the log, and only the last batch is verified. After a process
+//! kill, recovery can [use the page cache](super::after_kill). Otherwise everything from the recovery point on is
+//! synced, read back from the device, and fully validated. The table in [`decision`](super::decision) determines the
+//! action:
 //!
-//! | what is found | at or behind the recovery point | below it |
+//! | finding | at or after the recovery point | below it |
 //! |---|---|---|
-//! | zeros, which are room (see below) | given back | - |
-//! | a batch whose end is missing, or zeros, and no whole batch behind | cut off | `on.corruption` |
-//! | anything else that is not a batch | cut off, the bytes kept in a side file | `on.corruption` |
-//! | a segment that does not begin where the one before ends | taken out of the log, its batches kept | `on.corruption` |
+//! | a preallocated tail (see below) | trimmed | - |
+//! | an incomplete batch or zeros, with no valid batch after it | truncated | `on.corruption` |
+//! | any other invalid data | truncated, and the bytes are quarantined | `on.corruption` |
+//! | a segment that does not start where the previous one ends | removed from the log and quarantined | `on.corruption` |
 //! | the end of the log, without damage | the end of the log | `on.corruption` |
-//! | the first segment, behind the log start | - | `on.corruption`: the log start moves |
-//! | the end of the log, below the log start | - | left as it is, whatever `on.corruption` says |
+//! | the first segment starts after the log start offset | - | `on.corruption`: the log start offset advances |
+//! | the log ends below the log start offset | - | left unchanged, regardless of `on.corruption` |
 //!
-//! Zeros behind the batches of a segment are room, written or reserved ahead, and nothing is missing, if the next segment
-//! begins where the batches end, or if it is the last one and has all that was vouched for. Room is given back before
-//! anything is appended, and before the recovery point moves past the segment, so below the recovery point a file ends
-//! where its batches end.
+//! Zeros after the batches of a segment are a preallocated tail, and no data is missing, in two cases: the next segment
+//! starts where the batches end, or it is the last segment and has everything that the checkpoint guarantees. The tail
+//! is trimmed before the first append, and before the recovery point moves past the segment. Below the recovery point,
+//! a file therefore ends where its batches end.
 //!
-//! `on.corruption=fail` changes nothing: the log is opened for reading, the offsets from the damage to the next segment
-//! answer with the error, and so do appends. `truncate` ends the log there, `quarantine` does and keeps the bytes.
-//! What lies below the recovery point is not walked, but for the segment that holds it where the checkpoint has no
-//! position: damage there is found when it is read, and harms no other offset.
+//! With `on.corruption=fail`, nothing is changed. The log opens for reading, but all appends return the error, and so
+//! do fetches between the damage and the next segment. `truncate` ends the log at the damage, and `quarantine` also
+//! keeps the removed bytes. Data below the recovery point is not scanned, except for the segment that contains it if
+//! the checkpoint has no file position. Damage there is detected when it is read, and affects no other offset.
 //!
-//! That the segments behind a cut can go follows from the order of syncs: nothing in a new segment is called durable
-//! before a checkpoint has the recovery point at its base (see [`sync`](super::sync)).
+//! The order of syncs makes it safe to remove the segments after a truncation: nothing in a new segment is declared
+//! durable until a checkpoint has its recovery point at that segment's base offset (see
+//! [`group_commit`](crate::log::flush::group_commit)).
 //!
-//! A log without a checkpoint comes from elsewhere: then the whole log is walked, gaps may be anywhere, the last segment is
-//! treated like one behind the recovery point, and damage in another one like damage below it, unless a former owner has left
-//! word of its log start and recovery point. One whose checkpoint is damaged is walked as a whole as well, and keeps its log
-//! start and its recovery point, which the second copy has; one whose checkpoint is gone keeps the former. Where all segments
-//! are gone but the checkpoint is there, the log does not open.
+//! A log without a checkpoint has been imported. It is scanned completely, and may have offset gaps anywhere. Damage in
+//! its last segment is treated as being after the recovery point, and damage elsewhere as being below it, unless the
+//! previous owner recorded a log start offset and a recovery point.
 //!
-//! The sync before the walk is not for the writes of this process: a sync that failed before the crash can have left
-//! pages in the cache that never reached the device, and what is read from such a page is no evidence.
+//! A log with a damaged checkpoint is also scanned completely, and takes its log start offset and recovery point from
+//! the second copy. A log whose checkpoint is missing takes only the log start offset from it. A log that has a
+//! checkpoint but no segments does not open.
+//!
+//! The sync before the scan is not for this process's writes. A sync that failed before the crash can have left pages
+//! in the cache that never reached the device, so reading such a page proves nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,29 +66,29 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode, SyncPoint, damage_of, is_full, replace_with_copy, rewrite};
 use crate::types::{Durability, FilePos, Offset};
 
-/// How the last user left a log.
+/// How the previous process that used a log shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeftBy {
-    /// It was closed in order.
+    /// The log was closed cleanly.
     Close,
-    /// The process was killed, and what it had written stands in the system's cache.
+    /// The process was killed, and everything that it wrote is still in the page cache.
     Kill,
-    /// The process or the system ended, or nobody knows.
+    /// The process or the system crashed, or the cause is unknown.
     Crash,
 }
 
 impl Log {
-    /// Opens the log in `place`, or creates it in an empty directory.
+    /// Opens and recovers the log in a directory, or creates it if the directory is empty.
     ///
     /// # Errors
     ///
-    /// `Io` where the system refuses something, `CorruptRecord` where nothing is left that could be read.
+    /// `Io` if a system call fails, and `CorruptRecord` if nothing readable is left.
     pub(crate) fn open(place: LogPlace, left_by: LeftBy) -> Result<(Self, PartitionRecovery)> {
         Log::open_known(place, left_by, || None)
     }
 
-    /// As [`open`](Log::open). `elsewhere` is asked what a former owner knew of the log, which counts until it has a checkpoint
-    /// of its own.
+    /// Like [`open`](Log::open), but if the log has no checkpoint, calls `imported` for the offsets that a previous
+    /// owner recorded.
     pub(crate) fn open_known(
         mut place: LogPlace,
         left_by: LeftBy,
@@ -112,7 +115,7 @@ impl Log {
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.kept);
         let own = checkpoint.filter(|_| damage.is_none());
         let checkpoint = checkpoint.or_else(|| {
-            // A Kafka broker removes segments before it says that the log starts behind them.
+            // A Kafka broker deletes segments before it records the new log start offset.
             let first_base = found.first().map_or(0, |(base, _)| *base);
             let known = if damage.is_none() { elsewhere() } else { None };
             known.map(|known| Checkpoint { log_start: known.log_start.max(first_base), ..known })
@@ -120,7 +123,7 @@ impl Log {
         let damaged_epochs = damaged_epochs.filter(|what| own.is_some() || what != EMPTY_EPOCHS);
         let has_epochs = damaged_epochs.is_none();
         let of_epochs =
-            damaged_epochs.map(|what| (LEADER_EPOCHS, format!("{what}: written anew, from the last batch on")));
+            damaged_epochs.map(|what| (LEADER_EPOCHS, format!("{what}: rewritten with the epoch of the last batch")));
         let damaged_files = damage.map(|what| (CHECKPOINT_FILE, what.to_owned())).into_iter().chain(of_epochs);
         recovery.damaged_files.extend(damaged_files.map(|(name, what)| DamagedFile::new(place.dir.join(name), what)));
         let Some((last, sealed)) = found.split_last() else {
@@ -148,7 +151,8 @@ impl Log {
             (None, Some(believed)) => believed,
             (None, None) => (recovering.scan(&found)?, Vec::new()),
         };
-        // Where it speaks of a later segment, this one would count as finished if a file of that one came back.
+        // If the checkpoint names a later active segment and that file reappeared, the current one would be taken for
+        // sealed.
         recovering.stale |= checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
         recovering.remove_snapshots(segments.1.written().offset)?;
         let start = recovering.start(&segments.0, &segments.1)?;
@@ -156,27 +160,32 @@ impl Log {
         let is_damaged = !start.damaged.is_empty();
         if !is_damaged {
             if own.is_some() {
-                // Only now that the segments have confirmed the checkpoint. The copy is not always synced, so a crash may tear it.
+                // Update the copy only now that the segments have confirmed the checkpoint. It is not always synced, so
+                // a crash may tear it.
                 let damaged_copy = Checkpoint::renew_copy(&*place.disk, &place.dir);
                 recovery.damaged_files.extend(damaged_copy.filter(|_| left_by == LeftBy::Close));
             }
-            made.iter().for_each(|(segment, indexes)| segment.write_indexes(indexes));
-            outdated.iter().for_each(SegmentPlace::remove_indexes);
+            for (segment, indexes) in &made {
+                segment.write_indexes(indexes);
+            }
+            for segment in &outdated {
+                segment.remove_indexes();
+            }
             if !is_closed {
                 truncate_aborted_indexes(&place, &names, segments.1.base(), segments.1.written().offset);
             }
             if !has_epochs {
-                let _ = start.epochs.store(&*place.disk, &place.dir); // or the next open does it
+                let _ = start.epochs.store(&*place.disk, &place.dir); // retried by the next open
             }
             for stray in strays {
-                let _ = place.disk.remove_file(&stray); // ignored while it is there
+                let _ = place.disk.remove_file(&stray); // harmless if it stays
             }
         }
         let (sealed, active) = segments;
         let mut log = Log::new(place.clone(), sealed, active, start);
         log.inherit(inherited);
         if stale && !is_damaged {
-            // From here on the log has a checkpoint, and a gap behind its present end is one that we would have made.
+            // From here on the log has its own checkpoint, so a gap after the current end cannot have been imported.
             log.checkpointer.seal(&log, Seal::All)?;
             drop(log);
             return Log::open(place, LeftBy::Close).map(|(log, _)| (log, recovery));
@@ -185,7 +194,8 @@ impl Log {
         Ok((log, recovery))
     }
 
-    /// Takes over what a killed process had written, and what the device may not have of it.
+    /// Registers the ranges that a killed process wrote as unverified, and lowers the durable offset to the recovery
+    /// point.
     fn inherit(&mut self, parts: Vec<Part>) {
         if !parts.is_empty() {
             self.syncing = Syncing::new(self.checkpointer.recovery_point());
@@ -194,15 +204,16 @@ impl Log {
     }
 }
 
-/// A new log. Its checkpoint is written last, so where there is one but no segment, segments were lost.
+/// Creates a new log. The checkpoint is written last, so a checkpoint without segments means that segments were lost.
 fn create(mut place: LogPlace, checkpoint: Option<Checkpoint>, epochs: LeaderEpochs) -> Result<Log> {
     if let Some(checkpoint) = checkpoint {
         let end = End { offset: checkpoint.log_start, file_pos: 0 };
-        let reason = format!("all segments are gone, and the log went up to {} at least", checkpoint.log_end);
+        let reason =
+            format!("all segments are gone, although the log had reached at least offset {}", checkpoint.log_end);
         return Err(corrupt(&place, &place.dir, end, reason));
     }
     place.gaps_below = 0;
-    // Room is reserved with the first append: a topic may have many partitions that are never used.
+    // Preallocate only on the first append, because a topic may have many partitions that are never used.
     let room = Room { capacity: place.segment_bytes(), preallocate: false, promises: true };
     let (segment, _) = Segment::create(place.segment(0), room)
         .map_err(|error| Error::io("create the log", &place.dir, error).in_partition(&place.partition))?;
@@ -210,16 +221,16 @@ fn create(mut place: LogPlace, checkpoint: Option<Checkpoint>, epochs: LeaderEpo
     let (damaged, producers) = (Vec::new(), Producers::none());
     let start = Start { log_start: 0, recovery_point: 0, cleaner_offset: 0, anchor: None, epochs, damaged, producers };
     let log = Log::new(place, Vec::new(), segment, start);
-    log.checkpointer.seal(&log, Seal::All)?; // syncs the name of the segment before it writes the checkpoint
+    log.checkpointer.seal(&log, Seal::All)?; // syncs the segment's name before writing the checkpoint
     Ok(log)
 }
 
 /// The segment files of a directory.
 struct SegmentFiles {
-    /// Base and length of each, by base.
+    /// The base offset and length of each segment, sorted by base offset.
     segments: Vec<(Offset, FilePos)>,
-    /// Those that are not part of the log: an empty one between others is what a failed roll left, and would hide the
-    /// records that went elsewhere.
+    /// Files that are not part of the log. An empty segment between two others remains from a failed roll, and would
+    /// hide the records that were appended to the previous segment instead.
     strays: Vec<PathBuf>,
 }
 
@@ -229,18 +240,19 @@ fn list_segments(place: &LogPlace, names: &[String]) -> Result<SegmentFiles> {
         let Some(base) = SegmentFile::Log.base_of(name) else { continue };
         let path = place.dir.join(name);
         let entry = place.disk.entry(&path);
-        let entry = entry.map_err(|error| Error::io("look at", &path, error).in_partition(&place.partition))?;
+        let entry =
+            entry.map_err(|error| Error::io("read the metadata of", &path, error).in_partition(&place.partition))?;
         if entry.is_dir {
             continue;
         }
         let len = FilePos::try_from(entry.len).ok().filter(|len| *len <= i32::MAX as FilePos).ok_or_else(|| {
             let end = End { offset: base, file_pos: i32::MAX as FilePos };
-            corrupt(place, &path, end, "a segment has less than 2^31 bytes".to_owned())
+            corrupt(place, &path, end, "the segment is too large: it must have less than 2^31 bytes".to_owned())
         })?;
         segments.push((base, len));
     }
     segments.sort_unstable();
-    // The first one may have lost all its bytes in a power cut: then the log ends there.
+    // An empty first segment is not a stray, because a power cut may have lost its content. The log then ends there.
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
     let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
     let strays = segments.extract_if(.., is_stray).map(|(base, _)| place.segment(base).path(SegmentFile::Log));
@@ -248,50 +260,51 @@ fn list_segments(place: &LogPlace, names: &[String]) -> Result<SegmentFiles> {
     Ok(SegmentFiles { segments, strays })
 }
 
+/// The state of the recovery of one log.
 pub(in crate::log) struct Recovering<'a> {
     pub(in crate::log) place: &'a LogPlace,
     pub(in crate::log) left_by: LeftBy,
     pub(in crate::log) checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
     pub(in crate::log) recovery: PartitionRecovery,
-    /// What cannot be read and was left as it is.
+    /// The unreadable ranges that were left unchanged.
     damaged: Vec<DamagedRange>,
-    /// Indexes of segments that were walked. Their files are written if nothing is left as it is.
+    /// The indexes that were rebuilt by scanning. They are written only if no damage was left in place.
     made: Vec<(SegmentPlace, Indexes)>,
-    /// Segments whose index files say less than the log.
+    /// The segments whose index files do not cover all their batches.
     outdated: Vec<SegmentPlace>,
     /// Offsets of the producer snapshots.
     snapshots: Vec<Offset>,
-    /// Whether it was closed in order and is what the checkpoint says.
+    /// Whether the log was closed cleanly and matches its checkpoint.
     pub(in crate::log) is_closed: bool,
-    /// Whether the checkpoint has to be written anew before anything is appended.
+    /// Whether the checkpoint must be rewritten before anything is appended.
     pub(in crate::log) stale: bool,
 }
 
-/// A file after its walk.
+/// The result of scanning one segment file.
 pub(in crate::log) struct Scanned {
     pub(in crate::log) place: SegmentPlace,
-    /// Bytes in the file.
+    /// Length of the file in bytes.
     pub(in crate::log) file_len: FilePos,
-    /// Bytes in the file without the room that was reserved for it.
+    /// Length of the file without its preallocated tail.
     pub(in crate::log) len: FilePos,
     pub(in crate::log) found: Scan,
-    /// Where the walk began.
+    /// The position at which the scan started.
     from: End,
-    /// Made by the walk, unless it began in the middle.
+    /// The rebuilt indexes, if the scan started at the beginning of the file.
     indexes: Option<Indexes>,
 }
 
 impl Scanned {
-    /// End of the batches that hold.
+    /// Returns the end of the valid batches.
     pub(in crate::log) fn end(&self) -> End {
         End { offset: self.found.next_offset, file_pos: self.found.valid_end }
     }
 }
 
 impl Recovering<'_> {
-    /// The active segment, if the log was closed in order and is what the checkpoint says: base, size, end, and a last
-    /// batch with the right checksum.
+    /// Returns the active segment of a cleanly closed log if it matches the checkpoint in base offset, size and end
+    /// offset, and its last batch has a valid checksum.
     fn trust_checkpoint(&self, last: &(Offset, FilePos)) -> Result<Option<Arc<Segment>>> {
         let Some(checkpoint) = self.checkpoint else { return Ok(None) };
         let Some(end) = checkpoint.anchor() else { return Ok(None) };
@@ -309,7 +322,8 @@ impl Recovering<'_> {
         Ok(holds.then_some(segment))
     }
 
-    /// Opens segments that need no scan. Each ends where the next one, or `next_base`, begins.
+    /// Opens segments that need no scan. Each ends at the base offset of its successor, and the last one at
+    /// `next_base`.
     pub(in crate::log) fn open_unscanned(
         &self,
         segments: &[(Offset, FilePos)],
@@ -324,7 +338,8 @@ impl Recovering<'_> {
             .collect()
     }
 
-    /// Reads everything from the recovery point on, and cuts the log where it is torn.
+    /// Scans everything from the recovery point on, and handles any damage. Returns the sealed segments and the active
+    /// segment.
     fn scan(&mut self, all: &[(Offset, FilePos)]) -> Result<(Vec<Arc<Segment>>, Arc<Segment>)> {
         let first = self.judge().first_walked(all.iter().map(|(base, _)| *base));
         let (unscanned, to_scan) = all.split_at(first);
@@ -338,7 +353,8 @@ impl Recovering<'_> {
             let mut end = scanned.end();
             let may_be_room = found.is_none() && self.place.config.get_preallocate();
             if scanned.found.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_room {
-                // Room that was written ahead, or all that is left of records which the device never had.
+                // The zeros are either a preallocated tail, or all that remains of records that never reached the
+                // device.
                 let what = format!(
                     "all of its {} bytes are zeros: if there were records in it, they are lost",
                     scanned.file_len
@@ -349,7 +365,7 @@ impl Recovering<'_> {
                 self.shorten(&scanned.place.path(SegmentFile::Log), end)?;
             }
             if found.is_none() {
-                // Behind compacted offsets the next segment may begin later than this one ends.
+                // After compaction, the next segment may start later than this one ends.
                 end.offset = next_base.unwrap_or(end.offset);
             }
             segments.push(Arc::new(Segment::open(scanned.place.clone(), end)));
@@ -373,7 +389,8 @@ impl Recovering<'_> {
         Ok((segments, active))
     }
 
-    /// Removes the producer snapshots above the end of the log: what is appended there is not what they speak of.
+    /// Deletes the producer snapshots above the log end offset, because new records will reuse the offsets that they
+    /// describe.
     fn remove_snapshots(&mut self, end: Offset) -> Result<()> {
         if !self.damaged.is_empty() || self.snapshots.iter().all(|offset| *offset <= end) {
             return Ok(());
@@ -386,8 +403,8 @@ impl Recovering<'_> {
         self.sync_dir(SyncPoint::RecoveredNames)
     }
 
-    /// The producer snapshots that can be used; those of segments that are gone, and those that are damaged, are removed. What
-    /// the latter said is found out again.
+    /// Deletes the producer snapshots that are damaged or below the first segment, and returns the rest. The state in a
+    /// damaged snapshot is rebuilt by replay.
     fn usable_snapshots(&mut self, first_base: Offset) -> Vec<Offset> {
         let mut found = std::mem::take(&mut self.snapshots);
         if !self.damaged.is_empty() {
@@ -395,19 +412,20 @@ impl Recovering<'_> {
         }
         for offset in found.extract_if(.., |offset| *offset < first_base || self.place.is_snapshot_torn(*offset)) {
             if first_base <= offset && self.left_by == LeftBy::Close {
-                // A crash may tear one. Otherwise it is damaged, and nobody must take it for one that never was.
+                // Only a crash can tear a snapshot, so this is damage. Force a replay, or the log would seem to have no
+                // producers.
                 let file = self.place.dir.join(snapshot_name(offset));
                 let found = damage_of(&*self.place.disk, &file);
-                let what = format!("{found}: removed, what is known of producers is read from the log");
+                let what = format!("{found}: removed, and the producer state will be rebuilt from the log");
                 self.recovery.damaged_files.push(DamagedFile::new(file, what));
                 self.is_closed = false;
             }
-            let _ = self.place.remove_snapshot(offset); // ignored while it is there
+            let _ = self.place.remove_snapshot(offset); // harmless if it stays
         }
         found
     }
 
-    /// Segments behind damage that is left as it is. Where they end matters for the last one only.
+    /// Opens the segments after damage that is left in place. Only the last one is scanned, to find the log end offset.
     fn open_behind_damage(&mut self, behind: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
         let Some(((base, len), others)) = behind.split_last() else { return Ok(Vec::new()) };
         let mut segments = self.open_unscanned(others, *base);
@@ -416,7 +434,7 @@ impl Recovering<'_> {
         Ok(segments)
     }
 
-    /// What is wrong where the batches of a segment end, if anything is.
+    /// Classifies the damage at the end of a segment's valid batches, if there is any.
     fn look_at(&self, scanned: &Scanned, next_base: Option<Offset>) -> Result<Option<Found>> {
         self.judge()
             .look_at(scanned.found.damage, scanned.end().offset, next_base, true, || self.has_batch_behind(scanned))
@@ -426,14 +444,14 @@ impl Recovering<'_> {
         Judge(self.checkpoint)
     }
 
-    /// Does what the table says about a segment and those `behind`. Returns whether the log ends there now.
+    /// Applies the decision table to a damaged segment and the `following` ones. Returns whether the log was truncated.
     fn decide(&mut self, found: Found, scanned: &Scanned, behind: &[(Offset, FilePos)]) -> Result<bool> {
         let end = scanned.end();
         let place = self.judge().place(end.offset, behind.is_empty());
         let next_base = behind.first().map(|(base, _)| *base);
         let reason = match (scanned.found.damage, next_base) {
             (Some(damage), _) => damage.to_string(),
-            (None, Some(next)) => format!("the next segment begins at offset {next}"),
+            (None, Some(next)) => format!("the next segment starts at offset {next}"),
             (None, None) => "the end of the log is missing".to_owned(),
         };
         let keep = match decide(found, place, self.place.config.get_on_corruption()) {
@@ -451,7 +469,8 @@ impl Recovering<'_> {
         if !never_promised {
             self.epochs = self.epochs.raised_at(end.offset);
             let LogPlace { disk, dir, .. } = self.place;
-            // Before the cut: after it nothing would tell the next open that there was one.
+            // Write the new epoch first, because after the truncation the next open could not detect that there was
+            // one.
             let store = || self.epochs.store(&**disk, dir);
             self.place
                 .reserve
@@ -463,18 +482,19 @@ impl Recovering<'_> {
         Ok(true)
     }
 
-    /// Leaves damage as it is: the offsets answer with this error, and so do appends.
+    /// Records damage that is left in place. Appends, and fetches of the offsets `from..to`, will return this error.
     fn refuse(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
         let reason = format!(
-            "{reason}; the records from {from} to {to} cannot be read, and nothing is appended until the file is restored, the \
-             directory repaired, or on.corruption set to truncate or quarantine"
+            "{reason}; the records from {from} to {to} cannot be read, and appends are rejected until the file \
+             is restored, the directory is repaired, or on.corruption is set to truncate or quarantine"
         );
         let error = corrupt(self.place, path, End { offset: from, file_pos }, reason);
         self.recovery.damage.get_or_insert_with(|| error.clone());
         self.damaged.push(DamagedRange { from, to, error });
     }
 
-    /// Where the log starts, with what is found between its start and its first segment.
+    /// Builds the recovered state of the log, and handles segments that are missing between the log start offset and
+    /// the first segment.
     fn start(&mut self, sealed: &[Arc<Segment>], active: &Arc<Segment>) -> Result<Start> {
         let first = sealed.first().unwrap_or(active);
         let mut log_start = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.log_start);
@@ -486,7 +506,10 @@ impl Recovering<'_> {
                     log_start = first.base();
                 }
                 _ => {
-                    let reason = format!("the segments from the log start, {log_start}, to {} are gone", first.base());
+                    let reason = format!(
+                        "the segments from the log start offset {log_start} to offset {} are gone",
+                        first.base()
+                    );
                     self.refuse(log_start, first.base(), &first.path(), 0, &reason);
                 }
             }
@@ -507,13 +530,13 @@ impl Recovering<'_> {
         })
     }
 
-    /// Walks a file, as the device has it: from the recovery point on, if the checkpoint knows where in the file that is,
-    /// else from the beginning, which also makes the indexes.
+    /// Scans a segment file as it is on the device. Starts at the recovery point if the checkpoint has its file
+    /// position. Otherwise starts at the beginning, and also rebuilds the indexes.
     fn scan_file(&mut self, place: SegmentPlace, len: FilePos) -> Result<Scanned> {
         let path = place.path(SegmentFile::Log);
         let file = self
             .open_as_stored(&place, &path, len)
-            .map_err(|error| self.refused("make sure of what the device has of", &path, error))?;
+            .map_err(|error| self.refused("verify the on-disk content of", &path, error))?;
         let beginning = End { offset: place.base, file_pos: 0 };
         let from = self.trusted_anchor(&place, len)?.unwrap_or(beginning);
         let mut walked = self.walk(&place, &*file, from, len)?;
@@ -522,7 +545,8 @@ impl Recovering<'_> {
             |end| ends_with_a_batch(&place, end).map_err(|error| self.refused("read the segment", &path, error));
         let is_room = walked.0.damage == Some(Damage::Zeros) && ends_there(from)?;
         if nothing_follows && walked.0.damage.is_some() && !is_room {
-            // Not one batch follows: the place itself may be wrong, which a walk from the beginning shows.
+            // No valid batch follows, so the position itself may be wrong. A scan from the beginning shows whether it
+            // is.
             walked = self.walk(&place, &*file, beginning, len)?;
         }
         let (found, indexes) = walked;
@@ -530,25 +554,26 @@ impl Recovering<'_> {
         Ok(Scanned { place, file_len, len, found, from, indexes })
     }
 
-    /// Opens a file of which the device has what is read from it. Where the system keeps what it did not write, because
-    /// somebody has it mapped or a write failed, a copy takes the file's place: not the same bytes again in the same place,
-    /// of which some file systems report success and read back zeros.
+    /// Opens a file and ensures that reads return what is on the device. If the kernel keeps pages that it has not
+    /// written, because they are mapped or a write failed, the file is replaced by a copy. Rewriting in place is only a
+    /// fallback, because some file systems report success for it and then read back zeros.
     fn open_as_stored(&self, place: &SegmentPlace, path: &Path, len: FilePos) -> io::Result<Arc<dyn DiskFile>> {
         let disk = &*place.disk;
         let file = disk.open(path, OpenMode::Write)?;
         let durable = self.anchor(place.base).map(|anchor| anchor.file_pos).filter(|durable| *durable <= len);
         let unverified = u64::from(durable.filter(|_| self.left_by != LeftBy::Close).unwrap_or(0))..u64::from(len);
-        // What could not be synced stays in the cache: with a little luck it is all there, for the copy.
+        // Pages that could not be synced may still be in the cache, from where the copy can save them.
         let is_synced = erase_beyond_end(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
         if is_synced && (file.drop_cache()? || file.matches_device(unverified)) {
             return Ok(file);
         }
-        // Open as long as it is read, so that the system does not forget what it could not write. Windows may not replace it then.
+        // Keep the file open during the copy, so that the kernel does not drop unwritten pages. Windows may be unable
+        // to replace an open file.
         let _file = (!cfg!(windows)).then_some(file);
         match replace_with_copy(disk, path, u64::from(len), SyncPoint::RecoveredCopy) {
             Err(error) if is_full(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) => {
                 let file = disk.open(path, OpenMode::Write)?;
-                // In the same place after all: that needs no room, and others may have the file open.
+                // Rewrite in place, which needs no free space and works while other processes have the file open.
                 rewrite(&*file, u64::from(len))?;
                 file.sync(SyncPoint::RecoveredCopy)?;
                 Ok(file)
@@ -557,7 +582,7 @@ impl Recovering<'_> {
         }
     }
 
-    /// The epochs of the log. Where there is no file with them, the last batch knows the latest.
+    /// Returns the leader epochs. Without an epoch file, takes the latest epoch from the last batch.
     fn leader_epochs(&self, active: &Arc<Segment>) -> Result<LeaderEpochs> {
         if self.epochs != LeaderEpochs::default() {
             return Ok(self.epochs.clone());
@@ -571,11 +596,12 @@ impl Recovering<'_> {
             Err(ReadFailure::Damage(_)) => None,
             Err(ReadFailure::Io(error)) => return Err(refused(error)),
         };
-        let (epoch, start) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // none comes before epoch 0
+        let (epoch, start) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
         Ok(LeaderEpochs::since(epoch, start))
     }
 
-    /// Walks a file from a place between two batches on. From the beginning it makes the indexes.
+    /// Validates the batches of a file from the batch boundary `from` on. Also returns the indexes if that is the start
+    /// of the file.
     fn walk(
         &mut self,
         place: &SegmentPlace,
@@ -594,13 +620,14 @@ impl Recovering<'_> {
         Ok((found, (from.file_pos == 0).then_some(indexes)))
     }
 
-    /// The recovery point's place in a segment, if the checkpoint says where it is and the file does not contradict.
+    /// Returns the position of the recovery point in a segment, if the checkpoint records it and the file is consistent
+    /// with it.
     fn trusted_anchor(&self, place: &SegmentPlace, len: FilePos) -> Result<Option<End>> {
-        // After a close in order it was the checkpoint that did not hold.
+        // After a clean close, this is reached only if the checkpoint did not match the log.
         let anchor = self.anchor(place.base).filter(|_| self.left_by != LeftBy::Close);
         let Some(anchor) = anchor else { return Ok(None) };
         if anchor.file_pos == len && len > 0 {
-            // Nothing follows that could show whether the place is right: the last batch has to.
+            // No batch follows that could confirm the position, so check the preceding batch.
             let holds = ends_with_a_batch(place, anchor)
                 .map_err(|error| self.refused("read the segment", &place.path(SegmentFile::Log), error))?;
             return Ok(holds.then_some(anchor));
@@ -608,12 +635,12 @@ impl Recovering<'_> {
         Ok((anchor.file_pos <= len).then_some(anchor))
     }
 
-    /// Where in the segment at `base` the recovery point lies, if the checkpoint says so.
+    /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
     pub(in crate::log) fn anchor(&self, base: Offset) -> Option<End> {
         self.checkpoint.filter(|checkpoint| checkpoint.active_base == base)?.anchor()
     }
 
-    /// Whether whole batches follow the place where the batches of the walk end.
+    /// Returns whether any valid batch follows the point at which the scan stopped.
     fn has_batch_behind(&self, Scanned { place, file_len, found, .. }: &Scanned) -> Result<bool> {
         let path = place.path(SegmentFile::Log);
         let refused = |error| self.refused("read the segment", &path, error);

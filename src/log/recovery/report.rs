@@ -1,4 +1,4 @@
-//! What opening the log of one partition found and did.
+//! The report of what recovery found and changed in one partition.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,35 +6,35 @@ use std::path::PathBuf;
 use crate::error::Error;
 use crate::types::{Offset, TopicPartition};
 
-/// What opening one partition found and did.
+/// The report of what opening one partition found and changed.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PartitionRecovery {
-    /// The partition.
+    /// The partition that was opened.
     pub partition: TopicPartition,
-    /// Segments of the log, before anything was cut.
+    /// Number of segments before any truncation.
     pub segments: usize,
-    /// Bytes that were read and checked; after a clean close only the last batch is, which does not count.
+    /// Bytes that were read and validated. After a clean close only the last batch is read, and it is not counted.
     pub scanned_bytes: u64,
-    /// What was cut off, if anything was.
+    /// The truncation of the log, if there was one.
     pub cut: Option<Cut>,
-    /// The log start and the first offset that there is, where segments were missing between them and the start was moved.
+    /// The old and the new log start offset, if it was advanced because the segments in between were missing.
     pub moved_start: Option<(Offset, Offset)>,
-    /// What is damaged and was left as it is: the partition can be read, but for this, and not appended to.
+    /// Damage that was left in place. The rest of the partition can be read, but appends are rejected.
     pub damage: Option<Error>,
-    /// Files that a replacement of segments left when it was cut short, finished or taken back.
+    /// Number of files from an interrupted segment replacement that was completed or rolled back.
     pub leftovers: usize,
-    /// Small files of the partition that were damaged, and what took their place; segments that hold nothing but zeros.
+    /// Metadata files that were damaged, with what replaced them, and segments that contain only zeros.
     pub damaged_files: Vec<DamagedFile>,
 }
 
-/// A file that was damaged, or missing with its second copy still there.
+/// A file that was damaged, or that was missing although its second copy existed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedFile {
-    /// The file.
+    /// Path of the file.
     pub file: PathBuf,
-    /// What was found, and what was done about it.
+    /// A description of the problem, and of the action taken.
     pub what: String,
 }
 
@@ -50,21 +50,21 @@ impl fmt::Display for DamagedFile {
     }
 }
 
-/// The end of a log that was cut off because it is not a row of whole batches.
+/// A truncation of a log whose end was not a sequence of valid batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cut {
-    /// The segment file in which the log ends now.
+    /// The segment file in which the log now ends.
     pub file: PathBuf,
-    /// Bytes of the file that stayed.
+    /// The new length of that file in bytes.
     pub file_pos: u64,
-    /// Bytes cut off, those of segments behind it included.
+    /// Bytes removed, including those of later segments.
     pub bytes: u64,
-    /// The offset that the next record gets.
+    /// The new log end offset, which the next record will get.
     pub log_end: Offset,
-    /// What was found in place of the next batch.
+    /// A description of what was found instead of the next batch.
     pub reason: String,
-    /// Where the bytes were kept, if they may be more than a batch whose end is missing.
+    /// The quarantine files that hold the removed bytes, if those may be more than one incomplete batch.
     pub kept_in: Vec<PathBuf>,
 }
 

@@ -54,7 +54,8 @@ pub(in crate::log) fn erase_after_legacy_close(place: &LogPlace, base: Offset) {
     }
 }
 
-/// Removes the entries of transaction indexes whose markers a crash has taken. Other records will get those offsets.
+/// Removes the transaction index entries whose markers were lost in a crash, because other records will reuse those
+/// offsets.
 ///
 /// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
 pub(in crate::log) fn truncate_aborted_indexes(

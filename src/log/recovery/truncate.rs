@@ -1,4 +1,4 @@
-//! Cutting: the log ends where its whole batches end.
+//! Truncation of a log after its last valid batch.
 
 use std::path::{Path, PathBuf};
 
@@ -11,20 +11,20 @@ use crate::segment::{Damage, End, SegmentFile};
 use crate::sys::{OpenMode, SyncPoint, is_full, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
-/// Which of the bytes that are cut off are kept in side files.
+/// The truncated bytes that are preserved in quarantine files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum Keep {
-    /// The end of the segment and the segments behind it.
+    /// Both the rest of the damaged segment and all later segments.
     Everything,
-    /// The segments behind.
+    /// Only the later segments.
     Segments,
-    /// None.
+    /// No bytes are preserved.
     Nothing,
 }
 
 impl Recovering<'_> {
-    /// Ends the log at the end of the batches of `scanned`. The segments `behind` go first, so that a crash in between
-    /// leaves the same to be found again.
+    /// Truncates the log after the valid batches of `scanned`. The `following` segments are removed first, so that the
+    /// next recovery finds the same damage after a crash in between.
     pub(in crate::log) fn cut(
         &mut self,
         scanned: &Scanned,
@@ -48,13 +48,13 @@ impl Recovering<'_> {
                 .place
                 .reserve
                 .with_io(|| keep_end(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone()));
-            kept_in.push(kept.map_err(|error| self.refused("keep the end of the segment", &path, error))?);
+            kept_in.push(kept.map_err(|error| self.refused("quarantine the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
-            // Synced before anything is appended: what is cut must not come back behind new batches.
+            // This is synced before any append, so that the truncated bytes cannot reappear after new batches.
             self.cut_file(&path, end)?;
         }
-        // Zeros are no room where something is missing.
+        // Where records are missing, trailing zeros count as lost bytes and not as a preallocated tail.
         let len = if scanned.found.damage == Some(Damage::Zeros) { file_len } else { len };
         self.recovery.cut = Some(Cut {
             file_pos: u64::from(end.file_pos),
@@ -67,27 +67,26 @@ impl Recovering<'_> {
         Ok(())
     }
 
-    /// A copy of the beginning takes the place of the file: the bytes behind may be mapped by somebody who read them before
-    /// they were lost, or be in a backup that shares the file. Where there is no room for a copy, the file is cut.
+    /// Truncates a file by replacing it with a copy of its prefix, because a reader may still have the removed bytes
+    /// mapped, or a backup may share the file. If there is no space for a copy, truncates in place.
     ///
-    /// Recovery does not have it open meanwhile: not every file system of Windows replaces an open file.
+    /// Recovery must not have the file open, because some Windows file systems cannot replace an open file.
     fn cut_file(&self, path: &Path, end: End) -> Result<()> {
         match replace_with_copy(&*self.place.disk, path, u64::from(end.file_pos), SyncPoint::CutCopy) {
             Err(error) if is_full(&error) => self.shorten(path, end),
-            replaced => replaced.map_err(|error| self.refused("cut the segment", path, error)),
+            replaced => replaced.map_err(|error| self.refused("truncate the segment", path, error)),
         }
     }
 
-    /// Cuts a file behind `end`, where nobody has read anything.
+    /// Truncates a file in place at `end` and syncs it. No reader may have accessed the bytes after `end`.
     pub(in crate::log) fn shorten(&self, path: &Path, end: End) -> Result<()> {
-        let refused = |error| self.refused("cut the segment", path, error);
+        let refused = |error| self.refused("truncate the segment", path, error);
         let file = self.place.disk.open(path, OpenMode::Write).map_err(refused)?;
         file.set_len(u64::from(end.file_pos)).map_err(refused)?;
         file.sync(SyncPoint::CutSegment).map_err(|error| sync_failed(path, error).in_partition(&self.place.partition))
     }
 
-    /// Takes a whole segment out of the log. Its batches stay, under a name that is not a segment's, if they are to be
-    /// kept.
+    /// Removes a whole segment from the log. Renames it to a quarantine file unless `keep` is `Nothing`.
     fn set_aside(&self, base: Offset, len: FilePos, keep: Keep) -> Result<Option<PathBuf>> {
         let (disk, place) = (&*self.place.disk, self.place.segment(base));
         let path = place.path(SegmentFile::Log);
@@ -95,9 +94,9 @@ impl Recovering<'_> {
             Keep::Nothing => disk.remove_file(&path).map(|()| None),
             _ => set_aside(disk, &path, u64::from(len)),
         };
-        let kept_in = kept_in.map_err(|error| self.refused("take the segment out of the log", &path, error))?;
+        let kept_in = kept_in.map_err(|error| self.refused("remove from the log the segment", &path, error))?;
         for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-            let _ = disk.remove_file(&place.path(index)); // usually not there, and checked before it is used
+            let _ = disk.remove_file(&place.path(index)); // usually absent, and validated before use
         }
         Ok(kept_in)
     }

@@ -1,16 +1,19 @@
-//! What a killed process had written, for as long as it may stand in the system's cache only.
+//! The data that a killed process wrote, until it is verified to be on disk rather than only in the page cache.
 //!
-//! A write-back can have failed before, and somebody else may have been told of it: then a sync succeeds, and the device does
-//! not have the bytes. So they count as durable only when they were synced and then read from the device, with every checksum
-//! compared. Until then:
+//! A write-back may have failed earlier, and the kernel may have reported that error to another process. A later fsync
+//! then succeeds although the device lacks the data. The data therefore counts as durable only after it has been synced
+//! and read back from the device with all checksums verified. Until then:
 //!
-//! - [`Log::durable`] and the recovery point stay where they were. Whatever moves them waits for that, once.
-//! - Nothing is appended behind them in the same file: some file systems lose what is written again where a write has failed.
-//!   The first append begins a new segment, unless there is so little that it can wait.
-//! - What the device does not have and the cache does is written to a new file, which takes the segment's place.
+//! - [`Log::durable`] and the recovery point do not advance. The first operation that would advance them waits for the
+//!   verification.
+//! - Nothing is appended after the data in the same file, because some file systems lose writes to a location where a
+//!   write has failed. The first append starts a new segment, unless there is so little data that it can wait for the
+//!   verification.
+//! - Data that is in the page cache but not on the device is written to a new file, which replaces the segment.
 //!
-//! What neither has is damage, which harms no other record: reading it is an error, and the recovery point moves past it
-//! before anything behind it is durable, so that the next recovery does not cut off what follows.
+//! Data that is in neither is damage, which affects no other record. Reading it returns an error. The recovery point
+//! moves past it before any later record is declared durable, so that the next recovery does not truncate those
+//! records.
 
 use std::io;
 use std::path::Path;
@@ -22,18 +25,18 @@ use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{DiskFile, INHERITED_BESIDE, OpenMode, SyncPoint, is_full, is_out_of_handles, replace_by_way_of};
 use crate::types::FilePos;
 
-/// What is left to be looked at.
+/// The ranges of a log that a killed process wrote and that have not been verified yet.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Inherited {
-    /// Whether anything is. Stored by who holds `parts`; a stale `true` costs a look at them.
+    /// Whether verification is incomplete. Stored while `ranges` is locked. A stale `true` only costs taking that lock.
     is_left: AtomicBool,
-    /// Whether something was damaged: then nothing is appended to its segment.
+    /// Whether verification found damage. Nothing is then appended to the segment that was active.
     is_damaged: AtomicBool,
-    /// Held by who looks at them. The last one is that of the active segment, if that has one.
+    /// The unverified ranges, locked during verification. The last one belongs to the active segment, if that has one.
     parts: Mutex<Vec<Part>>,
 }
 
-/// A part of a segment to which nothing is appended meanwhile.
+/// An unverified range of one segment. Nothing is appended to the segment until it has been verified.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Part {
     pub(in crate::log) segment: Arc<Segment>,
@@ -41,7 +44,7 @@ pub(in crate::log) struct Part {
     pub(in crate::log) end: End,
 }
 
-/// Bytes that an append waits for: a new segment is not worth it for fewer.
+/// The largest unverified range that an append verifies itself. For a larger one, it rolls to a new segment instead.
 const WAITED_FOR_MAX: FilePos = 4 << 20;
 
 impl Inherited {
@@ -53,27 +56,29 @@ impl Inherited {
         }
     }
 
-    /// Whether there is something that the device may not have.
+    /// Returns whether some data may still be missing from the device.
     pub(in crate::log) fn is_left(&self) -> bool {
         self.is_left.load(Ordering::Acquire)
     }
 
-    /// Whether something was found that neither the device nor the cache has.
+    /// Returns whether verification found data that is neither on the device nor in the page cache.
     pub(in crate::log) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
 
-    /// Whether somebody is at it, which can take seconds: who has other logs to see to comes back later.
+    /// Returns whether another thread is verifying. That can take seconds, so a caller that serves other logs should
+    /// retry later.
     pub(in crate::log) fn is_settling(&self) -> bool {
         self.is_left() && self.parts.try_lock().is_none()
     }
 
-    /// Makes sure that the device has what a killed process had written. Everything that vouches for a part of the log calls it
-    /// first.
+    /// Ensures that everything the killed process wrote is on the device. Every operation that declares data durable
+    /// calls this first.
     ///
     /// # Errors
     ///
-    /// `StorageFull` and `Io` for want of room or of file handles: it can be tried again. `Storage` if the log takes no more.
+    /// `StorageFull` or `Io` for a lack of disk space or file descriptors, which can be retried. `Storage` if the log
+    /// has failed.
     #[inline]
     pub(in crate::log) fn settle_inherited(&self, log: &Log) -> Result<()> {
         if self.is_left() { self.settle_parts(log) } else { Ok(()) }
@@ -85,7 +90,7 @@ impl Inherited {
         while !parts.is_empty() {
             self.settle_last(log, &mut parts)?;
         }
-        log.check_failure()?; // the directory may be gone
+        log.check_failure()?; // the directory may have been deleted
         let LogPlace { disk, dir, .. } = &log.place;
         disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| not_settled(log, dir, error))?;
         self.is_left.store(false, Ordering::Release);
@@ -98,8 +103,8 @@ impl Inherited {
         if !is_whole {
             self.is_damaged.store(true, Ordering::Release);
             tracing::error!(
-                "{}: there is damage behind offset {} in {}, which a killed process had written and the device has lost: reading \
-                 the damaged records returns an error, and what follows is not affected",
+                "{}: there is damage after offset {} in {}, because the device lost data that a killed process \
+                 had written; reading the damaged records returns an error, but later records are not affected",
                 log.partition(),
                 part.from.offset,
                 part.segment.path().display(),
@@ -112,14 +117,14 @@ impl Inherited {
         Ok(())
     }
 
-    /// Whether the first append of this process may go to the active segment.
+    /// Returns whether the first append of this process may use the active segment, instead of rolling to a new one.
     #[inline]
     pub(in crate::log) fn may_append_to_inherited(&self, log: &Log, active: &Arc<Segment>) -> bool {
         if active.written().file_pos == 0 {
-            return true; // there is nothing in it
+            return true; // the segment is empty
         }
         if self.is_left() {
-            // Who holds them may take long.
+            // Do not wait for another thread's verification, which can take long.
             let Some(mut parts) = self.parts.try_lock() else { return false };
             match parts.last().filter(|part| Arc::ptr_eq(&part.segment, active)).map(Part::len) {
                 Some(len) if WAITED_FOR_MAX < len || self.settle_last(log, &mut parts).is_err() => return false,
@@ -135,7 +140,7 @@ impl Part {
         self.end.file_pos - self.from.file_pos
     }
 
-    /// Whether `file` has its batches, with the right checksums.
+    /// Returns whether `file` contains the batches of this range with valid checksums.
     fn is_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
         let place = self.segment.place();
         let offsets = ScanOffsets { base: place.base, from: self.from.offset, gaps_below: place.gaps_below };
@@ -144,15 +149,16 @@ impl Part {
     }
 }
 
-/// Has the device get a part, and reads it back. False if it is damaged.
+/// Syncs a range and verifies it on the device, replacing the file with a copy if necessary. Returns `false` if the
+/// range is damaged.
 fn settle_part(log: &Log, part: &Part) -> io::Result<bool> {
     let (disk, path) = (&*log.place.disk, part.segment.path());
     let file = disk.open(&path, OpenMode::Write);
     if part.segment.is_removed() {
-        return Ok(true); // what was opened may be another file
+        return Ok(true); // the path may now name another file
     }
-    // What is read past the cache is written back first, piece by piece: a sync of all of it at once would keep others from
-    // the device for as long as that takes.
+    // Read before syncing: direct reads write the dirty pages back piece by piece, whereas one large fsync would block
+    // other users of the device for its whole duration.
     let file = file?;
     let is_stored = disk.open(&path, OpenMode::Device).and_then(|device| part.is_in(&*device));
     match is_stored {
@@ -168,7 +174,7 @@ fn settle_part(log: &Log, part: &Part) -> io::Result<bool> {
 
 fn not_settled(log: &Log, path: &Path, error: io::Error) -> Error {
     if is_full(&error) || is_out_of_handles(&error) {
-        return Error::io("make durable what a killed process left in", path, error).in_partition(log.partition());
+        return Error::io("sync the data that a killed process wrote to", path, error).in_partition(log.partition());
     }
     log.fail(sync_failed(path, error))
 }

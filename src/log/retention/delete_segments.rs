@@ -1,16 +1,17 @@
-//! Retention: the beginning of a log goes, by request, by age and by size.
+//! Retention: deleting the start of a log by age, by size and on request.
 //!
-//! The order that no crash can turn into lost or resurrected records: the checkpoint says where the log starts, readers are
-//! told, the segments leave the view, and only then their files are removed. What a crash leaves of the files goes when the
-//! log is opened. A new start in the middle of a segment waits until all below it is durable, so that the log is not found to
-//! end before it starts; where a segment begins, the name of its file is enough.
+//! The steps are ordered so that no crash can lose or resurrect records. The new log start offset is written to the
+//! checkpoint and then published to readers. Next the segments are removed from the segment list, and only then are
+//! their files deleted. The next open deletes any files that a crash leaves. A new start in the middle of a segment
+//! first waits until everything below it is durable, so that the log cannot end before it starts. At a segment's base
+//! offset, a durable file name is enough.
 //!
-//! What lies below the log start as a whole goes, also the segment that is appended to: a new one takes its place. Kafka keeps
-//! that one, and with it a log without a record can hold as many bytes as a segment may have, in each partition, of a disk or
-//! a store that has no room for the next record.
+//! Every segment that lies entirely below the log start offset is deleted, including the active one, which a new
+//! segment replaces. Kafka keeps the active segment. Each partition without records could then still occupy a whole
+//! segment of a disk, or of a size-limited directory, that has no space for the next record.
 //!
-//! A reader that holds a slice of a removed segment keeps its bytes: the name goes at once, the space when the last
-//! holder lets go.
+//! A slice of a deleted segment stays readable. The file is unlinked immediately, and its space is freed when the last
+//! slice is dropped.
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::clean::{UnfinishedOffsets, finish_names};
@@ -25,17 +26,17 @@ use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::{Offset, Timestamp};
 
-/// The first segment of a log, if it may go.
+/// The first segment of a log, as a candidate for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OldestSegment {
     pub(crate) base: Offset,
-    /// End of the log when it was looked at.
+    /// The log end offset when the candidate was chosen.
     log_end: Offset,
-    /// The largest of its records; where none has one, the time of the last change of its file.
+    /// The segment's largest record timestamp, or the file's modification time if no record has one.
     pub(crate) timestamp: Timestamp,
 }
 
-/// What a run of retention removed.
+/// The number and total size of the segments that retention deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Removed {
     pub(crate) segments: usize,
@@ -52,9 +53,11 @@ impl std::ops::AddAssign for Removed {
 /// The owner of a log's retention state. It decides which segments to delete, and serializes the deletions.
 #[derive(Debug)]
 pub(in crate::log) struct Retention {
-    /// Held while segments are deleted or replaced. Contains whether the log is closed, after which another log may own the directory.
+    /// Held while segments are deleted or replaced. Contains whether the log is closed, after which another log may own
+    /// the directory.
     removing: Ordered<bool>,
-    /// The offset below which all share groups have durably finished every record. Written on behalf of the share groups; a stale value only retains a segment for longer.
+    /// The offset below which all share groups have durably finished every record. It is updated from the state of the
+    /// share groups. A stale value only retains a segment for longer.
     shared_below: AtomicI64,
     /// The number of times that a share group has started or been reset. A change invalidates any earlier inspection of the groups.
     share_rewinds: AtomicU64,
@@ -75,40 +78,41 @@ impl Retention {
         *self.removing.lock() = true;
     }
 
-    /// Records how far all share groups have durably finished: see `retention.share.hold`.
+    /// Records how far all share groups have durably finished, for `retention.share.hold`.
     pub(in crate::log) fn note_shared(&self, unfinished: &UnfinishedOffsets) {
         if self.share_rewinds() == unfinished.rewinds {
             self.shared_below.store(unfinished.start(), Ordering::SeqCst);
         }
         if self.share_rewinds() != unfinished.rewinds {
-            self.shared_below.store(0, Ordering::SeqCst); // the store above may have overwritten the group's start
+            self.shared_below.store(0, Ordering::SeqCst); // the store above may have overwritten a new group's start
         }
     }
 
-    /// A share group begins at `start`, or goes back there: what is behind it has to be kept from now on.
+    /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
     pub(in crate::log) fn note_share_begins(&self, start: Offset) {
         self.share_rewinds.fetch_add(1, Ordering::SeqCst);
         self.shared_below.fetch_min(start, Ordering::SeqCst);
     }
 
-    /// Returns how often [`note_share_begins`](Retention::note_share_begins) was called.
+    /// Returns the number of times that a share group has started or been reset.
     pub(in crate::log) fn share_rewinds(&self) -> u64 {
         self.share_rewinds.load(Ordering::SeqCst)
     }
 
-    /// Makes `before` the log start, unless the log starts behind it already, and returns the log start. Durable when it
-    /// returns. Segments that lie below it as a whole go at once.
+    /// Durably advances the log start offset to `before`, unless it is already higher, and returns the log start
+    /// offset. Segments that lie entirely below it are deleted immediately.
     ///
     /// # Errors
     ///
-    /// `OffsetOutOfRange` outside `0..=high watermark`, `PolicyViolation` for a topic that is only compacted,
-    /// `Closed`.
+    /// `OffsetOutOfRange` if `before` is outside `0..=high watermark`, `PolicyViolation` for a topic that is only
+    /// compacted, and `Closed`.
     ///
-    /// Rule: Kafka's `Partition.deleteRecordsOnLeader`.
+    /// Follows Kafka's `Partition.deleteRecordsOnLeader`.
     pub(in crate::log) fn delete_records(&self, log: &Log, before: Offset, now: Timestamp) -> Result<Offset> {
         let policy = log.config().get_cleanup_policy();
         if policy.compacts() && !policy.deletes() {
-            let reason = "cleanup.policy is compact: records of such a topic go by their keys";
+            let reason = "cannot delete records by offset, because cleanup.policy is compact; add delete to the policy, or \
+             write tombstones";
             return Err(Error::new(ErrorKind::PolicyViolation { reason }).in_partition(log.partition()));
         }
         log.check_failure()?;
@@ -123,25 +127,26 @@ impl Retention {
         Ok(log.log_start())
     }
 
-    /// Removes what the topic's settings let go at `now`; by its age only if `ages_count`.
+    /// Deletes the segments that the topic's settings allow at `now`. Applies `retention.ms` only if `expire_by_age` is
+    /// set.
     ///
-    /// Rule: Kafka's `UnifiedLog.deleteOldSegments`: by the log start, by size, by age, each from the oldest segment on
-    /// until the first that does not qualify; never above the high watermark; the active segment goes like the others,
-    /// after a roll, also by the log start.
+    /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It deletes by log start offset, then by size, then by age, each
+    /// from the oldest segment up to the first that does not qualify, and never above the high watermark. The active
+    /// segment is rolled and deleted like any other, even for the log start offset.
     pub(in crate::log) fn enforce_retention(&self, log: &Log, now: Timestamp, ages_count: bool) -> Result<Removed> {
         if !log.view.damaged().is_empty() {
-            return Ok(Removed::default()); // nothing is changed
+            return Ok(Removed::default()); // a damaged log is never modified
         }
         log.check_failure()?;
         let _removing = self.begin_removing(log)?;
         let mut removed = remove_below(log, log.log_start(), now)?;
-        let log_end = log.log_end(); // before the segments are looked at
+        let log_end = log.log_end(); // read before the segments are examined
         removed += remove_first(log, self.count_to_remove(log, now, ages_count), log_end, now)?;
         Ok(removed)
     }
 
-    /// The first segment, if the settings allow that it goes and all of it can be seen. With `is_active` the one that is
-    /// appended to, where there is no other, and otherwise never that one.
+    /// Returns the first segment if it is fully visible and the settings allow deleting it. With `is_active`, returns
+    /// it only if it is the active segment; otherwise only if it is not.
     pub(in crate::log) fn oldest_segment(&self, log: &Log, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
         let view = log.view.load_full();
         let first = view.segments().first().filter(|_| (view.segments().len() == 1) == is_active)?;
@@ -153,8 +158,8 @@ impl Retention {
         Some(OldestSegment { base: first.base(), log_end, timestamp: largest_timestamp(first, now) })
     }
 
-    /// Removes a segment that [`oldest_segment`](Log::oldest_segment) returned, if nobody else has. The log start is
-    /// behind it when it returns, and that is durable.
+    /// Deletes a segment that [`oldest_segment`](Log::oldest_segment) returned, unless it has been deleted since. The
+    /// log start offset advances past it durably.
     pub(in crate::log) fn remove_oldest(&self, log: &Log, oldest: OldestSegment, now: Timestamp) -> Result<Removed> {
         log.check_failure()?;
         let _removing = self.begin_removing(log)?;
@@ -162,14 +167,14 @@ impl Retention {
         if is_first { remove_first(log, 1, oldest.log_end, now) } else { Ok(Removed::default()) }
     }
 
-    /// One removal at a time, and none after the close.
+    /// Takes the lock that serializes deletions. Fails with `Closed` once the log is closed.
     pub(in crate::log) fn begin_removing(&self, log: &Log) -> Result<OrderedGuard<'_, bool>> {
         let begun = Some(self.removing.lock()).filter(|closed| !**closed);
         begun.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
     }
 
-    /// End (exclusive) of what the settings may let go: what readers see, and with `retention.share.hold` what all share groups are
-    /// done with.
+    /// Returns the end (exclusive) of the offsets that retention may delete: the high watermark, and with
+    /// `retention.share.hold` at most the offset that all share groups have finished.
     fn goes_below(&self, log: &Log) -> Offset {
         let high_watermark = log.high_watermark();
         if !log.config().get_retention_share_hold() {
@@ -178,7 +183,7 @@ impl Retention {
         high_watermark.min(self.shared_below.load(Ordering::Relaxed))
     }
 
-    /// Number of segments, from the oldest on, that the settings let go.
+    /// Counts the oldest segments that exceed the size or age limit.
     fn count_to_remove(&self, log: &Log, now: Timestamp, ages_count: bool) -> usize {
         if !log.config().get_cleanup_policy().deletes() {
             return 0;
@@ -202,7 +207,7 @@ impl Retention {
         by_size + by_age.count()
     }
 
-    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base of the new active segment.
+    /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
     pub(in crate::log) fn roll_now(&self, log: &Log) -> Result<Offset> {
         log.check_failure()?;
         let _removing = self.begin_removing(log)?;
@@ -214,14 +219,14 @@ impl Retention {
     }
 }
 
-/// Removes the first `count` segments, which were looked at when the log ended at `log_end`; the active one after
-/// a roll, if it is among them.
+/// Deletes the first `count` segments, which were selected when the log end offset was `log_end`. Rolls first if they
+/// include the active segment.
 fn remove_first(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Result<Removed> {
     if count == 0 {
         return Ok(Removed::default());
     }
     let count = match roll_if_all_go(log, count, log_end) {
-        // On a full disk the others make room for the new segment, which comes with the next run.
+        // On a full disk, deleting the other segments frees space, so that the next run can roll.
         Err(error) if error.is_retriable() && count > 1 => count - 1,
         outcome => outcome?,
     };
@@ -245,18 +250,17 @@ pub(in crate::log) fn is_too_old_to_keep(log: &Log, segment: &Arc<Segment>, now:
     now.saturating_sub(largest_timestamp(segment, now)) > limit
 }
 
-/// The largest timestamp of a segment's records; where none has one, the time of the last change of its file.
+/// Returns the largest record timestamp of a segment, or the file's modification time if no record has one.
 pub(in crate::log) fn largest_timestamp(segment: &Arc<Segment>, now: Timestamp) -> Timestamp {
     match segment.largest_timestamp() {
         Ok(Some((timestamp, _))) => timestamp,
         Ok(None) => segment.modified().unwrap_or(now),
-        Err(_) => now, // what cannot be looked at stays
+        Err(_) => now, // an unreadable segment does not expire
     }
 }
 
-/// A log always has an active segment: if it is to go as well, another one takes its place first.
-/// Returns how many of the first `count` segments go: not the active one, if something was appended to it since the
-/// log ended at `log_end`.
+/// Rolls if the first `count` segments include the active one, because a log always needs an active segment. Returns
+/// how many can be deleted, which excludes the active one if the log has grown beyond `log_end`.
 fn roll_if_all_go(log: &Log, count: usize, log_end: Offset) -> Result<usize> {
     let mut writer = log.writer.lock();
     let view = log.view.load_full();
@@ -269,18 +273,19 @@ fn roll_if_all_go(log: &Log, count: usize, log_end: Offset) -> Result<usize> {
     Ok(count)
 }
 
-/// Rolls, so that the active segment can go. That needs a file more, before there is any room.
+/// Rolls so that the active segment can be deleted. The new file is needed before any space is freed, so it may use the
+/// reserve.
 fn leave_active(log: &Log, writer: &mut Writer) -> Result<()> {
     log.place.reserve.with(|| log.roll_without_room(writer), |error| *error.kind() == ErrorKind::StorageFull)
 }
 
-/// Makes `to` the log start, if it is behind the present one, durable first, then visible; and removes what lies below as a
-/// whole, the active segment like the others.
+/// Raises the log start offset to `to`, first on disk and then for readers. Then deletes all segments that lie entirely
+/// below it, including the active one.
 fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<Removed> {
     let log_start = log.log_start();
     let (moves_start, to) = (log_start < to, to.max(log_start));
     let has_rolled = match leave_active_below(log, to) {
-        Err(error) if error.is_retriable() => false, // its records go all the same, and the file with the next run
+        Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
     let begins_segment = log.view.load().segments().iter().any(|segment| segment.base() == to);
@@ -289,7 +294,7 @@ fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<Removed> {
         log.checkpointer.begin_at(log, to)?;
     } else if moves_start || has_rolled {
         if moves_start {
-            log.sync_to(to)?; // a log must not be found to end before its start
+            log.sync_to(to)?; // after a crash, the log must not end before its start
         }
         log.checkpointer.seal_with_start(log, Seal::Rolled, to)?;
     }
@@ -299,7 +304,7 @@ fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<Removed> {
     remove_below_start(log, now)
 }
 
-/// Rolls if all that was appended to the active segment lies below `to`. Returns whether it did.
+/// Rolls if all records of the active segment are below `to`. Returns whether it rolled.
 fn leave_active_below(log: &Log, to: Offset) -> Result<bool> {
     let mut writer = log.writer.lock();
     let end = writer.end();
@@ -309,12 +314,13 @@ fn leave_active_below(log: &Log, to: Offset) -> Result<bool> {
     leave_active(log, &mut writer).map(|()| true)
 }
 
-/// Takes segments out of the view that lie below the log start as a whole, and removes their files, the oldest first.
+/// Removes the segments that lie entirely below the log start offset from the segment list, and deletes their files,
+/// oldest first.
 fn remove_below_start(log: &Log, now: Timestamp) -> Result<Removed> {
-    finish_names(log)?; // of a cleaning that could not
-    let sealing = log.checkpointer.begin_sealing(); // nobody writes indexes of what goes
+    finish_names(log)?; // in case a compaction run could not
+    let sealing = log.checkpointer.begin_sealing(); // so that no indexes are written for deleted segments
     let (gone, keeps_producers, first_base) = {
-        let mut writer = log.writer.lock(); // who swaps the view
+        let mut writer = log.writer.lock(); // required to replace the segment list
         let view = log.view.load_full();
         let log_start = log.log_start();
         let bases = view.segments().iter().skip(1).map(|segment| segment.base());
@@ -348,14 +354,14 @@ fn remove_below_start(log: &Log, now: Timestamp) -> Result<Removed> {
         removed.segments += 1;
         removed.bytes += u64::from(segment.written().file_pos);
     }
-    // Once for all: whichever names come back with a crash, they lie below the log start, and the next open removes them.
+    // One sync suffices. Any file that a crash brings back is below the log start offset, and the next open deletes it.
     let LogPlace { disk, dir, .. } = &log.place;
     disk.sync_dir(dir, SyncPoint::RemovedSegment)
         .map_err(|error| Error::io("sync the directory", dir, error).in_partition(log.partition()))?;
     Ok(removed)
 }
 
-/// Whether a segment is not empty and lies below `below` as a whole.
+/// Returns a predicate for non-empty segments that lie entirely below offset `below`.
 fn may_go(below: Offset) -> impl Fn(&&Arc<Segment>) -> bool {
     move |segment| {
         let end = segment.written();

@@ -1,4 +1,4 @@
-//! Which records have gone from the beginnings of logs, for those who want to know whether they had been read.
+//! The offsets recently deleted from the start of each log, for detecting the deletion of unread records.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -7,22 +7,23 @@ use std::ops::Range;
 use crate::sync::Mutex;
 use crate::types::{Offset, TopicPartition};
 
-/// What was deleted since somebody last took note of it: one range for each partition, shared by the logs of a data directory.
+/// The offsets deleted since they were last collected, as one range per partition. Shared by all logs of a data
+/// directory.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Deletions(Mutex<HashMap<TopicPartition, Range<Offset>>>);
 
 impl Deletions {
-    /// The records of these offsets are gone.
+    /// Records that the offsets `deleted` were deleted from `partition`.
     pub(in crate::log) fn note(&self, partition: &TopicPartition, deleted: Range<Offset>) {
         match self.0.lock().entry(partition.clone()) {
-            // Another topic of the name begins anew.
+            // A range that does not continue the previous one comes from a recreated topic, and replaces it.
             Entry::Occupied(mut known) if known.get().end == deleted.start => known.get_mut().end = deleted.end,
             Entry::Occupied(mut known) => _ = known.insert(deleted),
             Entry::Vacant(place) => _ = place.insert(deleted),
         }
     }
 
-    /// All of it, once.
+    /// Returns all recorded ranges, and clears them.
     pub(in crate::log) fn take(&self) -> HashMap<TopicPartition, Range<Offset>> {
         std::mem::take(&mut self.0.lock())
     }
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_has_one_range_until_it_is_taken() {
+    fn deleted_ranges_merge_per_partition_until_taken() {
         let deletions = Deletions::default();
         let [old, other] = [0, 1].map(|number| TopicPartition::new("t", number));
         deletions.note(&old, 0..10);
@@ -41,7 +42,7 @@ mod tests {
         deletions.note(&old, 10..15);
         assert_eq!(deletions.take(), HashMap::from([(old.clone(), 0..15), (other, 3..4)]));
         deletions.note(&old, 15..20);
-        deletions.note(&old, 0..2); // of a topic that was made anew
+        deletions.note(&old, 0..2); // from a recreated topic
         assert_eq!(deletions.take(), HashMap::from([(old, 0..2)]));
         assert!(deletions.take().is_empty());
     }

@@ -1,4 +1,4 @@
-//! How much the logs of a data directory hold together, and how much they may hold.
+//! The total size of the logs in a data directory, and its limit.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -10,23 +10,24 @@ use crate::segment::Readers;
 use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// The bytes of all logs of a data directory, shared by them.
+/// The total size of all logs in a data directory, shared by those logs.
 ///
-/// A log adds what it holds when it is opened and what is appended, and takes away what leaves it. Without a limit nobody
-/// asks and nobody waits.
+/// A log adds its size when it is opened and each appended batch, and subtracts what it deletes. Without a limit, no
+/// producer checks the total or waits on it.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// Bytes of record batches in the segments of all logs. Changed by each log under its writer's lock, so that it is the
-    /// sum of their sizes; nothing is published by it, and a stale value lets in or keeps out a record too many.
+    /// Bytes of record batches in all logs. Each log updates it under its writer lock, so it equals the sum of their
+    /// sizes. It publishes no other data, and a stale value only admits or rejects one record too many.
     bytes: CachePadded<AtomicU64>,
-    /// Bytes that were appended. A change tells that there may be more to reclaim.
+    /// Total bytes appended. A change indicates that there may be more space to reclaim.
     appended: CachePadded<AtomicU64>,
-    /// Most bytes there may be, if there is a limit.
+    /// The size limit in bytes, if there is one.
     limit: Option<u64>,
-    /// Held between a look at `bytes` and the wait that follows, and by those who wake the ones who wait.
+    /// Held from checking `bytes` until the wait on `freed` starts, and taken before notifying, so that no wake-up is
+    /// lost.
     waiting: Mutex<()>,
     freed: Condvar,
-    /// Held by the one who removes records to make room.
+    /// Held by the thread that evicts records to free space.
     dropping: Mutex<()>,
     /// Whether a record was rejected since the background thread last checked. A stale value delays reclaiming by one check.
     has_rejected: AtomicBool,
@@ -37,7 +38,7 @@ pub(crate) struct Usage {
     expiry_time: Mutex<Option<Timestamp>>,
 }
 
-/// A segment that is out of its log and still held by readers.
+/// A segment that was removed from its log but is still referenced by readers.
 #[derive(Debug)]
 struct Pin {
     readers: Weak<Readers>,
@@ -45,16 +46,16 @@ struct Pin {
     since: Timestamp,
 }
 
-/// Segments that are out of their logs and whose space readers hold.
+/// The disk space of removed segments that readers still reference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pinned {
     pub(crate) bytes: u64,
-    /// Time since the first of them was removed.
+    /// Time since the oldest of these segments was removed.
     pub(crate) oldest: Option<Duration>,
 }
 
 impl Usage {
-    /// No bytes yet, and at most `limit`.
+    /// Creates an empty total with an optional `limit` in bytes.
     pub(crate) fn new(limit: Option<u64>) -> Self {
         Usage { limit, ..Usage::default() }
     }
@@ -69,30 +70,30 @@ impl Usage {
         *self.expiry_time.lock() = Some(latest);
     }
 
-    /// Bytes of record batches in all logs.
+    /// Returns the bytes of record batches in all logs.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Most bytes that there may be, if there is a limit.
+    /// Returns the size limit in bytes, if there is one.
     pub(crate) fn limit(&self) -> Option<u64> {
         self.limit
     }
 
-    /// Whether `size` bytes more are within the limit.
+    /// Returns whether `size` more bytes fit within the limit.
     #[inline]
     pub(crate) fn has_room(&self, size: u64) -> bool {
         self.limit.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
     }
 
-    /// Bytes down to which records are removed for `size` more: a twentieth of the limit is spare, so that the next record
-    /// does not begin it all again.
+    /// Returns the total size down to which eviction must go to admit `size` bytes. It leaves at least a twentieth of
+    /// the limit free, so that the next record does not trigger eviction again.
     pub(crate) fn bytes_to_keep(&self, size: u64) -> u64 {
         self.limit.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
     }
 
-    /// Waits until there is room for `size` bytes, `is_over` says so at a [wake-up](Usage::wake_all), or the deadline has
-    /// come. Returns whether there was room.
+    /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
+    /// [wake-up](Usage::wake_all). Returns whether the bytes fit.
     pub(crate) fn wait_for_room(&self, size: u64, deadline: Option<Instant>, is_over: impl Fn() -> bool) -> bool {
         let mut waiting = self.waiting.lock();
         loop {
@@ -112,46 +113,46 @@ impl Usage {
         }
     }
 
-    /// Has everybody who waits look again.
+    /// Wakes all threads that wait for space, so that they check again.
     pub(crate) fn wake_all(&self) {
-        drop(self.waiting.lock()); // who has looked already is waiting by now
+        drop(self.waiting.lock()); // a thread that has already checked is now waiting
         self.freed.notify_all();
     }
 
-    /// Waits for the one who is removing records to make room.
+    /// Takes the eviction lock, waiting for any thread that is evicting records.
     pub(crate) fn begin_dropping(&self) -> impl Drop + '_ {
         self.dropping.lock()
     }
 
-    /// The error of a record that there is no room for.
+    /// Builds the error for a record that exceeds the size limit, and records that one was rejected.
     #[cold]
     pub(crate) fn full(&self) -> Error {
         self.has_rejected.store(true, Ordering::Relaxed);
         Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit.unwrap_or(u64::MAX) })
     }
 
-    /// Returns whether [`full`](Usage::full) was called since the last call.
+    /// Returns whether [`full`](Usage::full) has been called since the last call of this method.
     pub(crate) fn take_rejected(&self) -> bool {
         self.has_rejected.swap(false, Ordering::Relaxed)
     }
 
-    /// A log has `bytes` more.
+    /// Adds `bytes` to the total.
     pub(in crate::log) fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A batch of `bytes` was appended to a log.
+    /// Adds an appended batch of `bytes` to the total.
     pub(in crate::log) fn add_appended(&self, bytes: u64) {
         self.add(bytes);
         self.appended.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that were appended to all logs since they were opened.
+    /// Returns the bytes appended to all logs since they were opened.
     pub(crate) fn appended(&self) -> u64 {
         self.appended.load(Ordering::Relaxed)
     }
 
-    /// A log has `bytes` fewer.
+    /// Subtracts `bytes` from the total, and wakes the threads that wait for space.
     pub(in crate::log) fn remove(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if self.limit.is_some() {
@@ -159,7 +160,7 @@ impl Usage {
         }
     }
 
-    /// A segment of `bytes` left its log at `now`. Remembered while it has readers.
+    /// Tracks a segment of `bytes` that was removed from its log at `now`, for as long as it has readers.
     pub(in crate::log) fn pin(&self, readers: Weak<Readers>, bytes: u64, now: Timestamp) {
         if readers.strong_count() > 0 && bytes > 0 {
             let mut pins = self.pins.lock();
@@ -168,17 +169,18 @@ impl Usage {
         }
     }
 
-    /// The records of these offsets are gone from the beginning of a log.
+    /// Records that the offsets `deleted` were deleted from the start of a log.
     pub(in crate::log) fn note_deleted(&self, partition: &TopicPartition, deleted: Range<Offset>) {
         self.deletions.note(partition, deleted);
     }
 
-    /// Which records have gone from the beginnings of logs since the last call, for somebody who knows what was read.
+    /// Returns the offsets deleted from the start of each log since the last call, for comparison with the consumed
+    /// offsets.
     pub(crate) fn take_deleted(&self) -> HashMap<TopicPartition, Range<Offset>> {
         self.deletions.take()
     }
 
-    /// What readers hold of segments that are out of their logs, at `now`.
+    /// Returns the size and age of the removed segments that readers still reference at `now`.
     pub(crate) fn pinned(&self, now: Timestamp) -> Pinned {
         let mut pins = self.pins.lock();
         pins.retain(|pin| pin.readers.strong_count() > 0);
@@ -194,14 +196,14 @@ mod tests {
     use crate::sync::Arc;
 
     #[test]
-    fn without_a_limit_there_is_always_room() {
+    fn unlimited_usage_always_has_space() {
         let usage = Usage::new(None);
         usage.add(u64::MAX);
         assert!(usage.has_room(u64::MAX) && usage.wait_for_room(1, None, || false));
     }
 
     #[test]
-    fn room_ends_at_the_limit() {
+    fn space_is_available_only_up_to_limit() {
         let usage = Usage::new(Some(100));
         usage.add(90);
         assert!(usage.has_room(10) && !usage.has_room(11) && !usage.has_room(u64::MAX));
@@ -212,18 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_longer_than_asked_for() {
+    fn wait_for_space_returns_on_cancellation_and_deadline() {
         let usage = Usage::new(Some(100));
         usage.add(100);
         assert!(!usage.wait_for_room(1, None, || true));
-        #[expect(clippy::disallowed_methods, reason = "a deadline that has come")]
+        #[expect(clippy::disallowed_methods, reason = "the test needs a deadline that has already passed")]
         let now = Instant::now();
         assert!(!usage.wait_for_room(1, Some(now), || false));
     }
 
-    /// Each round ends only when the wake-up arrives.
+    /// Each round completes only if its wake-up arrives.
     #[test]
-    fn no_wake_up_is_lost() {
+    fn freeing_space_always_wakes_waiter() {
         let usage = Usage::new(Some(1));
         usage.add(1);
         std::thread::scope(|scope| {
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn pins_last_as_long_as_their_readers() {
+    fn removed_segments_count_as_pinned_until_readers_drop() {
         let (usage, first, second) = (Usage::default(), Arc::new(Readers), Arc::new(Readers));
         usage.pin(Weak::new(), 1000, 0);
         assert_eq!(usage.pinned(0), Pinned::default());

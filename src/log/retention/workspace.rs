@@ -1,7 +1,7 @@
-//! The disk space that a queue needs to be worked off when the disk is full.
+//! The workspace of a queue: the disk space that is reserved so that the queue can be drained on a full disk.
 //!
-//! Finishing jobs writes share state and dead letters, and freeing a segment may first copy its unfinished jobs. Two rules keep
-//! room for that. A queue's segments are small compared with its log, and the reserve grows with the log.
+//! Finishing jobs writes share state and dead letters, and freeing a segment may first copy its unfinished jobs. Two
+//! rules ensure space for that: a queue's segments are small relative to its log, and the reserve grows with the log.
 
 use crate::log::log::Log;
 use crate::types::FilePos;
@@ -9,7 +9,8 @@ use crate::types::FilePos;
 /// A queue's segment is not rolled early below this size.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
-/// The most workspace for share state. It covers the snapshots of the 100,000 waiting records that are allowed by default.
+/// The maximum workspace for share state. It covers the snapshots of the 100,000 waiting records that are allowed by
+/// default.
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
 /// The workspace changes in multiples of this size. A smaller queue is covered by `store.reserve.bytes`.
@@ -19,7 +20,7 @@ const STEP: u64 = 512 << 10;
 const CHECK_BYTES: u64 = 64 << 10;
 
 impl Log {
-    /// Returns whether finishing records is what frees the space of this log.
+    /// Returns whether this log is a queue, whose space is freed as share groups finish its records.
     pub(crate) fn is_queue(&self) -> bool {
         let config = self.config();
         config.get_retention_share_hold() && config.get_cleanup_policy().deletes()
@@ -38,7 +39,8 @@ impl Log {
         (size / 8).min(most).max(size.min(SEGMENT_BYTES_MIN)) / STEP * STEP
     }
 
-    /// Grows the reserve after a queue has grown by `bytes`. If there is no room for that, the next append is rejected.
+    /// Grows the reserve after a queue has grown by `bytes`. If the disk has no space for that, the next append is
+    /// rejected.
     pub(in crate::log) fn grow_workspace(&self, bytes: usize) {
         let end = u64::from(self.view.load().active().written().file_pos);
         let has_crossed_boundary = end % CHECK_BYTES <= bytes as u64;
@@ -47,7 +49,8 @@ impl Log {
         }
     }
 
-    /// Returns the workspace that the log still has a use for. Segments from a larger backlog may remain.
+    /// Returns the workspace in bytes that the log still needs, allowing for large segments left from an earlier
+    /// backlog.
     pub(crate) fn workspace(&self) -> u64 {
         let largest = self.view.load().segments().iter().map(|segment| segment.written().file_pos).max();
         self.workspace_for_size().max(u64::from(largest.unwrap_or(0)) / STEP * STEP)

@@ -1,4 +1,4 @@
-//! The log against a naive model, and on a disk that fails.
+//! Tests of appends, syncs, rolls and recovery, against a naive model and on a disk that fails.
 
 use std::io;
 use std::path::Path;
@@ -61,7 +61,7 @@ fn fsync() -> TopicConfig {
 }
 
 #[test]
-fn who_makes_a_log_on_a_full_disk_is_told_so() {
+fn creating_log_on_full_disk_returns_storage_full() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::default();
     disk.faults().full.store(true, Ordering::SeqCst);
@@ -72,13 +72,16 @@ fn who_makes_a_log_on_a_full_disk_is_told_so() {
 
 /// Defends D4.
 #[test]
-fn readers_see_a_record_only_when_it_is_durable() {
+fn fsync_mode_exposes_record_only_after_sync() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for offset in 0..20 {
         append(&log, &[&[7; 50]]).unwrap();
         assert_eq!((log.high_watermark(), log.log_end()), (offset, offset + 1));
-        assert!(log.fetch(offset, FetchBudget::new(1000)).unwrap().is_empty(), "between high watermark and log end");
+        assert!(
+            log.fetch(offset, FetchBudget::new(1000)).unwrap().is_empty(),
+            "a fetch between the high watermark and the log end should be empty"
+        );
         log.sync_to(offset + 1).unwrap();
         assert_eq!(log.high_watermark(), offset + 1);
     }
@@ -87,7 +90,7 @@ fn readers_see_a_record_only_when_it_is_durable() {
 }
 
 #[test]
-fn a_high_watermark_that_lags_over_a_roll_catches_up() {
+fn high_watermark_catches_up_across_rolled_segments() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 50]]).unwrap();
@@ -101,7 +104,7 @@ fn a_high_watermark_that_lags_over_a_roll_catches_up() {
 }
 
 #[test]
-fn the_checkpoint_is_there_before_anything_in_a_new_segment_is_durable() {
+fn checkpoint_precedes_durability_of_new_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     for offset in 0..20 {
@@ -109,10 +112,10 @@ fn the_checkpoint_is_there_before_anything_in_a_new_segment_is_durable() {
         log.sync_to(offset + 1).unwrap();
         assert_eq!(recovery_point(dir.path()), log.view.load().active().base());
     }
-    // Where the checkpoint cannot be written, what is synced is acknowledged, and the checkpoint comes later.
+    // If the checkpoint cannot be written, the synced records are still acknowledged, and the checkpoint follows later.
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
     *faults.next_rename.lock() = Some(io::ErrorKind::StorageFull);
-    *faults.next_len.lock() = Some(io::ErrorKind::StorageFull); // not even over the old one
+    *faults.next_len.lock() = Some(io::ErrorKind::StorageFull); // fails the in-place write too
     log.sync_to(log.log_end()).unwrap();
     assert!(recovery_point(dir.path()) < log.view.load().active().base());
     log.seal_rolled().unwrap();
@@ -124,7 +127,7 @@ fn recovery_point(dir: &Path) -> Offset {
 }
 
 #[test]
-fn a_fetch_behind_the_high_watermark_does_not_go_back() {
+fn fetch_beyond_high_watermark_keeps_its_offset() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for end in 1..=40 {
@@ -139,7 +142,7 @@ fn a_fetch_behind_the_high_watermark_does_not_go_back() {
     }
 }
 
-/// What a power cut leaves of a log: a copy of its directory, in which `change` takes away what was not synced.
+/// Simulates a power cut: copies the log's directory, and lets `change` remove the unsynced data from the copy.
 fn after_power_cut(dir: &Path, change: impl Fn(&Path)) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap()) {
@@ -154,7 +157,7 @@ fn cut_file(path: &Path, len: u64) {
 }
 
 #[test]
-fn a_first_segment_that_lost_all_its_bytes_ends_the_log_there() {
+fn emptied_first_segment_recovers_as_empty_log() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
@@ -166,13 +169,13 @@ fn a_first_segment_that_lost_all_its_bytes_ends_the_log_there() {
 }
 
 #[test]
-fn no_gap_in_own_records_after_an_import() {
+fn gap_in_records_appended_after_import_is_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let os = || TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
     let (log, _) = open(dir.path(), os());
     append(&log, &[&[7; 50]]).unwrap();
     log.close().unwrap();
-    std::fs::remove_file(dir.path().join("thalweg-checkpoint")).unwrap(); // as it comes from elsewhere
+    std::fs::remove_file(dir.path().join("thalweg-checkpoint")).unwrap(); // as if the log were imported
     let (log, _) = open(dir.path(), os());
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
     append(&log, &[&[7; 50]]).unwrap();
@@ -181,7 +184,7 @@ fn no_gap_in_own_records_after_an_import() {
     let half = u64::from(active.written().file_pos) / 2;
     while !append(&log, &[&[7; 50]]).unwrap().rolled {}
     let crash = after_power_cut(dir.path(), |dir| {
-        cut_file(&dir.join(active.path().file_name().unwrap()), half); // whole batches, but not all
+        cut_file(&dir.join(active.path().file_name().unwrap()), half); // at a batch boundary
     });
     let (log, recovery) =
         Log::open(LogPlace { dir: crash.path().into(), ..log.place.clone() }, crate::log::LeftBy::Crash).unwrap();
@@ -200,7 +203,7 @@ fn records_can_be_deleted_on_a_full_disk() {
     log.sync_to(10).unwrap();
     *faults.next_create.lock() = Some(io::ErrorKind::StorageFull);
     assert_eq!(log.delete_records(5, 0).unwrap(), 5);
-    assert_eq!(faults.next_create.lock().take(), None, "there was no room");
+    assert_eq!(faults.next_create.lock().take(), None, "the injected failure should have been triggered");
     assert_eq!(log.view.load().segments().len(), 5);
     drop(log);
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
@@ -208,9 +211,9 @@ fn records_can_be_deleted_on_a_full_disk() {
 }
 
 #[test]
-fn where_there_is_no_room_for_a_new_segment_the_others_go_first() {
+fn retention_deletes_sealed_segments_when_roll_fails_on_full_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300)); // with records of 1970
+    let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300)); // timestamps are from 1970
     for _ in 0..10 {
         append(&log, &[&[7; 200]]).unwrap();
     }
@@ -223,7 +226,7 @@ fn where_there_is_no_room_for_a_new_segment_the_others_go_first() {
 
 /// Defends D9.
 #[test]
-fn a_log_start_that_cannot_be_written_does_not_move() {
+fn log_start_does_not_advance_if_checkpoint_write_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     for _ in 0..10 {
@@ -238,19 +241,19 @@ fn a_log_start_that_cannot_be_written_does_not_move() {
     assert_eq!((log.log_start(), values(&log).len()), (0, 10));
 }
 
-/// Windows renames no directory in which a file is open.
+/// Windows cannot rename a directory that contains an open file.
 #[test]
-fn a_log_that_is_given_up_keeps_no_file_open() {
+fn abandoned_log_closes_all_files() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"a"]).unwrap();
     log.abandon(Error::new(ErrorKind::Closed), 0);
-    assert_eq!(Arc::strong_count(&faults), 2, "the disk and this test have it, and so does each open file");
+    assert_eq!(Arc::strong_count(&faults), 2, "only the disk and this test should hold a reference, and no open file");
 }
 
-/// The name of the directory may be another log's then.
+/// After a close or abandon, the directory may belong to another log.
 #[test]
-fn a_log_that_has_ended_writes_no_checkpoint_though_it_is_being_sealed() {
+fn concurrent_sealing_writes_no_checkpoint_after_close_or_abandon() {
     let ends: [fn(&Log); 2] = [|log| log.close().unwrap(), |log| log.abandon(Error::new(ErrorKind::Closed), 0)];
     for end in ends.into_iter().cycle().take(20) {
         let dir = tempfile::tempdir().unwrap();
@@ -270,7 +273,7 @@ fn a_log_that_has_ended_writes_no_checkpoint_though_it_is_being_sealed() {
 }
 
 #[test]
-fn what_a_crash_leaves_of_removed_segments_goes_with_the_next_open() {
+fn open_deletes_segment_files_left_below_log_start() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     for _ in 0..10 {
@@ -279,7 +282,7 @@ fn what_a_crash_leaves_of_removed_segments_goes_with_the_next_open() {
     log.sync_to(10).unwrap();
     *faults.next_remove.lock() = Some(io::ErrorKind::Other);
     log.delete_records(5, 0).unwrap_err();
-    assert_eq!(log.log_start(), 5, "the start was written before");
+    assert_eq!(log.log_start(), 5, "the log start offset should be written before files are deleted");
     drop(log);
     let is_log = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().ends_with(".log");
     let files = || std::fs::read_dir(dir.path()).unwrap().filter(|entry| is_log(entry.as_ref().unwrap())).count();
@@ -291,7 +294,7 @@ fn what_a_crash_leaves_of_removed_segments_goes_with_the_next_open() {
 
 /// Defends D10.
 #[test]
-fn a_failed_sync_is_not_tried_again_by_sealing() {
+fn sealing_does_not_retry_failed_sync() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
@@ -305,7 +308,7 @@ fn a_failed_sync_is_not_tried_again_by_sealing() {
 }
 
 #[test]
-fn an_error_that_one_sync_saw_fails_the_others_of_the_file() {
+fn sync_error_fails_all_later_syncs_of_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
@@ -318,20 +321,20 @@ fn an_error_that_one_sync_saw_fails_the_others_of_the_file() {
 }
 
 #[test]
-fn a_checkpoint_never_goes_back() {
+fn late_sealing_does_not_move_checkpoint_backwards() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for _ in 0..5 {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.close().unwrap();
-    log.seal_rolled().unwrap(); // asked for by the last roll, and late
+    log.seal_rolled().unwrap(); // requested by the last roll, but runs after the close
     assert_eq!(recovery_point(dir.path()), 5);
     assert_eq!(Log::open(log.place.clone(), crate::log::LeftBy::Close).unwrap().1.scanned_bytes, 0);
 }
 
 #[test]
-fn a_write_that_failed_for_another_reason_than_space_is_not_tried_at_the_same_place() {
+fn write_error_other_than_full_disk_forces_roll() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -347,17 +350,17 @@ fn a_write_that_failed_for_another_reason_than_space_is_not_tried_at_the_same_pl
 }
 
 #[test]
-fn a_roll_that_fails_leaves_no_file_that_would_hide_records() {
+fn failed_roll_leaves_no_segment_that_hides_records() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 100]]).unwrap();
-    *faults.next_len.lock() = Some(io::ErrorKind::OutOfMemory); // asked before the map is made
+    *faults.next_len.lock() = Some(io::ErrorKind::OutOfMemory); // fails before the file is mapped
     append(&log, &[&[7; 200]]).unwrap_err();
     assert!(!dir.path().join("00000000000000000001.log").exists());
     assert!(!append(&log, &[b"fits"]).unwrap().rolled);
     assert!(append(&log, &[&[7; 200]]).unwrap().rolled);
     log.close().unwrap();
-    // Even if one was left: it is not taken for the segment that holds the record.
+    // Even if the empty file remained, it must not be mistaken for the segment that contains the record.
     for left_by in [crate::log::LeftBy::Close, crate::log::LeftBy::Crash] {
         std::fs::write(dir.path().join("00000000000000000001.log"), b"").unwrap();
         let log = Log::open(log.place.clone(), left_by).unwrap().0;
@@ -368,7 +371,7 @@ fn a_roll_that_fails_leaves_no_file_that_would_hide_records() {
 
 /// Defends D10.
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_and_what_was_visible_stays() {
+fn failed_sync_rejects_appends_and_keeps_visible_records() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"good"]).unwrap();
@@ -381,7 +384,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_what_was_visible_stays() {
         assert_eq!(error.partition(), Some(&TopicPartition::new("t", 0)));
     }
     assert!(matches!(append(&log, &[b"late"]).unwrap_err().kind(), ErrorKind::Storage { .. }));
-    log.sync_to(1).unwrap(); // what was acknowledged before stays acknowledged
+    log.sync_to(1).unwrap(); // earlier acknowledgements remain valid
     assert_eq!(values(&log), [b"good"]);
     assert!(log.close().is_err());
     let (log, _) = open(dir.path(), fsync());
@@ -391,7 +394,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_what_was_visible_stays() {
 
 /// Defends D11 and D12.
 #[test]
-fn a_failed_write_is_undone_and_the_next_one_takes_its_place() {
+fn failed_write_is_undone_and_its_offset_reused() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -406,7 +409,7 @@ fn a_failed_write_is_undone_and_the_next_one_takes_its_place() {
 }
 
 #[test]
-fn a_write_that_cannot_be_undone_ends_the_appends() {
+fn write_that_cannot_be_undone_fails_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -417,11 +420,11 @@ fn a_write_that_cannot_be_undone_ends_the_appends() {
     assert!(append(&log, &[b"second"]).is_err());
     drop(log);
     let (log, _) = open(dir.path(), fsync());
-    assert_eq!(values(&log), [b"first"], "the torn end was cut");
+    assert_eq!(values(&log), [b"first"], "the torn tail should be truncated");
 }
 
 #[test]
-fn a_roll_that_fails_is_tried_again() {
+fn failed_roll_is_retried_by_next_append() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
@@ -434,7 +437,7 @@ fn a_roll_that_fails_is_tried_again() {
 }
 
 #[test]
-fn those_who_wait_share_a_sync() {
+fn concurrent_waiters_share_one_fsync() {
     const WAITERS: i64 = 16;
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
@@ -444,7 +447,7 @@ fn those_who_wait_share_a_sync() {
         append(&log, &[b"first"]).unwrap();
         scope.spawn(|| log.sync_to(1).unwrap());
         while faults.syncs.load(Ordering::SeqCst) == before {
-            thread::yield_now(); // until the first sync is under way
+            thread::yield_now(); // until the first sync has started
         }
         for offset in 1..=WAITERS {
             append(&log, &[b"more"]).unwrap();
@@ -454,12 +457,16 @@ fn those_who_wait_share_a_sync() {
         faults.release();
     });
     assert_eq!(log.durable(), WAITERS + 1);
-    assert_eq!(faults.syncs.load(Ordering::SeqCst) - before, 2, "one for the first, one for all the others");
+    assert_eq!(
+        faults.syncs.load(Ordering::SeqCst) - before,
+        2,
+        "expected one fsync for the first record and one for all others"
+    );
 }
 
 /// Defends D10.
 #[test]
-fn a_failed_sync_fails_all_who_wait_for_it() {
+fn failed_sync_fails_all_waiters() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     *faults.next_sync.lock() = Some(io::ErrorKind::Other);
@@ -482,7 +489,7 @@ fn a_failed_sync_fails_all_who_wait_for_it() {
 }
 
 #[test]
-fn a_segment_rolls_by_record_time() {
+fn segment_rolls_by_record_timestamp() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().segment_age(std::time::Duration::from_millis(100)));
     let append_at = |timestamp| {
@@ -491,15 +498,19 @@ fn a_segment_rolls_by_record_time() {
         log.append(builder.finish(Compression::None, None).unwrap(), 0).unwrap().rolled
     };
     let rolls: Vec<_> = [1000, 1100, 1101, 1050, 1201, 1202].map(append_at).into();
-    assert_eq!(rolls, [false, false, true, false, false, true], "strictly more than segment.ms behind the first batch");
+    assert_eq!(
+        rolls,
+        [false, false, true, false, false, true],
+        "should roll only when more than segment.ms after the first batch"
+    );
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Every fetch against the naive rule: batches in a row from the one that holds the offset, as long as they fit.
+    /// The model returns consecutive batches from the one that contains the offset, for as long as they fit the budget.
     #[test]
-    fn a_fetch_is_what_a_walk_over_all_batches_gives(
+    fn fetch_matches_naive_scan_of_all_batches(
         batches in vec((1..5usize, 1..300usize), 1..60),
         segment_bytes in 600..5000u64,
         interval in prop_oneof![Just(0), 1..2000u64],
@@ -539,7 +550,7 @@ proptest! {
 }
 
 #[test]
-fn a_checkpoint_keeps_short_what_is_read_after_a_crash() {
+fn periodic_checkpoint_bounds_recovery_scan() {
     let dir = tempfile::tempdir().unwrap();
     let os = || TopicConfig::new().durability(Durability::Os).segment_bytes(64 << 20);
     let (log, _) = open(dir.path(), os());
@@ -550,8 +561,8 @@ fn a_checkpoint_keeps_short_what_is_read_after_a_crash() {
     assert_eq!(recovery_point(dir.path()), 6);
     append(&log, &[&[8; 100]]).unwrap();
     log.checkpoint().unwrap();
-    assert_eq!(recovery_point(dir.path()), 6, "not worth a sync");
-    drop(log); // as a kill leaves it
+    assert_eq!(recovery_point(dir.path()), 6, "too few new bytes to justify a checkpoint");
+    drop(log); // without a close, like a kill
     let place = place(dir.path(), os());
     let (log, recovery) = Log::open(place, crate::log::LeftBy::Crash).unwrap();
     assert!((1..1000).contains(&recovery.scanned_bytes), "{}", recovery.scanned_bytes);
@@ -560,13 +571,13 @@ fn a_checkpoint_keeps_short_what_is_read_after_a_crash() {
 }
 
 #[test]
-fn the_clock_rolls_where_it_is_asked_to() {
+fn idle_segment_rolls_by_clock_only_with_roll_timer() {
     for (on, rolls) in [(false, false), (true, true)] {
         let dir = tempfile::tempdir().unwrap();
         let config = fsync().segment_age(std::time::Duration::from_millis(50)).segment_roll_timer(on);
         let (log, _) = open(dir.path(), config);
-        assert!(!log.roll_by_clock(1_000_000).unwrap(), "an empty segment stays");
-        append(&log, &[b"a"]).unwrap(); // at 1000
+        assert!(!log.roll_by_clock(1_000_000).unwrap(), "an empty segment should not roll");
+        append(&log, &[b"a"]).unwrap(); // at time 1000
         assert!(!log.roll_by_clock(1050).unwrap());
         assert_eq!(log.roll_by_clock(1051).unwrap(), rolls);
         assert!(!log.roll_by_clock(9999).unwrap());
@@ -577,10 +588,10 @@ fn the_clock_rolls_where_it_is_asked_to() {
     }
 }
 
-/// Somebody reads the log while its owner ends and the disk is full: nothing has to be written to open it again.
+/// A reader has the segment mapped when the owner stops and the disk is full. Reopening must not need any free space.
 #[test]
-#[cfg_attr(any(not(unix), thalweg_portable), ignore = "nothing is mapped")]
-fn a_log_that_is_read_opens_on_a_full_disk() {
+#[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
+fn log_mapped_by_reader_reopens_on_full_disk() {
     use crate::sys::{Disk, FileBytes, OpenMode};
     use crate::types::ReadMode;
 
@@ -593,12 +604,12 @@ fn a_log_that_is_read_opens_on_a_full_disk() {
     let reader = FileBytes::of_whole(ReadMode::Mmap, Arc::clone(&file), 20_000).unwrap();
     assert!(reader.mapped(0..20_000).unwrap().iter().map(|byte| u64::from(*byte)).sum::<u64>() > 0);
     if file.drop_cache().unwrap() {
-        return println!("skipped: this file system has no device, or no cache that could be asked");
+        return println!("skipped: this file system has no device, or cannot report cached pages");
     }
     let disk = FaultyDisk::default();
-    *disk.faults().next_create.lock() = Some(io::ErrorKind::StorageFull); // for the copy
+    *disk.faults().next_create.lock() = Some(io::ErrorKind::StorageFull); // fails the copy
     let opened = Log::open(LogPlace { disk: Arc::new(disk), ..place(dir.path(), fsync()) }, crate::log::LeftBy::Crash);
     let is_left = dir.path().join("thalweg.tmp").exists();
-    assert!(!is_left, "the beginning of a copy takes what room there is");
+    assert!(!is_left, "a partial copy would use up the remaining space");
     assert_eq!(opened.unwrap().0.high_watermark(), 1);
 }

@@ -1,4 +1,4 @@
-//! Idempotent producers at a log: what a retry is answered, whatever lies between it and the first try.
+//! Tests of duplicate detection for idempotent producers, across restarts, crashes, retention and backups.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ fn open_with(dir: &Path, config: TopicConfig, left_by: LeftBy) -> Log {
     Log::open(place(dir, config), left_by).unwrap().0
 }
 
-/// One batch that the disk fits three or four of into a segment.
+/// Returns settings under which a segment holds three or four batches.
 fn small() -> TopicConfig {
     TopicConfig::new().internal_segment_bytes(500)
 }
@@ -59,7 +59,8 @@ fn fill(log: &Log, count: i32) -> Vec<Offset> {
     (0..count).map(|at| append(log, at * 2).unwrap().base_offset).collect()
 }
 
-/// Retries the last five of the batches at `offsets`, and goes on behind them.
+/// Asserts that retries of the last five batches at `offsets` are detected as duplicates, and then appends the next
+/// batch.
 fn assert_remembers(log: &Log, offsets: &[Offset]) {
     let end = log.log_end();
     let newest = offsets.iter().enumerate().rev().take(5);
@@ -68,7 +69,7 @@ fn assert_remembers(log: &Log, offsets: &[Offset]) {
         assert!(again.is_duplicate && !again.rolled, "batch {at}: {again:?}");
         assert_eq!((again.base_offset, again.end), (*offset, offset + 2), "batch {at}");
     }
-    assert_eq!(log.log_end(), end, "nothing was written");
+    assert_eq!(log.log_end(), end, "a duplicate must not be written");
     if let Some(old) = offsets.len().checked_sub(6) {
         let error = append(log, old as i32 * 2).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::OutOfOrderSequence { .. }), "{error}");
@@ -91,29 +92,37 @@ fn remove_snapshots(dir: &Path) {
 }
 
 #[test]
-fn every_row_of_the_table_at_a_log() {
+fn append_enforces_every_sequence_and_epoch_rule() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let offsets = fill(&log, 7);
     assert_remembers(&log, &offsets); // duplicate, older than five, next
-    assert_eq!(append_of(&log, 7, 1, 4, 1).unwrap_err().kafka_code(), 45, "a higher epoch begins with 0");
+    assert_eq!(append_of(&log, 7, 1, 4, 1).unwrap_err().kafka_code(), 45, "a higher epoch must start at sequence 0");
     append_of(&log, 7, 1, 0, 1).unwrap();
-    assert_eq!(append_of(&log, 7, 0, 16, 1).unwrap_err().kafka_code(), 47, "a lower epoch");
-    assert_eq!(append_of(&log, 7, 1, 2, 1).unwrap_err().kafka_code(), 45, "a gap");
+    assert_eq!(append_of(&log, 7, 0, 16, 1).unwrap_err().kafka_code(), 47, "a lower epoch must be fenced");
+    assert_eq!(append_of(&log, 7, 1, 2, 1).unwrap_err().kafka_code(), 45, "a sequence gap must be rejected");
     append_of(&log, 8, 3, 1234, 1).unwrap();
-    assert_eq!(append_of(&log, 8, 3, 1234, 1).unwrap().base_offset, 17, "an unknown one begins anywhere");
+    assert_eq!(
+        append_of(&log, 8, 3, 1234, 1).unwrap().base_offset,
+        17,
+        "an unknown producer may start at any sequence"
+    );
     let mut builder = BatchBuilder::new();
     builder.set_producer(9, 0, 0);
     builder.set_transactional(true);
     builder.push(1000, None, None, std::iter::empty());
     log.append(builder.finish(Compression::None, None).unwrap(), NOW).unwrap();
-    assert_eq!(append_of(&log, 9, 0, 1, 1).unwrap_err().kafka_code(), 48, "outside its transaction");
-    assert_eq!(append_of(&log, -1, -1, -1, 1).unwrap().base_offset, 19, "without an id");
+    assert_eq!(
+        append_of(&log, 9, 0, 1, 1).unwrap_err().kafka_code(),
+        48,
+        "a non-transactional batch must be rejected during a transaction"
+    );
+    assert_eq!(append_of(&log, -1, -1, -1, 1).unwrap().base_offset, 19, "a batch without a producer id is not checked");
     assert!(log.check_failure().is_ok());
 }
 
 #[test]
-fn sequences_wrap_at_a_log() {
+fn wrapped_sequences_are_deduplicated_after_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let first = append_of(&log, 7, 0, i32::MAX, 3).unwrap();
@@ -127,7 +136,7 @@ fn sequences_wrap_at_a_log() {
 }
 
 #[test]
-fn a_duplicate_has_the_time_of_the_first_append() {
+fn duplicate_returns_log_append_time_of_original() {
     let dir = tempfile::tempdir().unwrap();
     let config = TopicConfig::new().message_timestamp_type(TimestampType::LogAppendTime);
     let log = open_with(dir.path(), config, LeftBy::Crash);
@@ -140,7 +149,7 @@ fn a_duplicate_has_the_time_of_the_first_append() {
 }
 
 #[test]
-fn a_batch_that_was_not_written_is_not_remembered() {
+fn retry_of_failed_append_is_not_a_duplicate() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open_faulty(dir.path());
     append(&log, 0).unwrap();
@@ -157,9 +166,9 @@ fn open_faulty(dir: &Path) -> (Log, Arc<Faults>) {
     (Log::open(LogPlace { disk: Arc::new(disk), ..place(dir, small()) }, LeftBy::Crash).unwrap().0, faults)
 }
 
-/// What cannot be read now is neither damaged nor gone.
+/// A snapshot that is temporarily unreadable must not be treated as damaged or missing.
 #[test]
-fn a_passing_error_takes_no_snapshot_away() {
+fn transient_read_error_does_not_discard_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let first = append(&log, 0).unwrap();
@@ -175,9 +184,9 @@ fn a_passing_error_takes_no_snapshot_away() {
     assert_eq!((again.base_offset, again.is_duplicate), (first.base_offset, true));
 }
 
-/// A retry straddles a close in order.
+/// The original batch is appended before a clean close, and its retry after it.
 #[test]
-fn five_batches_survive_a_close() {
+fn last_five_batches_are_deduplicated_after_clean_close() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let mut offsets = fill(&log, 7);
@@ -192,13 +201,13 @@ fn five_batches_survive_a_close() {
     }
     assert_eq!(snapshot_files(dir.path()), [20]);
     open(dir.path(), LeftBy::Close).close().unwrap();
-    assert_eq!(snapshot_files(dir.path()), [20], "nothing was appended");
+    assert_eq!(snapshot_files(dir.path()), [20], "no new snapshot is needed without appends");
     assert!(parse_snapshot(&std::fs::read(dir.path().join(snapshot_name(20))).unwrap()).is_ok());
 }
 
-/// A retry straddles the end of the process.
+/// The original batch is appended before a crash, and its retry after it.
 #[test]
-fn five_batches_survive_a_crash() {
+fn last_five_batches_are_deduplicated_after_crash() {
     for (config, seals) in [(TopicConfig::new(), false), (small(), true), (small(), false)] {
         let dir = tempfile::tempdir().unwrap();
         let mut offsets = Vec::new();
@@ -218,14 +227,14 @@ fn five_batches_survive_a_crash() {
             let bases: Vec<_> = log.view.load().segments().iter().map(|segment| segment.base()).collect();
             let files = snapshot_files(dir.path());
             if seals {
-                assert_eq!(files, bases[bases.len() - 2..], "the last two bases");
+                assert_eq!(files, bases[bases.len() - 2..], "snapshots should remain at the last two base offsets");
             }
         }
     }
 }
 
 #[test]
-fn five_batches_survive_a_crash_without_their_snapshots() {
+fn producer_state_is_replayed_when_snapshots_are_unusable() {
     let spoil: [fn(&Path); 4] = [
         remove_snapshots,
         |dir| {
@@ -239,10 +248,10 @@ fn five_batches_survive_a_crash_without_their_snapshots() {
         },
         |dir| {
             let newest = snapshot_files(dir).pop().unwrap();
-            std::fs::write(dir.join(snapshot_name(newest)), b"").unwrap(); // as a power cut leaves it
+            std::fs::write(dir.join(snapshot_name(newest)), b"").unwrap(); // as after a power cut
         },
         |dir| {
-            // Above the log end: of a log that was longer once.
+            // A snapshot above the log end offset, from a log that was once longer.
             let newest = snapshot_files(dir).pop().unwrap();
             std::fs::copy(dir.join(snapshot_name(newest)), dir.join(snapshot_name(1000))).unwrap();
         },
@@ -261,7 +270,7 @@ fn five_batches_survive_a_crash_without_their_snapshots() {
 }
 
 #[test]
-fn a_crash_is_not_forgotten_by_a_close_that_looked_at_no_producer() {
+fn clean_close_after_crash_preserves_unloaded_producer_state() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let offsets = fill(&log, 7);
@@ -270,7 +279,7 @@ fn a_crash_is_not_forgotten_by_a_close_that_looked_at_no_producer() {
     open(dir.path(), LeftBy::Crash).close().unwrap();
     assert_eq!(snapshot_files(dir.path()), [0]);
     assert_remembers(&open(dir.path(), LeftBy::Close), &offsets);
-    // The control: what Kafka takes for granted.
+    // Negative control: after a clean close, a log without snapshots is assumed to have no producers, as in Kafka.
     remove_snapshots(dir.path());
     let log = open(dir.path(), LeftBy::Crash);
     log.close().unwrap();
@@ -280,7 +289,7 @@ fn a_crash_is_not_forgotten_by_a_close_that_looked_at_no_producer() {
 }
 
 #[test]
-fn a_log_without_producers_has_no_snapshot_and_opening_removes_a_damaged_one() {
+fn log_without_producers_has_no_snapshot_and_damaged_one_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small(), LeftBy::Crash);
     for _ in 0..20 {
@@ -297,13 +306,13 @@ fn a_log_without_producers_has_no_snapshot_and_opening_removes_a_damaged_one() {
 }
 
 #[test]
-fn producers_outlive_their_records() {
+fn producer_state_survives_deletion_of_its_records() {
     for crashes in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let log = open_with(dir.path(), small(), LeftBy::Crash);
         let offsets = fill(&log, 7);
         let end = log.log_end();
-        // All of it goes: the active segment as well, after a roll.
+        // A large batch forces a roll, so that all of the producer's segments can be deleted.
         append_of(&log, -1, -1, -1, 8).unwrap();
         let rolled_end = log.log_end();
         log.sync_to(rolled_end).unwrap();
@@ -322,9 +331,9 @@ fn producers_outlive_their_records() {
     }
 }
 
-/// After a crash there may be no snapshot, and then what is known lies in the batches that go.
+/// After a crash there may be no snapshot, so the state exists only in the batches that are about to be deleted.
 #[test]
-fn a_retry_after_a_crash_and_a_deletion_is_no_new_batch() {
+fn retry_after_crash_and_delete_records_is_a_duplicate() {
     let dir = tempfile::tempdir().unwrap();
     let offsets = fill(&open(dir.path(), LeftBy::Close), 3);
     let log = open(dir.path(), LeftBy::Crash);
@@ -334,7 +343,7 @@ fn a_retry_after_a_crash_and_a_deletion_is_no_new_batch() {
 }
 
 #[test]
-fn what_nobody_looked_at_outlives_its_records_too() {
+fn unloaded_producer_state_survives_retention() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small(), LeftBy::Crash);
     let offsets = fill(&log, 7);
@@ -348,13 +357,13 @@ fn what_nobody_looked_at_outlives_its_records_too() {
 }
 
 #[test]
-fn a_cut_takes_the_snapshots_behind_it_along() {
+fn truncation_deletes_snapshots_beyond_log_end() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     let offsets = fill(&log, 7);
     let five = log.size() as usize / 7 * 5;
     drop(log);
-    // A snapshot of a longer log, and the log without its last two batches.
+    // Combine the snapshot of a longer log with a log that lacks the last two batches.
     let state = std::fs::read(dir.path().join("00000000000000000000.log")).unwrap();
     let longer = open(dir.path(), LeftBy::Crash);
     append_of(&longer, 7, 0, 14, 1).unwrap();
@@ -369,7 +378,7 @@ fn a_cut_takes_the_snapshots_behind_it_along() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_written_fails_nothing() {
+fn snapshot_write_failure_does_not_fail_close() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small(), LeftBy::Crash);
     let in_the_way = dir.path().join(snapshot_name(14));
@@ -379,26 +388,26 @@ fn a_snapshot_that_cannot_be_written_fails_nothing() {
     drop(log);
     assert!(in_the_way.is_dir());
     std::fs::remove_dir(in_the_way).unwrap();
-    assert_eq!(snapshot_files(dir.path()), [12], "the one of the last roll");
+    assert_eq!(snapshot_files(dir.path()), [12], "only the snapshot of the last roll should exist");
     assert_remembers(&open_with(dir.path(), small(), LeftBy::Close), &offsets);
 }
 
 #[test]
-fn expiry_forgets_by_the_clock_of_appends() {
+fn producers_expire_by_append_time_not_record_timestamp() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
-    append(&log, 0).unwrap(); // whose records are from 1970
+    append(&log, 0).unwrap(); // its timestamps are from 1970
     assert_eq!(log.expire_producers(NOW + 999, 1000), 0);
     log.close().unwrap();
     drop(log);
     let log = open(dir.path(), LeftBy::Close);
-    assert_eq!(log.expire_producers(NOW + 1000, 1000), 0, "nobody knows them yet");
+    assert_eq!(log.expire_producers(NOW + 1000, 1000), 0, "the state is not loaded yet");
     assert!(append(&log, 0).unwrap().is_duplicate);
     assert_eq!(log.expire_producers(NOW + 1000, 1000), 1);
-    assert!(!append(&log, 4711).unwrap().is_duplicate, "unknown again");
+    assert!(!append(&log, 4711).unwrap().is_duplicate, "an expired producer should be unknown");
 }
 
-/// The producers without the time at which they were seen, which a replay cannot know.
+/// Returns the producer state without the time of the last append, which a replay cannot recover.
 fn known(log: &Log) -> Vec<ProducerEntry> {
     let mut known = log.known_producers();
     known.iter_mut().for_each(|entry| entry.state.seen = 0);
@@ -406,13 +415,13 @@ fn known(log: &Log) -> Vec<ProducerEntry> {
 }
 
 #[test]
-fn a_copy_knows_the_producers() {
+fn backup_preserves_producer_state() {
     for (config, closes) in [(small(), false), (small(), true), (TopicConfig::new(), false), (TopicConfig::new(), true)]
     {
         let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut log = open_with(dir.path(), config.clone(), LeftBy::Crash);
         let offsets = fill(&log, 7);
-        log.sync_to(log.log_end()).unwrap(); // a copy has what readers see
+        log.sync_to(log.log_end()).unwrap(); // a backup has only visible records
         if closes {
             log.close().unwrap();
             drop(log);
@@ -426,9 +435,9 @@ fn a_copy_knows_the_producers() {
     }
 }
 
-/// Kafka's own snapshots beside what is found in Kafka's own logs.
+/// Compares the snapshots that Kafka wrote with the state replayed from Kafka's own logs.
 #[test]
-fn kafkas_logs_and_kafkas_snapshots_say_the_same() {
+fn replay_of_kafka_logs_matches_kafka_snapshots() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1");
     let mut compared = 0;
     for fixture in std::fs::read_dir(fixtures).unwrap().map(|entry| entry.unwrap().path()) {
@@ -460,10 +469,10 @@ fn kafkas_logs_and_kafkas_snapshots_say_the_same() {
     assert!(compared >= 10, "{compared}");
 }
 
-/// Kafka's dump tool over our snapshots. It reads them with the code with which a broker does.
+/// Runs Kafka's dump tool, which parses snapshots with the same code as a broker.
 #[test]
-#[cfg_attr(not(unix), ignore = "a shell script starts Kafka")]
-fn kafka_reads_our_snapshots() {
+#[cfg_attr(not(unix), ignore = "Kafka is started by a shell script")]
+fn kafka_dump_tool_reads_thalweg_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LeftBy::Crash);
     fill(&log, 7);
@@ -489,10 +498,11 @@ fn kafka_reads_our_snapshots() {
     }
 }
 
-/// Cuts the power everywhere in a life with rolls, a close and another life: what is known afterwards is what the log says.
+/// Cuts the power at every disk operation of two sessions with rolls and closes, and compares the state with a full
+/// replay.
 #[test]
 #[cfg(feature = "simulation")]
-fn after_a_power_cut_the_producers_are_those_of_the_log() {
+fn producer_state_matches_log_after_any_power_cut() {
     use crate::simulation::{Cut, SimulatedDisk, Survival};
 
     let dir = tempfile::tempdir().unwrap();
@@ -524,7 +534,7 @@ fn after_a_power_cut_the_producers_are_those_of_the_log() {
             if !disk.cut(&cut).write(&data, &after).unwrap() {
                 continue;
             }
-            // The mark of a close in order can be durable from the end of a close on.
+            // The marker of a clean shutdown can be durable only once a close has finished.
             for left_by in if closed_at.contains(&at) { &[LeftBy::Crash, LeftBy::Close][..] } else { &[LeftBy::Crash] }
             {
                 copy(&after, &control);

@@ -1,4 +1,4 @@
-//! Room that is reserved behind the batches of the active segment: at every moment of its life, and after an end there.
+//! Tests of the preallocated tail of the active segment, throughout its life cycle and after crashes.
 
 use std::io;
 use std::path::Path;
@@ -42,7 +42,7 @@ fn open(dir: &Path, config: TopicConfig) -> (Log, Arc<Faults>) {
     (log, faults)
 }
 
-/// Opens what was left, with the real disk.
+/// Reopens the files in `dir` on the real disk.
 fn open_left(dir: &Path, config: TopicConfig, left_by: LeftBy) -> (Log, PartitionRecovery) {
     Log::open(place(dir, Arc::new(RealDisk::default()), config), left_by).unwrap()
 }
@@ -102,14 +102,14 @@ fn write_at(dir: &Path, bytes: &[u8], pos: u64) {
 }
 
 #[test]
-fn the_active_file_is_as_long_as_it_may_become_and_the_others_as_long_as_they_are() {
+fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
-    assert_eq!(lens(dir.path()), [0], "a partition that nobody uses takes no room");
+    assert_eq!(lens(dir.path()), [0], "an unused partition should not be preallocated");
     fill(&log, 1);
     assert_eq!((lens(dir.path()), log.size()), (vec![CAPACITY], sizes(&log)[0]));
     fill(&log, 3);
-    assert_eq!(lens(dir.path()), [CAPACITY, CAPACITY], "rolled and not sealed");
+    assert_eq!(lens(dir.path()), [CAPACITY, CAPACITY], "a rolled segment is trimmed only when it is sealed");
     log.seal_rolled().unwrap();
     assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY]);
     log.close().unwrap();
@@ -117,13 +117,17 @@ fn the_active_file_is_as_long_as_it_may_become_and_the_others_as_long_as_they_ar
     let (log, recovery) = open_left(dir.path(), config(), LeftBy::Close);
     assert_eq!((recovery.scanned_bytes, lens(dir.path())), (0, sizes(&log)));
     fill(&log, 1);
-    assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY], "opened again");
+    assert_eq!(
+        lens(dir.path()),
+        [sizes(&log)[0], CAPACITY],
+        "the first append after reopening should preallocate again"
+    );
     log.sync_to(5).unwrap();
     check_values(&log, 5);
 }
 
 #[test]
-fn a_kill_at_any_moment_loses_nothing_and_reports_nothing() {
+fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
     let ways = [LeftBy::Crash, LeftBy::Kill].map(|left_by| (Durability::Os, left_by));
     for (durability, left_by) in ways.into_iter().chain([(Durability::Fsync, LeftBy::Crash)]) {
         let dir = tempfile::tempdir().unwrap();
@@ -159,11 +163,11 @@ fn a_kill_at_any_moment_loses_nothing_and_reports_nothing() {
     }
 }
 
-/// The process ends at every single operation that changes something.
+/// Stops the process at each modifying disk operation in turn.
 ///
 /// Defends D1.
 #[test]
-fn an_end_at_any_operation_keeps_what_was_promised() {
+fn crash_at_any_operation_keeps_acknowledged_records() {
     end_anywhere(LeftBy::Crash, &config());
     end_anywhere(LeftBy::Kill, &config().durability(Durability::Interval));
 }
@@ -199,7 +203,7 @@ fn end_anywhere(left_by: LeftBy, config: &TopicConfig) {
 }
 
 #[test]
-fn a_disk_without_the_room_refuses_the_append_and_nothing_is_left_behind() {
+fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     let refused = |offset| {
@@ -214,7 +218,7 @@ fn a_disk_without_the_room_refuses_the_append_and_nothing_is_left_behind() {
     refused(0);
     fill(&log, 3);
     log.seal_rolled().unwrap();
-    refused(3); // has to roll
+    refused(3); // needs a roll
     fill(&log, 1);
     assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY].map(|len| len.max(CAPACITY)));
     log.close().unwrap();
@@ -222,13 +226,16 @@ fn a_disk_without_the_room_refuses_the_append_and_nothing_is_left_behind() {
 }
 
 #[test]
-fn a_file_system_without_the_means_does_without() {
+fn appends_work_without_file_system_support_for_preallocation() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     faults.reserves_nothing.store(true, Ordering::SeqCst);
     for end in 1..=8 {
         fill(&log, 1);
-        assert!(lens(dir.path()).iter().all(|len| *len <= CAPACITY), "zeros that were written ahead");
+        assert!(
+            lens(dir.path()).iter().all(|len| *len <= CAPACITY),
+            "zeros written ahead must not exceed the capacity"
+        );
         log.sync_to(end).unwrap();
     }
     check_values(&log, 8);
@@ -236,7 +243,7 @@ fn a_file_system_without_the_means_does_without() {
 
 /// Defends D12 and D15.
 #[test]
-fn a_failed_write_gives_its_room_back_and_its_bytes_do_not_come_again() {
+fn failed_write_trims_tail_and_its_bytes_never_reappear() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 1);
@@ -252,7 +259,7 @@ fn a_failed_write_gives_its_room_back_and_its_bytes_do_not_come_again() {
     assert!(recovery.cut.is_none());
     check_values(&log, 2);
 
-    // The power went before the length was durable: the half batch is there again, and so is the room.
+    // The power failed before the new length was durable, so the partial batch and the preallocated tail are back.
     let size = lens(half.path())[0];
     write_at(half.path(), &std::fs::read(segment_path(dir.path(), 0, SegmentFile::Log)).unwrap()[..150], size);
     write_at(half.path(), &[0], CAPACITY - 1);
@@ -262,7 +269,7 @@ fn a_failed_write_gives_its_room_back_and_its_bytes_do_not_come_again() {
 }
 
 #[test]
-fn a_torn_batch_in_a_large_room_is_cut_and_no_room_is_kept() {
+fn torn_batch_is_truncated_without_quarantining_preallocated_tail() {
     let large = config().internal_segment_bytes(1 << 20);
     let whole = tempfile::tempdir().unwrap();
     let (log, _) = open(whole.path(), large.clone());
@@ -287,11 +294,11 @@ fn a_torn_batch_in_a_large_room_is_cut_and_no_room_is_kept() {
 }
 
 #[test]
-fn segments_behind_a_cut_that_have_only_room_are_not_kept() {
+fn preallocated_only_segments_after_truncation_are_not_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
-    log.roll(&mut log.writer.lock()).unwrap(); // durable by chance
+    log.roll(&mut log.writer.lock()).unwrap(); // the new file happens to survive
     drop(log);
     let half = sizes_of_first(dir.path()) / 2;
     write_at(dir.path(), &vec![0; (CAPACITY - half) as usize], half);
@@ -300,14 +307,14 @@ fn segments_behind_a_cut_that_have_only_room_are_not_kept() {
     assert_eq!(lens(dir.path()), sizes(&log));
 }
 
-/// Bytes of three batches.
+/// Returns the size of the first segment's three batches.
 fn sizes_of_first(dir: &Path) -> u64 {
     let left = copy(dir);
     sizes(&open_left(left.path(), config(), LeftBy::Crash).0)[0]
 }
 
 #[test]
-fn a_file_that_cannot_be_trimmed_keeps_the_recovery_point_and_no_more() {
+fn failed_trim_only_holds_back_recovery_point() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 4);
@@ -316,7 +323,7 @@ fn a_file_that_cannot_be_trimmed_keeps_the_recovery_point_and_no_more() {
     log.seal_rolled().unwrap_err();
     assert_eq!((recovery_point(), lens(dir.path())), (0, vec![CAPACITY, CAPACITY]));
     *faults.next_set_len.lock() = Some(io::ErrorKind::Other);
-    log.sync_to(4).unwrap(); // what is promised does not depend on it
+    log.sync_to(4).unwrap(); // durability does not depend on the trim
     let copied = copy(dir.path());
     let (left, recovery) = open_left(copied.path(), config(), LeftBy::Crash);
     assert!(recovery.cut.is_none());
@@ -329,15 +336,15 @@ fn a_file_that_cannot_be_trimmed_keeps_the_recovery_point_and_no_more() {
 }
 
 #[test]
-fn a_roll_before_the_first_append_after_a_close_leaves_no_room_below_the_recovery_point() {
+fn roll_right_after_reopen_leaves_no_tail_below_recovery_point() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
     log.close().unwrap();
     let (log, _) = open_left(dir.path(), config(), LeftBy::Close);
-    fill(&log, 1); // rolls: nothing more goes to the segment that was closed
+    fill(&log, 1); // rolls without appending to the closed segment
     assert_eq!(lens(dir.path()), [sizes(&log)[0], CAPACITY]);
-    // Even if it had got its room, by a write that failed and a power cut: recovery begins there.
+    // Even if a failed write and a power cut had left a tail on that segment, recovery starts there and trims it.
     let left = copy(dir.path());
     write_at(left.path(), &[0], CAPACITY - 1);
     let (log, recovery) = open_left(left.path(), config(), LeftBy::Crash);
@@ -347,7 +354,7 @@ fn a_roll_before_the_first_append_after_a_close_leaves_no_room_below_the_recover
 }
 
 #[test]
-fn the_setting_can_change_while_there_is_room() {
+fn preallocate_setting_can_change_while_segment_has_tail() {
     let dir = tempfile::tempdir().unwrap();
     let plain = config().preallocate(false).durability(Durability::Os);
     let (log, _) = open(dir.path(), config());
@@ -359,17 +366,17 @@ fn the_setting_can_change_while_there_is_room() {
     fill(&log, 3);
     log.seal_rolled().unwrap();
     assert_eq!(lens(dir.path()), [&sizes(&log)[..2], &[CAPACITY]].concat());
-    // Zeros at the end of a log are room, whatever its topic does now.
+    // Trailing zeros are a preallocated tail, regardless of the current setting.
     let (log, recovery) = open_left(dir.path(), plain, LeftBy::Crash);
     assert!(recovery.cut.is_none());
     assert_eq!(lens(dir.path()), sizes(&log));
     check_values(&log, 7);
 }
 
-/// Touching a byte that the owner has cut off would end the process.
+/// Accessing a mapped byte that the owner has truncated would kill the process.
 #[test]
-#[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "no room is reserved")]
-fn who_only_reads_never_touches_room() {
+#[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
+fn read_only_log_never_accesses_preallocated_tail() {
     let large = config().internal_segment_bytes(20_000).durability(Durability::Os);
     let dir = tempfile::tempdir().unwrap();
     let (owner, _) = open(dir.path(), large.clone());
@@ -396,8 +403,8 @@ fn who_only_reads_never_touches_room() {
 }
 
 #[test]
-#[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "no room is reserved")]
-fn a_close_trims_what_a_checkpoint_has_spoken_of_before() {
+#[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
+fn close_trims_tail_even_if_checkpoint_is_current() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path(), config().internal_segment_bytes(20 << 20));
     for _ in 0..5 {
@@ -410,7 +417,7 @@ fn a_close_trims_what_a_checkpoint_has_spoken_of_before() {
         assert_eq!(lens(dir.path()), sizes(&log));
         let (again, recovery) = open_left(dir.path(), config().internal_segment_bytes(20 << 20), LeftBy::Close);
         assert_eq!((recovery.scanned_bytes, again.log_end()), (0, appended));
-        // An empty active segment, of which a checkpoint speaks as well.
+        // Repeat with an empty active segment that the checkpoint also covers.
         again.roll(&mut again.writer.lock()).unwrap();
         again.seal_rolled().unwrap();
         log = again;
@@ -418,7 +425,7 @@ fn a_close_trims_what_a_checkpoint_has_spoken_of_before() {
 }
 
 #[test]
-fn room_behind_the_place_of_a_checkpoint_is_not_a_reason_to_read_all() {
+fn tail_after_checkpoint_position_does_not_force_full_scan() {
     let large = config().internal_segment_bytes(20 << 20).durability(Durability::Os);
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), large.clone());

@@ -1,4 +1,4 @@
-//! What happens in between: a disk that does something while the log looks at it, and two logs over one directory.
+//! Tests of races and faults: changes injected in the middle of a disk operation, and two logs on one directory.
 
 use std::fs::File;
 use std::io;
@@ -38,9 +38,9 @@ impl Disk for HookDisk {
         RealDisk::default().create_dir(dir)
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
-        let before = RealDisk::default().list(dir)?; // readdir has given these, and their lengths were asked for
+        let before = RealDisk::default().list(dir)?; // entries that `readdir` returned before the hook
         call(&self.0.in_list);
-        let mut after = RealDisk::default().list(dir)?; // the rest of readdir
+        let mut after = RealDisk::default().list(dir)?; // entries that it returns afterwards
         for entry in &mut after {
             if let Some(old) = before.iter().find(|old| old.name == entry.name) {
                 *entry = old.clone();
@@ -156,7 +156,7 @@ fn read_all(log: &Log) -> Vec<Offset> {
 }
 
 #[test]
-fn retention_keeps_what_was_appended_after_it_looked() {
+fn retention_keeps_record_appended_during_its_check() {
     let dir = tempfile::tempdir().unwrap();
     let disk = HookDisk::default();
     let config = os().retention(Some(std::time::Duration::from_millis(1000)));
@@ -166,12 +166,16 @@ fn retention_keeps_what_was_appended_after_it_looked() {
     *disk.0.after_modified.lock() = Some(Box::new(move || {
         assert_eq!(append_at(&owner, 1 << 50, b"fresh"), 1);
     }));
-    log.enforce_retention(1 << 50, true).unwrap(); // far in the future: `old` is old, `fresh` is from now
-    assert_eq!((log.log_start(), read_all(&log)), (0, vec![0, 1]), "the segment stays that is appended to");
+    log.enforce_retention(1 << 50, true).unwrap(); // `old` has expired, and `fresh` is current
+    assert_eq!(
+        (log.log_start(), read_all(&log)),
+        (0, vec![0, 1]),
+        "the active segment should be kept after a concurrent append"
+    );
 }
 
 #[test]
-fn a_short_time_index_is_not_believed() {
+fn truncated_time_index_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
     let log = open(&place);
@@ -189,11 +193,11 @@ fn a_short_time_index_is_not_believed() {
     assert_eq!(bytes.len(), 24);
     std::fs::write(&path, &bytes[..12]).unwrap();
     let (log, _) = Log::open(place, crate::log::LeftBy::Close).unwrap();
-    assert_eq!(asked(&log), (Some(2), Some(2)), "rebuilt when short");
+    assert_eq!(asked(&log), (Some(2), Some(2)), "a truncated index should be rebuilt");
 }
 
 #[test]
-fn a_wrong_time_index_is_not_believed() {
+fn time_index_that_contradicts_log_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
     let log = open(&place);
@@ -213,11 +217,11 @@ fn a_wrong_time_index_is_not_believed() {
     bytes[at5 * 12 + 11] = 5;
     std::fs::write(&path, &bytes).unwrap();
     let (log, _) = Log::open(place, crate::log::LeftBy::Close).unwrap();
-    assert_eq!(asked(&log), Some(4), "rebuilt when it disagrees with the log");
+    assert_eq!(asked(&log), Some(4), "an index that disagrees with the log should be rebuilt");
 }
 
 #[test]
-fn a_record_is_found_by_time_while_others_are_appended() {
+fn timestamp_lookup_finds_records_during_concurrent_appends() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(200)));
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -230,7 +234,7 @@ fn a_record_is_found_by_time_while_others_are_appended() {
                         let found = log.list_offset(OffsetSpec::Timestamp(end - 1)).unwrap();
                         if found.map(|found| found.offset) != Some(end - 1) {
                             done.store(true, Ordering::SeqCst);
-                            panic!("record {} is there and was not found: {found:?}", end - 1);
+                            panic!("record {} is visible but was not found: {found:?}", end - 1);
                         }
                     }
                 }
@@ -247,7 +251,7 @@ fn a_record_is_found_by_time_while_others_are_appended() {
 }
 
 #[test]
-fn a_cut_that_was_cut_short_raises_the_epoch_all_the_same() {
+fn interrupted_truncation_still_raises_leader_epoch() {
     for changes in 0..20 {
         let dir = tempfile::tempdir().unwrap();
         let (place, _) = faulty(dir.path(), os());
@@ -258,7 +262,7 @@ fn a_cut_that_was_cut_short_raises_the_epoch_all_the_same() {
         drop(log);
         let path = dir.path().join("00000000000000000000.log");
         let len = std::fs::metadata(&path).unwrap().len();
-        File::options().write(true).open(&path).unwrap().set_len(len - 5).unwrap(); // power loss, mode os
+        File::options().write(true).open(&path).unwrap().set_len(len - 5).unwrap(); // a power cut with `os`
         let (place, faults) = faulty(dir.path(), os());
         *faults.changes_left.lock() = Some(changes);
         faults.breaks.store(true, Ordering::SeqCst);
@@ -271,7 +275,7 @@ fn a_cut_that_was_cut_short_raises_the_epoch_all_the_same() {
 }
 
 #[test]
-fn a_follower_does_not_try_a_failed_sync_again() {
+fn read_only_log_does_not_retry_failed_sync() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().durability(Durability::Fsync);
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -281,11 +285,11 @@ fn a_follower_does_not_try_a_failed_sync_again() {
     *faults.next_sync.lock() = Some(io::ErrorKind::Other);
     reader.refresh().unwrap_err();
     let _ = reader.refresh();
-    assert_eq!(reader.high_watermark(), 0, "what a failed sync was for stays hidden");
+    assert_eq!(reader.high_watermark(), 0, "records should stay hidden after a failed sync");
 }
 
 #[test]
-fn damage_in_a_followed_segment_is_not_passed_over_at_the_roll() {
+fn read_only_log_does_not_skip_damage_after_roll() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(2000);
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -296,7 +300,7 @@ fn damage_in_a_followed_segment_is_not_passed_over_at_the_roll() {
         append_at(&log, 5, &[7; 50]);
     }
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
-    crate::sys::FileExt::write_all_at(&file, &[8], pos + 100).unwrap(); // rot in the second batch
+    crate::sys::FileExt::write_all_at(&file, &[8], pos + 100).unwrap(); // corrupts the second batch
     reader.refresh().unwrap();
     assert_eq!(reader.high_watermark(), 1);
     for _ in 0..20 {
@@ -311,11 +315,11 @@ fn damage_in_a_followed_segment_is_not_passed_over_at_the_roll() {
         seen.extend(records.iter().map(|record| record.offset()));
         at = records.next_offset();
     }
-    assert!(seen.iter().copied().eq(0..seen.len() as Offset), "a hole, without an error: {seen:?}");
+    assert!(seen.iter().copied().eq(0..seen.len() as Offset), "records were skipped without an error: {seen:?}");
 }
 
 #[test]
-fn recovery_cuts_nothing_that_a_follower_has_mapped() {
+fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(1 << 20);
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -325,7 +329,7 @@ fn recovery_cuts_nothing_that_a_follower_has_mapped() {
     let end = log.size();
     append_at(&log, 5, &[7; 999_000]); // rolls
     drop(log);
-    // Power loss in mode os: the last part of the first segment is not what was written.
+    // Simulate a power cut with durability `os`, which corrupts the end of the first segment.
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
     crate::sys::FileExt::write_all_at(&file, &[8; 50], end - 50).unwrap();
     let reader = Log::open_read_only(place(Arc::new(RealDisk::default()), dir.path(), config.clone())).unwrap();
@@ -338,7 +342,7 @@ fn recovery_cuts_nothing_that_a_follower_has_mapped() {
 }
 
 #[test]
-fn sealing_a_removed_segment_harms_nobody() {
+fn sealing_concurrently_deleted_segment_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     let (place, _) = faulty(dir.path(), os().internal_segment_bytes(500));
     let place = LogPlace { open_files: OpenFiles::new(1, 1), ..place };
@@ -347,22 +351,22 @@ fn sealing_a_removed_segment_harms_nobody() {
     log.delete_records(1, 0).unwrap();
     append_at(&log, 5, &[7; 400]); // rolls at offset 1
     append_at(&log, 5, &[7; 20]);
-    append_at(&log, 5, &[7; 400]); // and again: the handle of the first one goes
-    let view = log.view.load_full(); // as seal_with_start loads it ...
-    log.delete_records(1, 0).unwrap(); // ... meanwhile
+    append_at(&log, 5, &[7; 400]); // rolls again, which evicts the first file handle
+    let view = log.view.load_full(); // as a sealing pass loads it
+    log.delete_records(1, 0).unwrap(); // runs during that pass
     let segment = &view.segments()[0];
     let sealed = segment.seal();
-    assert!(sealed.is_ok(), "the log fails for ever: {sealed:?}");
+    assert!(sealed.is_ok(), "this error would fail the log permanently: {sealed:?}");
 }
 
 /// Defends D4.
 #[test]
-fn a_follower_syncs_finished_segments_before_it_shows_them() {
+fn read_only_log_syncs_rolled_segments_before_exposing_them() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().durability(Durability::Fsync).internal_segment_bytes(300);
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
     for _ in 0..10 {
-        append_at(&log, 5, &[7; 100]); // no sync was asked for
+        append_at(&log, 5, &[7; 100]); // not synced
     }
     assert_eq!(log.high_watermark(), 0);
     let (place, faults) = faulty(dir.path(), config);
@@ -370,13 +374,13 @@ fn a_follower_syncs_finished_segments_before_it_shows_them() {
     let (syncs, segments) = (faults.syncs.load(Ordering::SeqCst), log.view.load().segments().len());
     assert!(
         reader.high_watermark() == 0 || syncs >= segments,
-        "{} shown, {syncs} syncs, {segments} segments",
+        "high watermark {}, {syncs} syncs, {segments} segments",
         reader.high_watermark()
     );
 }
 
 #[test]
-fn a_passing_error_leaves_a_follower_as_it_was() {
+fn transient_refresh_error_leaves_read_only_log_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -404,7 +408,7 @@ fn a_passing_error_leaves_a_follower_as_it_was() {
 }
 
 #[test]
-fn a_length_from_before_the_roll_is_not_used() {
+fn read_only_log_ignores_file_length_listed_before_roll() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
     let log = Arc::new(open(&place(Arc::new(RealDisk::default()), dir.path(), config.clone())));
@@ -421,7 +425,7 @@ fn a_length_from_before_the_roll_is_not_used() {
 }
 
 #[test]
-fn a_roll_whose_append_fails_is_not_forgotten() {
+fn roll_still_needs_sealing_when_its_append_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (place, faults) = faulty(dir.path(), os().internal_segment_bytes(300));
     let log = open(&place);
@@ -432,11 +436,11 @@ fn a_roll_whose_append_fails_is_not_forgotten() {
     log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap_err();
     faults.full.store(false, Ordering::SeqCst);
     assert_eq!(log.view.load().segments().len(), 2, "rolled");
-    assert!(log.has_unsealed(), "somebody has to seal the first segment");
+    assert!(log.has_unsealed(), "the first segment should still need sealing");
 }
 
 #[test]
-fn a_close_behind_a_checkpoint_writes_the_indexes() {
+fn close_after_checkpoint_writes_indexes() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os()));
     for _ in 0..50 {
@@ -450,7 +454,7 @@ fn a_close_behind_a_checkpoint_writes_the_indexes() {
 
 /// Defends D16.
 #[test]
-fn refused_damage_changes_nothing() {
+fn recovery_that_leaves_damage_does_not_rewrite_index() {
     let dir = tempfile::tempdir().unwrap();
     let place = place(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
     let log = open(&place);
@@ -472,7 +476,7 @@ fn refused_damage_changes_nothing() {
 }
 
 #[test]
-fn a_slice_stays_readable_over_a_recovery_that_cuts_its_segment() {
+fn slice_stays_readable_when_recovery_truncates_its_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (first, faults) = faulty(dir.path(), os());
     let log = open(&first);
@@ -480,17 +484,17 @@ fn a_slice_stays_readable_over_a_recovery_that_cuts_its_segment() {
     append_at(&log, 5, &[7; 100_000]);
     let held = log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
     *faults.next_sync.lock() = Some(io::ErrorKind::Other);
-    log.close().unwrap_err(); // which asks for another open
+    log.close().unwrap_err(); // the error advises reopening
     drop(log);
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
-    crate::sys::FileExt::write_all_at(&file, &[0; 100_000], 4096).unwrap(); // what the device has
+    crate::sys::FileExt::write_all_at(&file, &[0; 100_000], 4096).unwrap(); // the data was lost
     let _log = open(&first);
     let bytes = held.iter().flat_map(|record| record.value().unwrap()).map(|byte| usize::from(*byte)).sum::<usize>();
     assert!(bytes >= 7 * 4026);
 }
 
 #[test]
-fn retention_makes_room_on_a_disk_that_is_full() {
+fn retention_frees_space_on_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(300).retention(Some(std::time::Duration::from_millis(1000)));
     let (place, faults) = faulty(dir.path(), config);
@@ -498,23 +502,27 @@ fn retention_makes_room_on_a_disk_that_is_full() {
     for _ in 0..5 {
         append_at(&log, 5, &[7; 150]);
     }
-    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull); // no room for one name more
+    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull); // no new file can be created
     let removed = log.enforce_retention(100_000, true);
     assert!(log.log_start() > 0, "{removed:?}");
 }
 
 #[test]
-fn a_largest_timestamp_behind_the_high_watermark_is_no_answer() {
+fn max_timestamp_beyond_high_watermark_returns_none() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&place(Arc::new(RealDisk::default()), dir.path(), os().durability(Durability::Fsync)));
     append_at(&log, 10, b"x");
     log.sync_to(1).unwrap();
     append_at(&log, 20, b"y");
-    assert_eq!(log.list_offset(OffsetSpec::MaxTimestamp).unwrap(), None, "it is not clamped");
+    assert_eq!(
+        log.list_offset(OffsetSpec::MaxTimestamp).unwrap(),
+        None,
+        "the result should not be clamped to visible records"
+    );
 }
 
 #[test]
-fn the_epoch_is_that_of_the_file_or_of_the_last_batch() {
+fn leader_epoch_comes_from_epoch_file_or_last_batch() {
     let dir = tempfile::tempdir().unwrap();
     let place = place(Arc::new(RealDisk::default()), dir.path(), os());
     let log = open(&place);
@@ -525,7 +533,7 @@ fn the_epoch_is_that_of_the_file_or_of_the_last_batch() {
     append_at(&log, 5, b"b");
     assert_eq!(log.epochs.latest(), 7);
     log.close().unwrap();
-    std::fs::write(dir.path().join("leader-epoch-checkpoint"), "").unwrap(); // lost
+    std::fs::write(dir.path().join("leader-epoch-checkpoint"), "").unwrap(); // the epochs are lost
     let log = open(&place);
-    assert_eq!(log.epochs.latest(), 7, "the batches say so");
+    assert_eq!(log.epochs.latest(), 7, "the epoch should be recovered from the last batch");
 }

@@ -1,4 +1,4 @@
-//! A device that does not give bytes, where nothing is mapped: an error of whoever reads, and of nobody else.
+//! Tests of read errors on unmapped segments, which must fail only the operation that encounters them.
 
 use std::fs;
 use std::path::Path;
@@ -47,7 +47,7 @@ fn append(log: &Log, timestamp: i64) -> Result<()> {
     log.append(builder.finish(Compression::None, None).unwrap(), timestamp).map(drop)
 }
 
-/// A log of a few segments that was closed, with its index files or without.
+/// Creates and closes a log of a few segments, with or without its index files.
 fn filled(dir: &Path, has_indexes: bool) {
     let (log, _) = without_faults(dir, LeftBy::Crash);
     (0..RECORDS).for_each(|timestamp| append(&log, timestamp).unwrap());
@@ -80,7 +80,8 @@ fn assert_names_the_segment(error: &Error) {
     assert!(error.to_string().contains(".log"), "{error}");
 }
 
-/// Has each read in turn fail while `read` runs on a log that was just opened; returns how many of them came out.
+/// Fails each disk read in turn while `read` runs on a freshly opened log. Returns how many of the failures surfaced as
+/// errors.
 fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl Fn(&Log) -> Result<T>) -> usize {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path(), has_indexes);
@@ -92,19 +93,19 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
         let faults = faults.unwrap();
         *faults.reads_left.lock() = Some(reads);
         match read(&log) {
-            Ok(found) => assert_eq!(found, expected, "read {reads}"), // of an index file, which is made anew
+            Ok(found) => assert_eq!(found, expected, "read {reads}"), // a failed index read causes a rebuild
             Err(error) => {
                 assert_names_the_segment(&error);
                 errors += 1;
             }
         }
         let is_over = faults.reads_left.lock().take().is_some();
-        assert_eq!(read(&log).unwrap(), expected, "nothing stays behind of read {reads}");
+        assert_eq!(read(&log).unwrap(), expected, "the failure of read {reads} should have no lasting effect");
         assert_eq!(timestamps(&log, 1000).unwrap(), all());
-        append(&log, 0).unwrap(); // is not written down: the checkpoint does not know it
+        append(&log, 0).unwrap(); // not covered by the checkpoint
         drop(log);
         let (log, _) = without_faults(dir.path(), LeftBy::Crash);
-        assert_eq!(log.log_end(), RECORDS + 1, "nothing was cut");
+        assert_eq!(log.log_end(), RECORDS + 1, "nothing should be truncated");
         drop(log);
         if is_over {
             return errors;
@@ -117,18 +118,18 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
 }
 
 #[test]
-fn a_fetch_says_which_file_could_not_be_read() {
+fn fetch_read_error_names_segment_file() {
     for has_indexes in [true, false] {
         let errors = fail_each_read(has_indexes, |log| {
             let fetched = log.fetch(RECORDS / 3, FetchBudget::new(200))?;
             Ok(fetched.decode(true)?.iter().map(|record| record.offset()).collect::<Vec<_>>())
         });
-        assert!(errors >= 3, "the last batch before the place, the headers behind it, and the bytes: {errors}");
+        assert!(errors >= 3, "expected errors from the index check, the headers and the batch bytes: {errors}");
     }
 }
 
 #[test]
-fn what_was_read_before_an_error_is_handed_out() {
+fn fetch_returns_batches_read_before_error() {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path(), true);
     let mut faults = None;
@@ -146,7 +147,7 @@ fn what_was_read_before_an_error_is_handed_out() {
 }
 
 #[test]
-fn a_look_up_by_time_says_which_file_could_not_be_read() {
+fn timestamp_lookup_read_error_names_segment_file() {
     for (spec, has_indexes) in [
         (OffsetSpec::MaxTimestamp, true),
         (OffsetSpec::MaxTimestamp, false),
@@ -159,7 +160,7 @@ fn a_look_up_by_time_says_which_file_could_not_be_read() {
 }
 
 #[test]
-fn retention_takes_nothing_because_of_a_read_that_fails() {
+fn read_error_does_not_make_retention_delete_segments() {
     fail_each_read(true, |log| {
         let removed = log.enforce_retention(RECORDS, true)?;
         assert_eq!(log.log_start(), 0, "{removed:?}");
@@ -167,9 +168,9 @@ fn retention_takes_nothing_because_of_a_read_that_fails() {
     });
 }
 
-/// Whatever could not be read when a log is opened, another open finds all of it.
+/// Whichever read fails while a log is opened, the next open finds all records.
 #[test]
-fn a_read_that_fails_at_the_opening_cuts_nothing() {
+fn read_error_during_recovery_truncates_nothing() {
     for left_by in [LeftBy::Close, LeftBy::Crash] {
         let (mut opened, mut refused) = (0, 0);
         for reads in 0.. {

@@ -1,5 +1,5 @@
-//! Replacements of segments that were cut short at each step, as Kafka takes them, and the end of the
-//! process in the middle of finishing them.
+//! Tests of recovery from a Kafka-style segment replacement that was interrupted at any step, including crashes during
+//! that recovery.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,18 +16,18 @@ use crate::types::{Durability, Offset, TopicPartition};
 /// Names and contents of the files of a partition.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Bases of the segments that are replaced, each with ten records.
+/// Base offsets of the segments that are replaced, each with ten records.
 const OLD: [Offset; 3] = [0, 10, 20];
-/// Bases of what replaces them, in one case of a single segment and in one of two.
+/// Base offsets of the replacements, for one case with a single segment and one with two.
 const NEW: [&[Offset]; 2] = [&[0], &[0, 20]];
-/// Behind the replaced ones.
+/// Base offset of the active segment, which follows the replaced ones.
 const ACTIVE: Offset = 30;
 
 fn file_name(base: Offset, kind: &str) -> String {
     format!("{base:020}.{kind}")
 }
 
-/// A segment with one record a batch, whose value tells old from new.
+/// Returns the content of a segment with one record per batch. `value` distinguishes old from new segments.
 fn segment(offsets: impl Iterator<Item = Offset>, value: &str) -> Vec<u8> {
     let mut content = Vec::new();
     for offset in offsets {
@@ -50,7 +50,7 @@ fn old() -> Files {
     files
 }
 
-/// Every second record of the old ones, and the last one.
+/// Returns the replacement segments, which keep every second record and the last one of each segment.
 fn new(bases: &[Offset]) -> Files {
     let mut files = Files::new();
     for (at, base) in bases.iter().enumerate() {
@@ -63,7 +63,7 @@ fn new(bases: &[Offset]) -> Files {
     files
 }
 
-/// The files after each step of a replacement, and whether it was committed by then.
+/// Returns the files after each step of a replacement, and whether it is committed at that step.
 fn states(bases: &[Offset]) -> Vec<(Files, bool)> {
     let mut files = old();
     let mut states = vec![(files.clone(), false)];
@@ -128,7 +128,7 @@ fn open(dir: &Path, disk: FaultyDisk) -> Result<Log> {
     Ok(Log::open(place, LeftBy::Crash)?.0)
 }
 
-/// Offsets and values of all records.
+/// Returns the offset and value of every record.
 fn records(log: &Log) -> Vec<(Offset, Vec<u8>)> {
     let (mut offset, end) = (log.log_start(), log.high_watermark());
     let mut found = Vec::new();
@@ -140,7 +140,7 @@ fn records(log: &Log) -> Vec<(Offset, Vec<u8>)> {
     found
 }
 
-/// What there is to read, if the replacement of `bases` is or is not committed.
+/// Returns the records expected after recovery, depending on whether the replacement by `bases` was committed.
 fn expected(bases: &[Offset], committed: bool) -> Vec<(Offset, Vec<u8>)> {
     let is_kept = |offset: &Offset| {
         let is_end = bases.iter().skip(1).chain([&ACTIVE]).any(|end| offset + 1 == *end);
@@ -151,7 +151,7 @@ fn expected(bases: &[Offset], committed: bool) -> Vec<(Offset, Vec<u8>)> {
 }
 
 #[test]
-fn after_every_step_it_is_the_old_or_the_new() {
+fn interrupted_replacement_recovers_to_old_or_new_segments() {
     for bases in NEW {
         for (step, (files, committed)) in states(bases).into_iter().enumerate() {
             let dir = tempfile::tempdir().unwrap();
@@ -166,7 +166,7 @@ fn after_every_step_it_is_the_old_or_the_new() {
 }
 
 #[test]
-fn the_end_of_the_process_in_the_middle_of_finishing_changes_nothing() {
+fn crash_while_completing_replacement_does_not_change_outcome() {
     let dir = tempfile::tempdir().unwrap();
     let mut cut_short = 0;
     for bases in NEW {
@@ -196,7 +196,7 @@ fn the_end_of_the_process_in_the_middle_of_finishing_changes_nothing() {
 }
 
 #[test]
-fn a_damaged_replacement_refuses_and_changes_nothing() {
+fn corrupt_swap_file_fails_open_without_changing_files() {
     let log_name = format!("{}.swap", file_name(0, "log"));
     let all = states(NEW[0]);
     for (files, _) in all.into_iter().filter(|(files, committed)| *committed && files.contains_key(&log_name)) {
@@ -206,7 +206,7 @@ fn a_damaged_replacement_refuses_and_changes_nothing() {
             let mut files = files.clone();
             files.get_mut(&log_name).unwrap()[at] ^= 0x10;
             if (12..16).contains(&(at % (len / 16))) {
-                continue; // the leader epoch, which says nothing about the records
+                continue; // the leader epoch, which no checksum covers
             }
             lay_out(dir.path(), &files);
             if let Err(error) = open(dir.path(), FaultyDisk::default()) {
@@ -216,19 +216,19 @@ fn a_damaged_replacement_refuses_and_changes_nothing() {
                 assert_eq!(names(dir.path()), left, "byte {at}");
                 continue;
             }
-            panic!("byte {at} of a replacement is damaged, and it was taken");
+            panic!("the replacement was accepted although byte {at} is corrupt");
         }
     }
 }
 
 #[test]
-fn names_that_only_look_like_it_are_left_alone() {
+fn unrelated_files_with_similar_names_are_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let strangers =
         ["notes.deleted", "0.log.swap", "00000000000000000000.txt.swap", "00000000000000000000.log.swapped"];
     let mut files = old();
     strangers.iter().for_each(|name| drop(files.insert((*name).to_owned(), b"x".to_vec())));
-    // An index alone has no replacement to go with; what was deleted goes.
+    // An index `.swap` without its `.log.swap` must not remain, and neither must a `.deleted` file.
     files.insert(format!("{}.swap", file_name(10, "index")), Vec::new());
     files.insert(format!("{}.deleted", file_name(40, "snapshot")), b"x".to_vec());
     lay_out(dir.path(), &files);

@@ -1,4 +1,4 @@
-//! Committed records against a naive model: what became of every record is known to whoever wrote it.
+//! Tests of `read_committed` fetches against a model that records the outcome of every record as it is written.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -15,24 +15,24 @@ use crate::sync::Arc;
 use crate::sys::{FileExt, OpenFiles, RealDisk};
 use crate::types::{Durability, Offset, TopicPartition};
 
-/// What becomes of a record.
+/// The transaction outcome of a record in the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Its transaction goes on.
+    /// The record's transaction is still open.
     Open,
-    /// In no transaction, or in one that was committed.
+    /// The record is not transactional, or its transaction was committed.
     Committed,
     Aborted,
 }
 
-/// A log that is written with transactions, and what became of each of its records.
+/// A log that is written with transactions, together with the expected outcome of each record.
 struct Script {
     dir: tempfile::TempDir,
     log: Log,
     fates: Vec<(Offset, Fate)>,
-    /// Which of `fates` belong to the open transaction of a producer.
+    /// For each producer, the indexes in `outcomes` of the records in its open transaction.
     open: HashMap<i64, Vec<usize>>,
-    /// The sequence number that follows, of each producer.
+    /// The next sequence number of each producer.
     next: RefCell<HashMap<i64, i32>>,
 }
 
@@ -63,9 +63,9 @@ impl Script {
         self.log.append(builder.finish(compression, None).unwrap(), 1000).unwrap().base_offset
     }
 
-    /// Records in no transaction, by a producer with an id or none (-1).
+    /// Appends non-transactional records. A `producer_id` of -1 means no producer id.
     fn plain(&mut self, producer_id: i64, count: usize) {
-        let producer_id = if self.open.contains_key(&producer_id) { -1 } else { producer_id }; // it would be refused
+        let producer_id = if self.open.contains_key(&producer_id) { -1 } else { producer_id }; // the log would reject it
         let fields = BatchFields { producer_id, producer_epoch: 0, base_sequence: 0, ..BatchFields::default() };
         let first = self.append(fields, Compression::None, &vec![(&b"k"[..], &b"plain"[..]); count]);
         self.fates.extend((first..).take(count).map(|offset| (offset, Fate::Committed)));
@@ -78,7 +78,8 @@ impl Script {
         self.open.entry(producer_id).or_default().extend(at..at + count);
     }
 
-    /// The marker; there need not be a transaction, as when its records went to other partitions.
+    /// Appends a marker. The producer need not have records here, as when its transaction wrote only to other
+    /// partitions.
     fn end(&mut self, producer_id: i64, how: ControlType) {
         let fields = BatchFields { control: true, base_sequence: -1, ..transactional(producer_id) };
         self.append(fields, Compression::None, &[(&how.to_key(), &[0; 6])]);
@@ -88,7 +89,7 @@ impl Script {
         }
     }
 
-    /// Opens the log as one that others wrote: without a checkpoint.
+    /// Reopens the log without its checkpoint, as if it had been imported.
     fn import(&mut self) {
         self.reopen(|dir| std::fs::remove_file(dir.join("thalweg-checkpoint")).unwrap());
     }
@@ -107,7 +108,8 @@ impl Script {
         self.log.fetch_isolated(IsolationLevel::ReadCommitted, offset, FetchBudget::new(bytes_max)).unwrap()
     }
 
-    /// Every fetch from every offset shows exactly the committed records of what it fetched, however it is split.
+    /// Asserts that a fetch from any offset returns exactly the committed records in its range, however the result is
+    /// split.
     fn check(&self, bytes_max: usize) {
         let committed = self.committed();
         for offset in self.log.log_start()..self.log.log_end() {
@@ -163,7 +165,7 @@ fn offsets(records: &Records) -> Vec<Offset> {
     records.iter().map(|record| record.offset()).collect()
 }
 
-/// Bases of the segments.
+/// Returns the base offsets of the segments.
 fn bases(log: &Log) -> Vec<Offset> {
     log.view.load().segments().iter().map(|segment| segment.base()).collect()
 }
@@ -172,7 +174,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn owner_and_follower_show_what_is_committed_below_the_oldest_open_transaction(
+    fn owner_and_read_only_log_return_committed_records_below_last_stable_offset(
         steps in vec((0..3i64, 0..9u8, 1..4usize, any::<bool>()), 1..50),
         segment_bytes in 400..3000u64,
         budget in 1..1500usize,
@@ -206,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn exactly_what_was_committed_is_shown(
+    fn imported_log_returns_exactly_the_committed_records(
         steps in vec((0..4i64, 0..9u8, 1..4usize), 1..70),
         later in vec((-1..3i64, 1..3usize), 0..5),
         segment_bytes in 400..3000u64,
@@ -232,20 +234,20 @@ proptest! {
         script.check(budget);
         script.check(1 << 20);
         for (producer, count) in later {
-            script.plain(producer, count); // of a producer whose transaction is open, too: those belong to none
+            script.plain(producer, count); // non-transactional, even if the producer has an open transaction
         }
         script.check(budget);
-        // Fetched before the deletion, and shown after it.
+        // This was fetched before the deletion, and is decoded after it.
         let mut committed = script.committed();
         committed.retain(|offset| *offset < end);
         prop_assert_eq!(offsets(&early.decode(true).unwrap()), committed);
-        script.reopen(|_| {}); // the checkpoint knows by now what others wrote
+        script.reopen(|_| {}); // the checkpoint now records which offsets were imported
         script.check(1 << 20);
     }
 }
 
 #[test]
-fn the_list_is_made_when_a_transaction_is_met_and_only_then() {
+fn transaction_scan_starts_at_first_transactional_read_committed_fetch() {
     let mut script = Script::new(400);
     (0..20).for_each(|_| script.plain(5, 2));
     script.send(5, Compression::None, 1);
@@ -260,7 +262,7 @@ fn the_list_is_made_when_a_transaction_is_met_and_only_then() {
 }
 
 #[test]
-fn a_log_without_transactions_is_never_walked() {
+fn log_without_transactions_is_never_scanned() {
     let mut script = Script::new(400);
     script.import();
     script.plain(5, 1);
@@ -268,9 +270,9 @@ fn a_log_without_transactions_is_never_walked() {
     assert!(!script.log.transactions.is_made());
 }
 
-/// A reader of the segments as they were, while others have the list without the first of them.
+/// A reader uses an old segment list, while the transaction scan has already dropped its first segment.
 #[test]
-fn a_list_that_does_not_reach_back_is_not_used() {
+fn fetch_from_outdated_segment_list_is_retried() {
     let mut script = Script::new(400);
     script.send(1, Compression::None, 5);
     script.end(1, ControlType::Abort);
@@ -283,20 +285,20 @@ fn a_list_that_does_not_reach_back_is_not_used() {
     script.send(2, Compression::None, 1);
     script.fetch(base, 1 << 20);
     assert!(script.log.transactions.is_made());
-    assert!(script.log.isolate(early, &before).unwrap().is_none(), "has to be fetched again");
+    assert!(script.log.isolate(early, &before).unwrap().is_none(), "the fetch should have to be retried");
     let again = script.log.fetch_isolated(IsolationLevel::ReadCommitted, 0, FetchBudget::new(1 << 20)).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");
 }
 
 #[test]
-fn other_control_records_and_markers_without_their_record_end_nothing_that_counts() {
+fn unknown_control_records_and_empty_markers_do_not_affect_outcomes() {
     let mut script = Script::new(1 << 20);
     script.send(1, Compression::None, 1); // 0
     let control = BatchFields { control: true, base_sequence: -1, ..transactional(1) };
     script.append(control, Compression::None, &[(&ControlType::Other(9).to_key(), &[])]); // 1
     script.send(1, Compression::None, 1); // 2
     script.end(1, ControlType::Abort); // 3
-    // What compaction leaves of a transaction: batches without records. Then comes another one.
+    // Compaction leaves a transaction as batches without records. Another transaction follows it.
     script.append(BatchFields { last_offset_delta: Some(2), ..transactional(1) }, Compression::None, &[]); // 4 to 6
     script.append(BatchFields { last_offset_delta: Some(0), ..control }, Compression::None, &[]); // 7
     script.send(1, Compression::None, 1); // 8
@@ -306,9 +308,9 @@ fn other_control_records_and_markers_without_their_record_end_nothing_that_count
     script.check(1 << 20);
 }
 
-/// What compaction writes anew has no index of aborted transactions, which Kafka would look for.
+/// A rewritten segment has no transaction index, in which Kafka would look for its aborted transactions.
 #[test]
-fn compaction_takes_aborted_records_also_behind_the_keys_that_it_has_memory_for() {
+fn compaction_removes_aborted_records_beyond_scanned_range() {
     let mut script = Script::new(1 << 20);
     let plain = BatchFields { producer_id: -1, ..BatchFields::default() };
     script.append(plain, Compression::None, &[(b"a", b"1")]); // 0
@@ -322,7 +324,7 @@ fn compaction_takes_aborted_records_also_behind_the_keys_that_it_has_memory_for(
     place.config = place.config.cleanup_policy(CleanupPolicy::Compact);
     let log = Log::open(place, LeftBy::Close).unwrap().0;
     let mut later = BatchBuilder::new();
-    later.push(i64::MAX / 2, Some(b"b"), None, std::iter::empty()); // so much that a new segment begins
+    later.push(i64::MAX / 2, Some(b"b"), None, std::iter::empty()); // late enough to roll the segment
     log.append(later.finish(Compression::None, None).unwrap(), 1000).unwrap();
     let one_key = CleaningMemory { bytes: 0, load_factor: 0.9 };
     assert_eq!(log.clean(one_key, 2000, &|_| true).unwrap().records_removed, 3);
@@ -330,8 +332,8 @@ fn compaction_takes_aborted_records_also_behind_the_keys_that_it_has_memory_for(
     assert_eq!(offsets(&left), [0, 1, 6, 7]);
 }
 
-/// Four segments: a committed transaction and the beginning of another; its end and an aborted one;
-/// another aborted one; a plain record.
+/// Creates four segments. The first has a committed transaction and the start of another. The second has that one's
+/// marker and an aborted transaction. The third has another aborted one, and the last a non-transactional record.
 fn four_segments() -> Script {
     let mut script = Script::new(420);
     script.send(1, Compression::None, 1); // 0
@@ -358,11 +360,11 @@ fn damage(script: &Script, base: Offset, at: u64) {
 }
 
 #[test]
-fn a_transaction_whose_end_cannot_be_read_is_neither_shown_nor_hidden() {
+fn transaction_with_unreadable_marker_has_unknown_outcome() {
     let whole = four_segments();
     whole.check(1 << 20);
     assert_eq!((bases(&whole.log), whole.committed()), (vec![0, 4, 8, 14], vec![0, 2, 3, 5, 14]));
-    // The marker's size field, the type in its record, and the size field of the batch behind it.
+    // Corrupt the marker's size field, the type in its record, and the size field of the batch after it.
     for (at, unread) in [(8, 4), (69, 4), (78 + 8, 5)] {
         let script = four_segments();
         damage(&script, 4, at);
@@ -378,17 +380,17 @@ fn a_transaction_whose_end_cannot_be_read_is_neither_shown_nor_hidden() {
             assert_eq!(offsets(&script.fetch(0, 1 << 20).decode(true).unwrap()), [0, 2, 3]);
         }
         if at == 69 {
-            assert_unknown(&script, 6); // its own marker is whole, but the walk does not go on in this segment
+            assert_unknown(&script, 6); // its marker is intact, but the scan skips the rest of the segment
         }
-        // In the next segment outcomes are known again, and records in no transaction are never in doubt.
+        // Outcomes are known again in the next segment, and non-transactional records are never in doubt.
         assert_eq!(offsets(&script.fetch(3, 80).decode(true).unwrap()), [3]);
         assert_eq!(offsets(&script.fetch(8, 1 << 20).decode(true).unwrap()), [14]);
     }
 }
 
-/// The same where the damage was found when the log was opened: it can be read, but for that.
+/// Here recovery finds the damage and leaves it in place. The rest of the log stays readable.
 #[test]
-fn damage_that_recovery_left_leaves_outcomes_unknown_too() {
+fn damage_left_by_recovery_makes_outcomes_unknown() {
     for (at, last) in [(8, 2), (69, 2), (78 + 8, 0)] {
         let mut script = four_segments();
         script.log.close().unwrap();

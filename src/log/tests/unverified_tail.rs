@@ -1,4 +1,4 @@
-//! What a killed process had written, and who may rely on it when.
+//! Tests of recovery after a process kill, and of when the recovered data counts as durable.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::sync::Arc;
 use crate::sys::RealDisk;
 use crate::types::{Durability, Offset, TopicPartition};
 
-/// Bytes of a record.
+/// Size of each record's value in bytes.
 const LEN: usize = 100_000;
 
 fn config() -> TopicConfig {
@@ -45,7 +45,7 @@ fn fill(log: &Log, count: usize) {
     }
 }
 
-/// Whether the record at `offset` can be read, and is the one that was sent.
+/// Returns whether the record at `offset` is readable and has the value that was appended.
 fn is_there(log: &Log, offset: Offset) -> bool {
     let records = log.fetch(offset, FetchBudget::new(1)).and_then(|fetched| fetched.decode(true));
     records.is_ok_and(|records| {
@@ -59,7 +59,7 @@ fn bases(log: &Log) -> Vec<Offset> {
     log.view.load().segments().iter().map(|segment| segment.base()).collect()
 }
 
-/// The bytes in the middle of the record at `offset` are not what they were, in the cache and on the device.
+/// Flips a bit in the middle of the record at `offset`, both in the page cache and on the device.
 fn damage(dir: &Path, offset: u64) {
     let path = segment_path(dir, 0, SegmentFile::Log);
     let mut content = fs::read(&path).unwrap();
@@ -68,7 +68,7 @@ fn damage(dir: &Path, offset: u64) {
 }
 
 #[test]
-fn a_look_at_headers_is_enough_and_nothing_counts_as_durable() {
+fn recovery_after_kill_scans_only_headers_and_trusts_nothing_as_durable() {
     for count in [1, 20, 200] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LeftBy::Crash).0, count);
@@ -82,24 +82,27 @@ fn a_look_at_headers_is_enough_and_nothing_counts_as_durable() {
     }
 }
 
-/// Somebody has put the partition on another disk, which may have been lost and mounted again.
+/// The partition is on another disk, which may have been unmounted and mounted again.
 #[test]
 #[cfg(all(unix, not(thalweg_portable)))]
-fn what_lies_on_another_mount_is_read_as_a_whole() {
+fn partition_on_another_mount_gets_full_recovery() {
     let dirs = ["/dev/shm", "/var/tmp"].map(tempfile::tempdir_in);
-    let [Ok(other), Ok(dir)] = dirs else { return println!("skipped: there are no two file systems") };
+    let [Ok(other), Ok(dir)] = dirs else { return println!("skipped: the test needs two file systems") };
     let link = dir.path().join("t-0");
     std::os::unix::fs::symlink(other.path(), &link).unwrap();
     fill(&open(&link, LeftBy::Crash).0, 20);
     assert!(!open(&link, LeftBy::Kill).0.has_inherited());
-    assert!(open(other.path(), LeftBy::Kill).0.has_inherited(), "by its own path it lies where its parent does");
+    assert!(
+        open(other.path(), LeftBy::Kill).0.has_inherited(),
+        "by its real path it is on the same mount as its parent"
+    );
 }
 
-/// Readers of such a topic see what is durable, and no more.
+/// With durability `fsync`, readers may see only durable records.
 ///
 /// Defends D4.
 #[test]
-fn where_only_durable_records_are_shown_all_of_it_is_read_back_first() {
+fn fsync_mode_gets_full_recovery_after_kill() {
     let dir = tempfile::tempdir().unwrap();
     fill(&open(dir.path(), LeftBy::Crash).0, 20);
     let (log, recovery) = open_with(dir.path(), config().durability(Durability::Fsync), LeftBy::Kill);
@@ -107,18 +110,18 @@ fn where_only_durable_records_are_shown_all_of_it_is_read_back_first() {
     assert_eq!((log.high_watermark(), log.durable(), log.has_inherited()), (20, 20, false));
 }
 
-/// Nothing is written behind what may be lost where it stands; a little of it can be made sure of first.
+/// Nothing is appended after unverified data in the same file, but a small amount is verified by the append itself.
 #[test]
-fn the_first_append_begins_a_segment_unless_there_is_little() {
+fn first_append_after_kill_rolls_unless_unverified_tail_is_small() {
     for (count, expected) in [(20, &[0][..]), (60, &[0, 60])] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LeftBy::Crash).0, count);
         let (log, _) = open(dir.path(), LeftBy::Kill);
         fill(&log, 1);
         assert_eq!(bases(&log), expected);
-        assert!(log.has_inherited(), "at least its names");
+        assert!(log.has_inherited(), "at least the directory entries should still be unverified");
         drop(log);
-        // Again, before anybody made sure of it.
+        // Kill the process again before verification has finished.
         let (log, _) = open(dir.path(), LeftBy::Kill);
         fill(&log, 1);
         assert_eq!(bases(&log), expected);
@@ -129,9 +132,9 @@ fn the_first_append_begins_a_segment_unless_there_is_little() {
     }
 }
 
-/// It costs the records that it is in, and no other: neither now, nor when the log is recovered.
+/// Damage loses only the records that contain it, both immediately and after the next recovery.
 #[test]
-fn damage_in_it_takes_nothing_along_that_comes_later() {
+fn damage_in_unverified_tail_does_not_lose_later_synced_records() {
     for (count, is_vouched_for) in [(20, true), (60, true), (60, false)] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LeftBy::Crash).0, count);
@@ -146,15 +149,19 @@ fn damage_in_it_takes_nothing_along_that_comes_later() {
         assert!((0..end).all(|offset| is_there(&log, offset) == (offset != 5)));
         drop(log);
         let (log, recovery) = open(dir.path(), LeftBy::Crash);
-        assert_eq!(recovery.cut.is_none(), is_vouched_for, "without that the log would end before the damage");
+        assert_eq!(
+            recovery.cut.is_none(),
+            is_vouched_for,
+            "only without a sync should the log be truncated at the damage"
+        );
         assert_eq!(log.log_end(), if is_vouched_for { end } else { 5 });
         assert!((6..log.log_end()).all(|offset| is_there(&log, offset)));
     }
 }
 
-/// The last write can be cut short, and nobody has seen it.
+/// A kill can interrupt the last write, which no reader has seen.
 #[test]
-fn half_a_batch_at_the_end_is_cut_off() {
+fn torn_last_batch_is_truncated_after_kill() {
     let dir = tempfile::tempdir().unwrap();
     fill(&open(dir.path(), LeftBy::Crash).0, 3);
     let path = segment_path(dir.path(), 0, SegmentFile::Log);
@@ -169,13 +176,13 @@ fn half_a_batch_at_the_end_is_cut_off() {
     }
 }
 
-/// What no kill leaves has the log recovered as if nothing were known.
+/// If the files show anything that a process kill cannot explain, full recovery runs.
 #[test]
-fn what_looks_otherwise_is_read_as_a_whole() {
+fn damage_not_explained_by_kill_triggers_full_recovery() {
     let garbage: [fn(Vec<u8>) -> Vec<u8>; 3] = [
-        |whole| [&whole[..], &[0xff; 5000]].concat(), // behind the last batch
-        |whole| [&whole[..whole.len() - 10], &[7; 10]].concat(), // in it
-        |whole| [&whole[..whole.len() / 3], &whole[whole.len() / 3 * 2..]].concat(), // one is missing
+        |whole| [&whole[..], &[0xff; 5000]].concat(), // after the last batch
+        |whole| [&whole[..whole.len() - 10], &[7; 10]].concat(), // inside the last batch
+        |whole| [&whole[..whole.len() / 3], &whole[whole.len() / 3 * 2..]].concat(), // a batch is missing
     ];
     for (number, garbage) in garbage.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
@@ -189,9 +196,9 @@ fn what_looks_otherwise_is_read_as_a_whole() {
     }
 }
 
-/// The room of finished segments is given back when all of the log is believed, and not before.
+/// Rolled segments are trimmed only after the fast path has accepted the whole log.
 #[test]
-fn a_doubt_about_the_last_segment_costs_no_other() {
+fn fallback_to_full_recovery_preserves_earlier_segments() {
     let dir = tempfile::tempdir().unwrap();
     let config = config().internal_segment_bytes(250_000).preallocate(true);
     let (log, _) = open_with(dir.path(), config.clone(), LeftBy::Crash);

@@ -1,4 +1,4 @@
-//! Appending: offsets are assigned, the segment is rolled where it must be, one write, and the end is published.
+//! The append path: it assigns offsets, rolls the segment if necessary, writes the batch, and publishes the new end.
 
 use std::io;
 
@@ -11,19 +11,20 @@ use crate::segment::Segment;
 use crate::sys::{WriteFailure, is_out_of_handles};
 use crate::types::{Offset, Timestamp, TimestampType};
 
-/// Where a batch went.
+/// The result of appending a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// Offset of its first record.
+    /// Offset of the batch's first record.
     pub(crate) base_offset: Offset,
-    /// The offset after its last record: durable and visible from there on once the log's ends have reached it.
+    /// The offset after the batch's last record. The batch is durable or visible once the durable offset or high
+    /// watermark reaches it.
     pub(crate) end: Offset,
-    /// The time that all its records carry, if the topic stamps them.
+    /// The timestamp of all its records, if the topic uses `LogAppendTime`.
     pub(crate) log_append_time: Option<Timestamp>,
-    /// Whether a segment was filled: [`Log::seal_rolled`] has something to do.
+    /// Whether the append rolled a segment, so that [`Log::seal_rolled`] has work to do.
     pub(crate) rolled: bool,
-    /// Whether it repeats a batch of its producer that is in the log: nothing was written, and the offsets and the time are
-    /// those of the first.
+    /// Whether the batch duplicates an earlier one of its producer. Nothing was written then, and the offsets and
+    /// timestamp are those of the original.
     pub(crate) is_duplicate: bool,
 }
 
@@ -31,14 +32,15 @@ pub(crate) struct Appended {
 type SizeLimit = fn(&TopicConfig) -> usize;
 
 impl Log {
-    /// Appends one finished batch, whose records the caller has checked against the topic's settings, and assigns its
-    /// offsets. When it returns the batch is in the page cache; see [`sync_to`](Log::sync_to) for more.
+    /// Assigns offsets to one complete batch and appends it. The caller has validated its records against the topic's
+    /// settings. On return the batch is in the page cache; [`sync_to`](Log::sync_to) makes it durable.
     ///
     /// # Errors
     ///
-    /// `RecordTooLarge` for a batch above `max.message.bytes` or `segment.bytes`, `StorageFull` and `Io` when the batch
-    /// is not in the log and the next append may follow, `Storage` when no append may follow, `Closed`; for a batch of an
-    /// idempotent producer also `OutOfOrderSequence`, `InvalidProducerEpoch`, `InvalidTxnState`.
+    /// - `RecordTooLarge` if the batch exceeds `max.message.bytes` or `segment.bytes`.
+    /// - `StorageFull` or `Io` if the batch was not appended, but later appends may succeed.
+    /// - `Storage` if the log has failed, and `Closed` if it is closed.
+    /// - `OutOfOrderSequence`, `InvalidProducerEpoch` or `InvalidTxnState` for a batch of an idempotent producer.
     pub(crate) fn append(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
         if let Some(appended) = self.store(batch, now) {
             return Ok(appended);
@@ -48,7 +50,8 @@ impl Log {
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
     ///
-    /// A copy into a queue or a dead-letter topic may use the reserve's workspace, because it lets its source be freed.
+    /// A copy into a queue or a dead-letter topic may use the reserve's workspace, because it allows its source to be
+    /// deleted.
     pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<Appended> {
         if self.is_queue() {
             return self.place.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
@@ -61,7 +64,7 @@ impl Log {
         if self.place.uses_reserve || is_marker(batch) {
             return reserve.with(|| self.append_once(batch, now, limit), is_disk_full);
         }
-        // What there is belongs to others first.
+        // Refilling the reserve takes priority over ordinary appends.
         let is_whole = reserve.make_whole();
         is_whole
             .map_err(|error| Error::io("write to the log", &self.place.dir, error).in_partition(self.partition()))?;
@@ -88,7 +91,7 @@ impl Log {
         if writer.closed {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
-        self.check_size(batch, limit)?; // under the lock, so that the settings stay what they are
+        self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
         let base_offset = writer.active.written().offset;
         record::assign(batch, base_offset, self.epochs.latest());
         let batch = Batch::first(batch)
@@ -108,9 +111,10 @@ impl Log {
         let begins_segment = self.begin_writing(&mut writer)?;
         let rolled = self.must_roll(&mut writer, &batch, now);
         if rolled {
-            // An append that draws on the reserve would take back what was released for it, and retry for ever.
+            // An append that uses the reserve must not refill it here, or it would take back its own space and retry
+            // forever.
             if !self.place.uses_reserve && !self.is_queue() && !batch.is_control() {
-                let _ = self.place.reserve.take_back(); // the new file comes after those that others may need
+                let _ = self.place.reserve.take_back(); // refill it before creating a new file
             }
             self.roll(&mut writer)?;
         }
@@ -147,18 +151,18 @@ impl Log {
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
     }
 
-    /// Opens the active segment for writing, with the first append of this process to it. Returns whether that is a new one,
-    /// because of what a killed process had written to the last.
+    /// Opens the active segment for writing, on this process's first append to it. Returns whether it rolled instead,
+    /// because the segment has unverified or damaged data.
     fn begin_writing(&self, writer: &mut Writer) -> Result<bool> {
         if writer.writing.is_none() {
             if !self.inherited.may_append_to_inherited(self, &writer.active) {
-                self.check_failure()?; // which that can have found
+                self.check_failure()?; // the verification may have failed the log
                 return self.roll(writer).map(|()| true);
             }
             let active = &writer.active;
             let opened = active.writer(self.room()).map_err(|error| self.not_opened(active, error))?;
             writer.writing = Some(opened);
-            // Readers cannot walk across a damaged header, so they would not find a batch that is appended after it.
+            // Readers cannot scan past a damaged header, so they would not find a batch that is appended after it.
             let (active, end) = (&writer.active, writer.active.written());
             let reader = active.reader().map_err(|error| self.not_opened(active, error))?;
             if end.file_pos > 0
@@ -177,8 +181,8 @@ impl Log {
     fn write_failed(&self, active: &Segment, must_roll: &mut bool, failure: WriteFailure) -> Error {
         let file_pos = u64::from(active.written().file_pos);
         let torn = |error| {
-            let reason = "a write failed and could not be undone: nothing more is accepted; close the broker and open it \
-                          again";
+            let reason = "a write failed and could not be undone, so the partition accepts no more writes; close the broker \
+             and open it again";
             self.fail(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
         };
         match failure {
@@ -187,9 +191,9 @@ impl Log {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
                 *must_roll = !error.is_retriable();
                 if *must_roll && file_pos == 0 {
-                    // There is no other file to go to when this one is empty: the next would have its name.
-                    let reason = "the first write to a segment failed: nothing more is accepted; close the broker and open it \
-                                  again";
+                    // An empty segment cannot be rolled, because the next one would have the same name.
+                    let reason = "the first write to a segment failed, so the partition accepts no more writes; close the \
+                     broker and open it again";
                     return self.fail(Error::storage(reason).at_file(&active.path()).caused_by(error));
                 }
                 error
@@ -198,7 +202,7 @@ impl Log {
         }
     }
 
-    /// Whether `flush.messages` asks for a sync now.
+    /// Returns whether the number of unsynced records has reached `flush.messages`.
     pub(crate) fn is_flush_due(&self) -> bool {
         let unsynced = self.log_end().saturating_sub(self.durable());
         u64::try_from(unsynced).unwrap_or(0) >= self.config().get_flush_messages()
@@ -209,13 +213,14 @@ fn is_disk_full(error: &Error) -> bool {
     *error.kind() == ErrorKind::StorageFull
 }
 
-/// Whether it ends a transaction. Neither a full disk nor a setting may refuse that: readers wait for it.
+/// Returns whether the batch is a transaction marker. Readers wait for it, so it may use the reserve and is exempt from
+/// size limits.
 fn is_marker(batch: &[u8]) -> bool {
     BatchHeader::of_whole(batch).is_some_and(BatchHeader::is_control)
 }
 
-/// Held while a batch is being appended: a panic in between leaves it unknown what is in the file. An append by a thread
-/// that unwinds already, such as that of a producer which is dropped, is one like any other.
+/// A guard that fails the log if an append panics, because the content of the file is then unknown. It ignores a panic
+/// that started before the append, such as one that is dropping a producer.
 struct Appending<'a> {
     log: &'a Log,
     was_panicking: bool,
@@ -224,7 +229,9 @@ struct Appending<'a> {
 impl Drop for Appending<'_> {
     fn drop(&mut self) {
         if !self.was_panicking && std::thread::panicking() {
-            self.log.fail(Error::storage("an append panicked: nothing more is accepted; open the broker again"));
+            self.log.fail(Error::storage(
+                "an append panicked, so the partition accepts no more writes; open the broker again",
+            ));
         }
     }
 }

@@ -1,48 +1,51 @@
-//! The short way of an append: a small batch is stored where its readers find it, without a system call.
+//! The fast path of an append: a small batch is copied into a memory map of the segment, without a system call.
 //!
-//! It is there where no sync is promised. What an append has to look at otherwise, the settings, the age and the room of the
-//! segment, is looked at once, when the [window](crate::sys::Window) is opened, and holds until that is closed: by a roll, by
-//! other settings, at the close of the log, and when it was not used for a while.
+//! It is used only with durability `os`. The settings, the age and the capacity of the segment are checked once, when
+//! the [write map](crate::sys::Window) is opened, instead of for each append. The map is closed by a roll, by a change
+//! of settings, by closing the log, and after a period without use.
 
 use super::{Appended, Writer};
 use crate::log::Log;
 use crate::record::{self, BatchHeader};
-use crate::segment::{STORED_MAX, SegmentWriter};
+use crate::segment::STORED_MAX;
 use crate::types::{Durability, Offset, Timestamp, TimestampType};
 
-/// Small batches that are written before the others are stored: to open a window costs as much as some of them.
+/// Number of small batches that are written with `pwrite` before a write map is opened, which costs as much as several
+/// writes.
 const WRITTEN_MIN: u32 = 8;
 
-/// Which batches may be stored, while there is a window.
+/// The conditions under which a batch may be appended through the current write map.
 #[derive(Debug, Default)]
 pub(super) struct Storing {
-    /// Bytes that a batch may have: 0 where none may be stored.
+    /// Maximum size of a mapped batch in bytes, or 0 if there is no write map.
     size_max: usize,
-    /// The largest timestamp that does not make the segment roll.
+    /// The largest batch timestamp that does not roll the segment.
     timestamp_max: Timestamp,
-    /// Whether batches get the time of their append.
+    /// Whether the topic uses `LogAppendTime`.
     stamps: bool,
-    /// Whether something was stored since somebody asked.
+    /// Whether the write map has been used since the last idle check.
     is_used: bool,
-    /// Small batches that were written since then.
+    /// Number of small batches written with `pwrite` since this state was reset.
     written: u32,
 }
 
-/// The window has no room for a batch.
+/// The error for a batch that does not fit into the current write map.
 struct Full;
 
 impl Log {
-    /// Appends a batch if it can be stored at once: without a system call, and without waiting for anybody. Returns its offset.
+    /// Appends a batch through the write map if that needs neither a system call nor waiting for the writer lock.
+    /// Returns its base offset.
     #[inline]
     pub(crate) fn try_store(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         let mut writer = self.writer.try_lock()?;
         if writer.storing.stamps {
-            return None; // the caller would not learn of the time
+            return None; // the caller could not be given the append time
         }
         self.store_by(&mut writer, batch, now)?.ok()
     }
 
-    /// Appends a batch if it may be stored.
+    /// Appends a batch through the write map, renewing the map if it is full. Returns `None` if the batch needs the
+    /// regular path.
     #[inline]
     pub(super) fn store(&self, batch: &mut [u8], now: Timestamp) -> Option<Appended> {
         let mut writer = self.writer.lock();
@@ -64,7 +67,7 @@ impl Log {
         Some(Appended { base_offset, end, log_append_time: stamps.then_some(now), rolled: false, is_duplicate: false })
     }
 
-    /// Returns the offset of the batch, and `None` for one that has to be written.
+    /// Copies a batch into the write map and returns its base offset, or `None` if it needs the regular path.
     #[inline]
     fn store_by(&self, writer: &mut Writer, batch: &mut [u8], now: Timestamp) -> Option<Result<Offset, Full>> {
         let Writer { active, writing: Some(writing), storing, producers, .. } = writer else { return None };
@@ -78,22 +81,24 @@ impl Log {
             return None;
         }
         let producer = match header.producer_id() {
-            Some(_) => Some(producers.expecting(header)?), // others are checked, or answered with what they repeat
+            Some(_) => Some(producers.expecting(header)?), // the regular path handles errors and duplicates
             None => None,
         };
         if !active.store(writing, batch, header) {
             return Some(Err(Full));
         }
-        producer.into_iter().for_each(|producer| producer.note(header, now));
+        if let Some(producer) = producer {
+            producer.note(header, now);
+        }
         storing.is_used = true;
         self.place.usage.add_appended(batch.len() as u64);
         Some(Ok(base_offset))
     }
 
-    /// Takes note of a batch that was written: after some small ones those that follow are stored.
+    /// Counts a batch that was written with `pwrite`, and opens a write map after enough small ones.
     pub(super) fn note_written(&self, writer: &mut Writer, size: usize) {
         if size > STORED_MAX as usize {
-            return writer.stop_storing(); // it may have gone past the window, and the next one costs as much again
+            return writer.stop_storing(); // it may have passed the end of the write map
         }
         let storing = &mut writer.storing;
         storing.written = storing.written.saturating_add(1);
@@ -102,17 +107,17 @@ impl Log {
         }
     }
 
-    /// Opens a window, if the settings and the disk allow it.
+    /// Opens a write map, if the settings and the disk allow it.
     #[cold]
     fn open_window(&self, writer: &mut Writer) {
         writer.stop_storing();
-        writer.storing.written = WRITTEN_MIN; // not tried again soon where there cannot be one
+        writer.storing.written = WRITTEN_MIN; // so that a failure is not retried on every append
         let config = self.config();
         if self.is_large_for_queue(writer.end().file_pos) {
-            return; // the next batch is written, which rolls the segment
+            return; // the next batch takes the regular path, which rolls
         }
-        self.grow_workspace(usize::MAX); // stored batches are not counted
-        // The reserve comes first: what room there is belongs to others.
+        self.grow_workspace(usize::MAX); // mapped appends do not grow it
+        // Refilling the reserve takes priority over allocating a write map.
         let may_store =
             config.get_durability() == Durability::Os && !writer.must_roll && self.place.reserve.make_whole().is_ok();
         let timestamp_max = self.timestamp_max(writer);
@@ -120,7 +125,7 @@ impl Log {
         let (Some(timestamp_max), Some(writing)) = (timestamp_max.filter(|_| may_store), writing) else {
             return;
         };
-        // The window lies within the segment's room, which a smaller `segment.bytes` takes away.
+        // The write map can extend to the segment's capacity, which a lowered `segment.bytes` no longer allows.
         let is_possible = writing.capacity() <= self.segment_bytes() && writing.has_windows();
         if is_possible && active.open_window(writing).is_ok() {
             let size_max = config.get_max_message_bytes().min(STORED_MAX as usize);
@@ -129,19 +134,23 @@ impl Log {
         }
     }
 
-    /// Closes a window that was not used since the last call, and keeps the next ones small where little is appended.
+    /// Closes the write map if it has not been used since the last call, and shrinks later maps if the append rate is
+    /// low.
     pub(super) fn close_idle_window(&self, writer: &mut Writer) {
         if !std::mem::take(&mut writer.storing.is_used) {
-            writer.stop_storing(); // where there was none, it is tried again
+            writer.stop_storing(); // also allows a failed open to be retried
         }
-        if !writer.closed && self.failure.get().is_none() {
-            writer.writing.iter_mut().for_each(SegmentWriter::slow_down);
+        if !writer.closed
+            && self.failure.get().is_none()
+            && let Some(writing) = &mut writer.writing
+        {
+            writing.slow_down();
         }
     }
 }
 
 impl Writer {
-    /// Has the next batches written, until there is a new window.
+    /// Closes the write map, so that batches take the regular path until a new one is opened.
     pub(in crate::log) fn stop_storing(&mut self) {
         self.storing = Storing::default();
         if let Some(writing) = &mut self.writing {
@@ -177,7 +186,7 @@ mod tests {
         Log::open(place, LeftBy::Crash).unwrap().0
     }
 
-    /// A batch of one record, of a producer that numbers its records.
+    /// Appends a batch with one record from an idempotent producer.
     fn append(log: &Log, number: i32, timestamp: Timestamp, len: usize) -> Appended {
         let mut builder = BatchBuilder::new();
         builder.push(timestamp, None, Some(&vec![number as u8; len]), std::iter::empty());
@@ -194,7 +203,7 @@ mod tests {
         records.iter().map(|record| record.value().map(|value| (value[0], value.len())).unwrap()).collect()
     }
 
-    /// Small batches, one that is too large for a window, rolls by size and by time.
+    /// Appends small batches and one that is too large for a write map, with rolls by size and by time.
     fn fill(log: &Log) {
         for number in 0..200 {
             let len = if number == 50 { STORED_MAX as usize + 1 } else { 40 + number as usize };
@@ -213,11 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_what_would_be_written() {
+    fn mapped_appends_produce_same_files_as_pwrite() {
         let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(30_000);
         let config = config.segment_age(std::time::Duration::from_secs(60));
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let modes = [ReadMode::Mmap, ReadMode::Pread]; // the latter maps nothing, so that it has no windows
+        let modes = [ReadMode::Mmap, ReadMode::Pread]; // `Pread` disables write maps
         let [stored, written] = [0, 1].map(|at| open(dirs[at].path(), modes[at], &config));
         fill(&stored);
         fill(&written);
@@ -226,12 +235,15 @@ mod tests {
         assert_eq!((stored.log_end(), stored.size()), (written.log_end(), written.size()));
         stored.close().unwrap();
         written.close().unwrap();
-        assert!(files(dirs[0].path()) == files(dirs[1].path()), "batches, indexes, checkpoints, without any room");
+        assert!(
+            files(dirs[0].path()) == files(dirs[1].path()),
+            "segments, indexes and checkpoints should be identical"
+        );
     }
 
-    /// As a process leaves it that is killed.
+    /// The log is dropped without a close, as when the process is killed.
     #[test]
-    fn what_was_stored_is_found_by_the_next_process() {
+    fn mapped_appends_survive_process_kill() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
@@ -241,36 +253,36 @@ mod tests {
         let len = std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
         let log = open(dir.path(), ReadMode::Mmap, &config);
         assert_eq!((log.log_end(), values(&log).len()), (100, 100));
-        assert!(!has_windows || log.size() < len, "there was room behind it");
+        assert!(!has_windows || log.size() < len, "the write map should have left a preallocated tail");
         assert_eq!(append(&log, 100, 1000, 100).base_offset, 100);
     }
 
     #[test]
-    fn a_window_is_there_while_it_is_used_and_no_sync_is_promised() {
+    fn write_map_stays_open_only_while_used_with_os_durability() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
         append(&log, 0, 1000, 100);
-        assert!(!is_storing(&log), "the first ones are written");
+        assert!(!is_storing(&log), "the first batches should use pwrite");
         let append_some = |log: &Log| {
             let next = log.log_end() as i32;
             (next..next + 20).for_each(|number| _ = append(log, number, 1000, 100));
             is_storing(log)
         };
         if !append_some(&log) {
-            println!("skipped: nothing is stored on the file system of the temporary files");
+            println!("skipped: the temporary file system does not support mapped appends");
             return;
         }
         log.roll_by_clock(1000).unwrap();
         assert!(is_storing(&log));
         log.roll_by_clock(1000).unwrap();
-        assert!(!is_storing(&log), "it was not used between two looks");
+        assert!(!is_storing(&log), "a write map that is unused between two checks should be closed");
         let len = std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
-        assert_eq!(len, log.size(), "its room is for others");
+        assert_eq!(len, log.size(), "the preallocated tail should be released");
         assert!(append_some(&log));
         log.alter(&Arc::new(config.clone().durability(Durability::Fsync)));
         assert!(!append_some(&log));
-        assert_eq!(log.high_watermark(), 41, "what comes now waits for a sync");
+        assert_eq!(log.high_watermark(), 41, "new records should wait for a sync");
         log.alter(&Arc::new(config));
         assert!(append_some(&log));
         log.fail(crate::error::Error::storage("a sync failed"));
@@ -281,20 +293,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_large_batch_leaves_of_a_window_goes_back_too() {
+    fn idle_check_trims_tail_left_after_large_batch() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..20).for_each(|number| _ = append(&log, number, 1000, 100));
         let len = || std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
         let has_windows = is_storing(&log);
         append(&log, 20, 1000, 20_000);
-        assert!(!has_windows || log.size() < len(), "there is room behind it");
+        assert!(!has_windows || log.size() < len(), "the write map should have left a preallocated tail");
         log.roll_by_clock(1000).unwrap();
         assert_eq!(len(), log.size());
     }
 
     #[test]
-    fn what_is_stored_gets_the_time_of_its_append_where_the_topic_says_so() {
+    fn mapped_append_sets_log_append_time() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config.message_timestamp_type(TimestampType::LogAppendTime));
@@ -309,9 +321,9 @@ mod tests {
         assert!(records.iter().map(|record| record.timestamp()).eq(5000..5030));
     }
 
-    /// A repeat of one that was stored is answered as always.
+    /// A mapped append must update the producer state like any other.
     #[test]
-    fn producers_are_told_of_what_was_stored() {
+    fn duplicate_of_mapped_append_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..30).for_each(|number| _ = append(&log, number, 1000, 100));

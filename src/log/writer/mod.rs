@@ -1,6 +1,16 @@
-//! Who appends to a log: one caller at a time, at the end of the active segment.
+//! The write path of a log. One thread at a time appends to the end of the active segment.
 //!
-//! An append goes where the active segment ends, or to a [new one](roll), with offsets that follow those before.
+//! An append goes to the end of the active segment or to a [new segment](roll), and gets the offsets that follow the
+//! previous batch. Small batches may take the [mapped fast path](mapped_append).
+//!
+//! # Invariants
+//!
+//! - Offsets are assigned, and the batch is written, under the writer lock.
+//! - A failed write is undone, so that the next batch can take its offsets. If it cannot be undone, the log fails.
+//!
+//! # After a crash
+//!
+//! The active segment may end in a torn batch or in a preallocated tail, and rolled segments may be unsealed.
 
 mod append;
 mod mapped_append;
@@ -16,29 +26,30 @@ use crate::types::Timestamp;
 
 pub(crate) use append::Appended;
 
-/// What belongs to whoever appends.
+/// The state of the write path, protected by the writer lock.
 #[derive(Debug)]
 pub(super) struct Writer {
     active: Arc<Segment>,
-    /// What appends to it, from the first append of this process on.
+    /// The writer of the active segment, opened by this process's first append.
     writing: Option<SegmentWriter>,
-    /// When this process first appended to the active segment: its age where its records have no time.
+    /// The time of this process's first append to the active segment. It determines the age if the records have no
+    /// timestamps.
     first_append: Option<Timestamp>,
-    /// How much earlier than configured the active segment rolls by age; drawn when it is first needed.
+    /// The random amount by which the active segment rolls earlier than `segment.ms`. Drawn on first use.
     jitter: Option<Duration>,
-    /// Whether a write to the active segment failed for another reason than a lack of space: the next one goes to a new
-    /// file, because some file systems report success for the same place and read back zeros.
+    /// Whether a write to the active segment failed for a reason other than a lack of space. The next append then
+    /// rolls, because some file systems report success for another write to the same location and read back zeros.
     must_roll: bool,
-    /// The idempotent producers.
+    /// The state of the idempotent producers.
     producers: Producers,
-    /// Which batches need not be written.
+    /// The conditions under which a batch may take the mapped fast path.
     storing: Storing,
-    /// Whether the log was closed: no appends any more.
+    /// Whether the log has been closed and rejects appends.
     closed: bool,
 }
 
 impl Writer {
-    /// One that appends to `active`, once there is something to append.
+    /// Creates a writer for `active`. The segment's file is not opened until the first append.
     pub(super) fn new(active: Arc<Segment>, producers: Producers) -> Self {
         Writer {
             active,
@@ -52,22 +63,22 @@ impl Writer {
         }
     }
 
-    /// Where the next batch goes.
+    /// Returns the offset and file position of the next batch.
     pub(super) fn end(&self) -> End {
         self.active.written()
     }
 
-    /// What is known of idempotent producers.
+    /// Returns the state of the idempotent producers.
     pub(super) fn producers(&mut self) -> &mut Producers {
         &mut self.producers
     }
 
-    /// Whether nothing is appended any more.
+    /// Returns whether the log has been closed.
     pub(super) fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Lets nothing be appended any more. Returns whether that was so.
+    /// Rejects all further appends. Returns whether the writer was already closed.
     pub(super) fn close(&mut self) -> bool {
         self.stop_storing();
         if let Some(writing) = self.writing.as_ref().filter(|_| !self.closed) {
@@ -76,7 +87,7 @@ impl Writer {
         std::mem::replace(&mut self.closed, true)
     }
 
-    /// Lets go of the active segment's file; the next append would open it again.
+    /// Releases the active segment's file handle. A later append would reopen it.
     pub(super) fn let_go(&mut self) {
         self.stop_storing();
         self.writing = None;

@@ -1,4 +1,4 @@
-//! Rolling: when the active segment is left, and the next one begun.
+//! Rolling: deciding when the active segment is finished, and creating the next one.
 
 use std::io;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
 impl Log {
-    /// Whether `batch` has to go to a new segment.
+    /// Returns whether `batch` must be appended to a new segment.
     ///
-    /// Rule: Kafka's `LogSegment.shouldRoll`. There is no condition 3, since indexes grow in memory.
+    /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
     pub(super) fn must_roll(&self, writer: &mut Writer, batch: &Batch<'_>, now: Timestamp) -> bool {
         let (base, end) = (writer.active.base(), writer.active.written());
-        // A segment that was opened with more in it than is configured has a larger map, not a larger limit.
+        // A segment that was already larger than `segment.bytes` when it was opened has a larger map, but the same
+        // limit.
         let capacity = writer.writing.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
             || self.is_large_for_queue(end.file_pos);
@@ -27,8 +28,8 @@ impl Log {
         full || too_far || writer.must_roll || (end.file_pos > 0 && self.is_too_old(writer, batch, now))
     }
 
-    /// Time rolling follows record time: that of the segment's first batch and that of the incoming one. Where the first
-    /// batch has none, the wall clock counts.
+    /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of
+    /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
     fn is_too_old(&self, writer: &mut Writer, batch: &Batch<'_>, now: Timestamp) -> bool {
         let age_max = self.age_max(writer);
         let age = match first_timestamp(writer) {
@@ -38,19 +39,19 @@ impl Log {
         age > age_max
     }
 
-    /// The largest timestamp of a batch that does not make the active segment roll; `None` if that takes a look at the clock.
+    /// Returns the largest batch timestamp that does not roll the active segment, or `None` if its age depends on the
+    /// wall clock.
     pub(super) fn timestamp_max(&self, writer: &mut Writer) -> Option<Timestamp> {
         let age_max = self.age_max(writer);
         first_timestamp(writer).map(|first| first.saturating_add(age_max))
     }
 
-    /// Rolls the active segment if the topic has it roll by the clock and it is old enough at `now`. Returns whether
-    /// it did:
-    /// [`seal_rolled`](Log::seal_rolled) has something to do.
+    /// Rolls the active segment if `segment.roll.timer` is set and the segment is old enough at `now`. Returns whether
+    /// it rolled, in which case [`seal_rolled`](Log::seal_rolled) has work to do. Also closes an idle write map.
     ///
     /// # Errors
     ///
-    /// What the system refuses; the active segment stays what it was.
+    /// An I/O error from creating the new segment. The active segment is then unchanged.
     pub(crate) fn roll_by_clock(&self, now: Timestamp) -> Result<bool> {
         let mut writer = self.writer.lock();
         self.close_idle_window(&mut writer);
@@ -58,7 +59,8 @@ impl Log {
         if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.failure.get().is_some() {
             return Ok(false);
         }
-        // What earlier processes appended is as old as its records say, if they are not from the future.
+        // For data from an earlier process, take the age from the first batch's timestamp, unless that is in the
+        // future.
         let written = first_timestamp(&writer).filter(|timestamp| *timestamp <= now).unwrap_or(now);
         let began = *writer.first_append.get_or_insert(written);
         if now.saturating_sub(began) <= self.age_max(&mut writer) {
@@ -67,18 +69,18 @@ impl Log {
         self.roll(&mut writer).map(|()| true)
     }
 
-    /// The age, in milliseconds, at which the active segment rolls: jitter is drawn once for each segment.
+    /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
     fn age_max(&self, writer: &mut Writer) -> i64 {
         let (mut age, jitter) = (self.config().get_segment_age(), self.config().get_segment_jitter());
         if self.config().get_cleanup_policy().compacts() {
-            age = age.min(self.config().get_max_compaction_lag()); // the active segment is never cleaned
+            age = age.min(self.config().get_max_compaction_lag()); // the active segment is never compacted
         }
         let drawn = *writer.jitter.get_or_insert_with(|| draw_below(jitter.min(age)));
         i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// Makes a new active segment at the log end. What is left to do for the old one happens outside the lock, in
-    /// [`seal_rolled`](Log::seal_rolled). An active segment without a record becomes wide enough instead.
+    /// Starts a new active segment at the log end offset. The old one is sealed later, outside the writer lock, by
+    /// [`seal_rolled`](Log::seal_rolled). An empty active segment is enlarged instead of rolled.
     pub(in crate::log) fn roll(&self, writer: &mut Writer) -> Result<()> {
         if writer.active.written().file_pos == 0 {
             return self.widen_empty(writer);
@@ -86,11 +88,11 @@ impl Log {
         self.roll_to(writer, self.room())
     }
 
-    /// As [`roll`](Log::roll), where the active segment has a record and is going to be removed: the new one gets the room that
-    /// its file is to have with the first append. There may be none before.
+    /// Like [`roll`](Log::roll), for a non-empty active segment that is about to be deleted. Preallocation of the new
+    /// segment is deferred to its first append, because the disk may be full until then.
     pub(in crate::log) fn roll_without_room(&self, writer: &mut Writer) -> Result<()> {
         self.roll_to(writer, Room { preallocate: false, ..self.room() })?;
-        writer.writing = None; // the first append opens it again, as the settings want it
+        writer.writing = None; // the first append reopens it with the current settings
         Ok(())
     }
 
@@ -102,8 +104,8 @@ impl Log {
             let left_behind = error.kind() == io::ErrorKind::Other;
             let error = Error::io("create the segment", &path, error).in_partition(self.partition());
             if left_behind {
-                let reason = "a segment could be neither made nor removed: nothing more is accepted; close the broker and open \
-                              it again";
+                let reason = "a new segment could be neither created nor removed again, so the partition accepts no more \
+                 writes; close the broker and open it again";
                 return self.fail(Error::storage(reason).at_file(&path).caused_by(error));
             }
             error
@@ -122,12 +124,12 @@ impl Log {
         Ok(())
     }
 
-    /// Gives the active segment, which is empty, the room that the present settings ask for; it was opened under others.
+    /// Reopens the empty active segment with the capacity of the current settings.
     ///
-    /// The file stays: were it made anew and that failed, the log would be without it.
+    /// The file is reused, because a failure to recreate it would leave the log without an active segment.
     fn widen_empty(&self, writer: &mut Writer) -> Result<()> {
         let active = Arc::new(Segment::open(self.new_segment_place(writer.active.base()), writer.active.written()));
-        active.forget_entry(); // a segment that is opened counts as one whose name is durable
+        active.forget_entry(); // `Segment::open` assumes that the file's name is durable
         let writing = active
             .writer(self.room())
             .map_err(|error| Error::io("open the segment", &active.path(), error).in_partition(self.partition()))?;
@@ -142,7 +144,7 @@ impl Log {
     }
 }
 
-/// The largest timestamp of the active segment's first batch.
+/// Returns the largest timestamp of the active segment's first batch.
 fn first_timestamp(writer: &Writer) -> Option<Timestamp> {
     match &writer.writing {
         Some(writing) => writing.first_timestamp(),
@@ -150,7 +152,7 @@ fn first_timestamp(writer: &Writer) -> Option<Timestamp> {
     }
 }
 
-/// A random time below `limit`.
+/// Returns a random duration below `limit`.
 fn draw_below(limit: Duration) -> Duration {
     let millis = limit.as_millis();
     Duration::from_millis(u64::try_from(Uuid::new_v4().as_u128() % millis.max(1)).unwrap_or(0))

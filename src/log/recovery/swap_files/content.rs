@@ -1,4 +1,4 @@
-//! The offsets that a segment file or a leftover holds, according to its batches.
+//! The offsets that a segment or a leftover file contains, according to its batches.
 
 use std::io;
 use std::ops::Range;
@@ -8,15 +8,15 @@ use crate::segment::{Damage, End, ScanOffsets, find_batch_behind, scan};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
 
-/// The result of reading a file with all checksums.
+/// The result of scanning a file and verifying all its checksums.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Content {
     pub(super) base: Offset,
     /// End of the valid batches.
     pub(super) end: End,
-    /// Records in the valid batches that end after the log start.
+    /// Number of records in the valid batches that end after the log start offset.
     pub(super) records: u64,
-    /// What follows the valid batches, unless the file ends there.
+    /// The damage after the valid batches, unless the file ends there.
     pub(super) damage: Option<Damage>,
 }
 
@@ -34,13 +34,13 @@ impl Content {
         Ok(Content { base, end, records, damage: found.damage })
     }
 
-    /// Returns the offsets that the file accounts for. Compaction has removed those in the range that it lacks.
+    /// Returns the offset range that the file covers. Any offsets missing within it were removed by compaction.
     pub(super) fn range(&self) -> Range<Offset> {
         self.base..self.end.offset
     }
 }
 
-/// Returns the first offset in one of `ranges` that a valid batch in the file at `path` holds.
+/// Returns the first offset in any of `ranges` that is contained in a valid batch of the file at `path`.
 ///
 /// Batches after corrupt bytes count only below `durable_end`, because they could be the payload of a torn batch.
 pub(super) fn first_offset_in(

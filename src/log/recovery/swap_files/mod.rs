@@ -1,21 +1,21 @@
-//! Files that an interrupted replacement of segments leaves, whether ours or a Kafka broker's.
+//! The leftover files of an interrupted segment replacement, by thalweg or by a Kafka broker.
 //!
-//! A name is only a hint, because a power cut can bring back a name that was renamed or removed earlier. The rule is that a file is
-//! deleted only if the files that stay account for all of its offsets.
+//! A file name is only a hint, because a power cut can undo an earlier rename or deletion. A file is therefore deleted
+//! only if the remaining files cover all of its offsets.
 //!
 //! | file | meaning | action |
 //! |---|---|---|
-//! | `.swap` | a finished replacement | replaces the segments that it covers, if some of them are gone already, or if no `.cleaned` precedes it; removed if the segments are newer |
-//! | `.cleaned` | a replacement that was being written | removed |
-//! | `.deleted` | a segment that Kafka took out of the log | removed |
-//! | `thalweg-segment.tmp`, `thalweg-inherited.tmp` | a copy of a segment that was being written | removed |
-//! | `.log` inside an earlier segment | a segment that was replaced | renamed to a side file, and reported |
+//! | `.swap` | a finished replacement | replaces the segments that it covers, if some of them are already deleted or no `.cleaned` precedes it; deleted if the segments are newer |
+//! | `.cleaned` | a replacement that was being written | deleted |
+//! | `.deleted` | a segment that Kafka removed from the log | deleted |
+//! | `thalweg-segment.tmp`, `thalweg-inherited.tmp` | a copy of a segment that was being written | deleted |
+//! | `.log` within the offsets of an earlier segment | a segment that was replaced | quarantined and reported |
 //!
-//! A leftover with offsets that no segment holds is never removed. By default the log then does not open, and nothing is changed.
-//! With `on.corruption` set to `truncate` or `quarantine`, and in a log from Kafka, the file becomes a side file and is reported.
-//! A committed `.swap` that is corrupt always keeps the log from opening.
+//! A leftover with offsets that no segment contains is never deleted. By default the log then fails to open, and
+//! nothing is changed. With `on.corruption` set to `truncate` or `quarantine`, and in a log from Kafka, the file is
+//! quarantined and reported. A corrupt committed `.swap` always prevents the log from opening.
 //!
-//! Rule: Kafka's `LogLoader`, which goes by the names alone.
+//! Corresponds to Kafka's `LogLoader`, which decides by the file names alone.
 
 mod content;
 mod plan;
@@ -40,19 +40,19 @@ const DELETED: &str = ".deleted";
 /// Temporary names of copies that replace a segment.
 const SEGMENT_COPIES: [&str; 2] = [SEGMENT_BESIDE, INHERITED_BESIDE];
 
-/// Kinds of files whose names begin with an offset.
+/// Extensions of the files that are named after an offset.
 const KINDS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
 /// The result of [`resolve_leftovers`].
 #[derive(Debug, Default)]
 pub(in crate::log) struct Resolved {
-    /// Files of replacements that were renamed or removed.
+    /// Number of leftover files that were renamed or deleted.
     pub(in crate::log) count: usize,
-    /// Files that became side files.
+    /// The files that were quarantined.
     pub(in crate::log) kept: Vec<DamagedFile>,
 }
 
-/// Finishes replacements that were committed and removes redundant leftovers. `names` lists the partition's directory.
+/// Completes committed replacements and deletes redundant leftovers. `names` lists the partition's directory.
 pub(in crate::log) fn resolve_leftovers(
     place: &LogPlace,
     names: &[String],
@@ -60,7 +60,8 @@ pub(in crate::log) fn resolve_leftovers(
     left_by: LeftBy,
 ) -> Result<Resolved> {
     let refused = |what, error| Error::io(what, &place.dir, error).in_partition(&place.partition);
-    // Looking for superseded segments costs a read in each compacted one. After a kill no name can have come back.
+    // The search for superseded segments costs one read per compacted segment. A process kill cannot undo a deletion,
+    // so it needs none.
     let may_have_superseded = checkpoint.is_some_and(|checkpoint| match left_by {
         LeftBy::Kill => false,
         LeftBy::Crash => checkpoint.gaps_below > 0,
@@ -83,7 +84,7 @@ pub(in crate::log) fn resolve_leftovers(
             format!("a replacement of segments is damaged: {damage}"),
         ));
     }
-    // A copy of a segment replaces it in one step, so recovery notices by itself that the segment is missing.
+    // A temporary copy replaces its segment in one rename, so recovery detects a missing segment without this check.
     let blocking = plan.only_copies.iter().find(|(name, _)| !SEGMENT_COPIES.contains(&name.as_str()));
     if let Some((name, offset)) = blocking
         && checkpoint.is_some()
@@ -96,12 +97,12 @@ pub(in crate::log) fn resolve_leftovers(
     carry_out(place, steps(&plan, &files)).map_err(|error| refused("finish the replacement of segments in", error))
 }
 
-/// Whether a file was left by a replacement of segments.
+/// Returns whether the file name belongs to a leftover of a segment replacement.
 pub(in crate::log) fn is_leftover(name: &str) -> bool {
     [CLEANED, SWAP, DELETED].iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// The files among `names` that belong to segments of these offsets and are not those of a replacement.
+/// Returns the segment files in `names` whose base offset is in one of `ranges`, excluding snapshots and leftovers.
 pub(in crate::log) fn covered_files<'a>(
     names: &'a [String],
     ranges: &[Range<Offset>],
@@ -129,13 +130,14 @@ pub(in crate::log) fn take_back(place: &LogPlace) -> io::Result<()> {
     written.rev().try_for_each(|name| disk.remove_file(&dir.join(name)))
 }
 
-/// An operation on one file. Steps run in order, and the next open completes those that a crash interrupts.
+/// One file operation of the cleanup. The operations run in order, and the next open completes any that a crash
+/// interrupts.
 enum Step {
     Remove(String),
-    /// Removes a file that only takes space if it stays.
+    /// Deletes a file and ignores a failure, because the file only wastes space.
     Discard(String),
     Rename(String, String),
-    /// Renames a file to a side file, and reports the reason.
+    /// Quarantines a file, and reports the given reason.
     SetAside(String, String),
     /// Makes the earlier steps durable before the later ones. Otherwise a power cut could leave a replaced file beside a
     /// replacement that has already lost its suffix.
@@ -168,9 +170,9 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<Step> {
     rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
     steps.push(Step::Sync);
-    // From the last base on: the smallest one says what was not committed.
+    // Delete in descending order, because the smallest `.cleaned` marks which files are uncommitted.
     steps.extend(ending_in(CLEANED).rev().map(remove));
-    // The `.swap` of a base is renamed over its old file; removing that first is what Kafka does, too.
+    // Delete the old file before its `.swap` is renamed over it, as Kafka does.
     let is_replaced = |(base, name): &(Offset, &String)| {
         plan.replaces(*base) && (!plan.superseded.contains(base) || name.ends_with(".snapshot"))
     };
@@ -208,7 +210,7 @@ fn carry_out(place: &LogPlace, steps: Vec<Step>) -> io::Result<Resolved> {
     Ok(Resolved { count, kept }) // the next open repeats any step that a power cut undoes
 }
 
-/// The offset that a file is named after, if it is one of a log.
+/// Returns the offset in the name of a log file, or `None` for any other name.
 fn base_of(name: &str) -> Option<Offset> {
     let (stem, kind) = name.split_once('.')?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());

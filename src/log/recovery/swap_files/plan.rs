@@ -1,4 +1,4 @@
-//! The decision about each leftover. It only reads, so opening and read-only brokers share it.
+//! The decision about each leftover file. Planning modifies nothing, so recovery and read-only brokers share it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,13 @@ use crate::types::Offset;
 /// The classification of the leftovers in a partition's directory.
 #[derive(Debug, Default)]
 pub(crate) struct LeftoverPlan {
-    /// The offsets of each `.log.swap` that takes the place of the segments beginning in its range.
+    /// The offset range of each `.log.swap` that replaces the segments starting in that range.
     pub(crate) replacements: Vec<Range<Offset>>,
-    /// A committed `.log.swap` that is corrupt, and where.
+    /// The name of a committed `.log.swap` that is corrupt, with the position and kind of the damage.
     pub(crate) corrupt: Option<(String, End, Damage)>,
     /// Base offsets of the segments that an earlier segment has replaced.
     pub(crate) superseded: Vec<Offset>,
-    /// Leftovers that hold an offset which no segment holds, with the first such offset.
+    /// The leftovers that contain an offset which no segment has, each with the first such offset.
     pub(crate) only_copies: Vec<(String, Offset)>,
     /// A `.swap` with this base offset or a higher one has a `.cleaned` before it.
     pub(super) uncommitted_from: Offset,
@@ -54,7 +54,7 @@ impl LeftoverPlan {
         self.replacements.iter().any(|range| range.start == base)
     }
 
-    /// Returns whether a replacement takes the place of the segment at `base`.
+    /// Returns whether a `.log.swap` replaces the segment at `base`.
     pub(crate) fn replaces(&self, base: Offset) -> bool {
         self.installs(base) || self.replacements.iter().any(|range| range.contains(&base))
     }
@@ -82,14 +82,14 @@ impl Planner<'_> {
 
     fn choose_replacements(&mut self, names: &[String]) -> io::Result<()> {
         let swaps = names.iter().filter_map(|name| Some((SegmentFile::Log.base_of(name.strip_suffix(SWAP)?)?, name)));
-        // The outputs of one compaction stand or fall together if an old segment continues from one into the next.
+        // Adjacent outputs are installed or rejected together if an old segment spans the boundary between them.
         let mut groups: Vec<Vec<Content>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
             let swap = Content::read(self.disk, &self.dir.join(name), base, self.log_start())?;
             if let Some(damage) = swap.damage {
                 if base < self.plan.uncommitted_from {
                     self.plan.corrupt.get_or_insert((name.clone(), swap.end, damage));
-                    self.plan.replacements.push(swap.range()); // a read-only broker reports it when it is read
+                    self.plan.replacements.push(swap.range()); // a read-only broker reports it on read
                 }
                 continue;
             }
@@ -123,7 +123,7 @@ impl Planner<'_> {
         let old = self.segments_in(&range)?;
         let live = range.start.max(self.log_start())..range.end;
         if !uncovered(live.clone(), old.iter().map(Content::range).collect()).is_empty() {
-            return Ok(true); // old segments are removed only after the commit, whatever the names say
+            return Ok(true); // old segments are deleted only after the commit, so it was committed
         }
         // Compaction adds no record, so an output with more records than the segments is older than they are.
         let records = |files: &[Content]| files.iter().map(|file| file.records).sum::<u64>();
@@ -160,9 +160,9 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Returns the first offset in `range` that the leftover at `path` holds and the log will not.
+    /// Returns the first offset in `range` that the leftover at `path` contains and the recovered log would lack.
     fn first_unheld(&mut self, path: &Path, leftover: &Content, range: Range<Offset>) -> io::Result<Option<Offset>> {
-        // A torn file may have batches anywhere up to the end of the range. Other segments are read only if it has.
+        // A torn file may have batches anywhere up to the end of the range. Further segments are read only if it does.
         let mut wanted = range.start..range.end.min(leftover.end.offset);
         let mut held = self.plan.replacements.clone();
         loop {
@@ -199,8 +199,8 @@ impl Planner<'_> {
         Ok(found)
     }
 
-    /// Returns the base of the segment that begins before `offset` and continues past it. A segment whose end is unknown is taken
-    /// to reach the next one.
+    /// Returns the base offset of the segment that starts before `offset` and continues past it. A segment whose end is
+    /// unknown is assumed to reach the next one.
     fn segment_across(&self, offset: Offset) -> io::Result<Option<Offset>> {
         let at = self.bases.partition_point(|base| *base < offset);
         let Some(base) = at.checked_sub(1).and_then(|at| self.bases.get(at)) else { return Ok(None) };

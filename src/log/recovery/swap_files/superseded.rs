@@ -1,4 +1,4 @@
-//! Segments that compaction has merged into an earlier one, and whose names a power cut has brought back.
+//! Detection of segments that compaction merged into an earlier one, and whose deletion a power cut has undone.
 //!
 //! Such a segment would hide the rest of the merged one, because a reader looks for an offset in the last segment that begins at or
 //! before it.
