@@ -1,7 +1,9 @@
-//! A directory that belongs to one user, in the hands of another one.
+//! A data directory that is owned by one user and opened by another.
+//!
+//! This is a separate binary because the tests copy it and run the copy under another user id.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,16 +15,16 @@ use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, ReadOnlyBrok
 
 const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY_OF_ANOTHER";
 
-/// A user that owns nothing ("nobody").
+/// The uid of `nobody`, a user that owns no files.
 const ANOTHER: u32 = 65534;
 
-/// What the other user is to look at, if this process is that user's.
+/// Returns the directory under test if this process is the child that runs as the other user.
 fn directory_of_another() -> Option<PathBuf> {
     std::env::var_os(DIRECTORY).map(PathBuf::from)
 }
 
-/// Runs a test of this file once more, as another user who finds `directory`. False where that cannot be done.
-#[expect(clippy::print_stdout, reason = "a test that is skipped says so")]
+/// Runs `test` again in a child process as the other user, on `directory`. Returns false if this process is not root.
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn run_as_another(test: &str, directory: &Path) -> bool {
     if rustix::process::geteuid().as_raw() != 0 {
         println!("skipped: only root can become another user");
@@ -31,8 +33,8 @@ fn run_as_another(test: &str, directory: &Path) -> bool {
     let place = tempfile::tempdir().unwrap();
     fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let program = place.path().join("test");
-    // That user may not see where it was built. `cp` copies, because a program that is still open for writing does not
-    // start, and a process that the other test begins meanwhile would inherit the file from this one.
+    // The other user may lack access to the build directory. The copy is made by `cp` because a program that is open
+    // for writing cannot be executed, and a process spawned by another test could inherit that handle from this one.
     assert!(Command::new("cp").arg(std::env::current_exe().unwrap()).arg(&program).status().unwrap().success());
     let mut command = Command::new(program);
     command.args(["--exact", test, "--nocapture"]).env(DIRECTORY, directory).uid(ANOTHER).gid(ANOTHER);
@@ -46,7 +48,7 @@ fn name() -> TopicPartition {
     TopicPartition::new("t", 0)
 }
 
-/// A directory that others may read, with a topic of `count` records of 100 kB.
+/// Creates a world-readable directory whose topic has `count` records of 100 kB.
 fn made_by_root(count: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -62,7 +64,7 @@ fn made_by_root(count: usize) -> tempfile::TempDir {
 }
 
 #[test]
-fn what_the_system_does_not_tell_is_not_called_cached() {
+fn is_cached_is_false_when_kernel_hides_residency() {
     let look = |directory: &Path| {
         let broker = ReadOnlyBroker::open(directory).unwrap();
         let partition = broker.partition(&name()).unwrap();
@@ -73,11 +75,11 @@ fn what_the_system_does_not_tell_is_not_called_cached() {
         return assert!(!look(&directory));
     }
     let dir = made_by_root(3);
-    assert!(look(&dir.path().join("data")), "it was written a moment ago");
-    run_as_another("what_the_system_does_not_tell_is_not_called_cached", &dir.path().join("data"));
+    assert!(look(&dir.path().join("data")), "freshly written data should be cached");
+    run_as_another("is_cached_is_false_when_kernel_hides_residency", &dir.path().join("data"));
 }
 
-/// Gives everything below a directory to the other user.
+/// Makes the other user the owner of `path` and everything below it.
 fn give(path: &Path) {
     std::os::unix::fs::lchown(path, Some(ANOTHER), Some(ANOTHER)).unwrap();
     if path.is_dir() {
@@ -86,7 +88,7 @@ fn give(path: &Path) {
 }
 
 #[test]
-fn what_this_user_may_not_write_is_told_by_the_open() {
+fn open_reports_files_owned_by_another_user() {
     if let Some(directory) = directory_of_another() {
         match Broker::open(directory) {
             Ok(broker) => {
@@ -118,7 +120,7 @@ fn what_this_user_may_not_write_is_told_by_the_open() {
         let data = dir.path().join("data");
         give(&data);
         std::os::unix::fs::chown(data.join(kept), Some(0), Some(0)).unwrap();
-        if !run_as_another("what_this_user_may_not_write_is_told_by_the_open", &data) {
+        if !run_as_another("open_reports_files_owned_by_another_user", &data) {
             return;
         }
         let broker = Broker::open(&data).unwrap();

@@ -1,8 +1,10 @@
-//! A process that is forked off while a broker is open. A process of its own, because its children are copies of it.
+//! Forking a process while a broker is open.
+//!
+//! This is a separate binary because each child is a copy of the whole test process.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![allow(unsafe_code, reason = "there is no other way to fork")]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![allow(unsafe_code, reason = "fork has no safe wrapper")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::fs;
 use std::io::{Read, Write};
@@ -17,34 +19,34 @@ use thalweg::{
     ProducerConfig, ProducerRecord, ReadOnlyBroker, Result, TopicConfig, TopicPartition,
 };
 
-/// One test at a time: a child has what the others have locked.
+/// Serializes the tests, because a child would inherit the locks that other tests hold.
 static PROCESS: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Copies the process: 0 in the child.
+/// Forks the process. Returns 0 in the child.
 fn fork() -> libc::pid_t {
-    // SAFETY: the child runs what the engine has for it, and ends in `end_child`.
+    // SAFETY: the child runs only the engine's code for forked processes, and exits in `end_child`.
     unsafe { libc::fork() }
 }
 
-/// Does something in the child, which ends with it and tells nobody but the parent what came of it.
+/// Runs `work` in the child, writes its result to the file `notes` for the parent, and exits.
 fn end_child(notes: &Path, work: impl FnOnce() -> String) -> ! {
-    // SAFETY: a number. One that hangs is killed.
+    // SAFETY: `alarm` takes only an integer. It kills a child that hangs.
     unsafe { libc::alarm(20) };
     let found = catch_unwind(AssertUnwindSafe(work)).unwrap_or("panicked".to_owned());
     let status = i32::from(fs::write(notes, found).is_err());
-    // SAFETY: it ends here, without what a process of its own does at its end.
+    // SAFETY: `_exit` ends the child without running the exit handlers that it inherited.
     unsafe { libc::_exit(status) }
 }
 
-/// What the child has noted.
+/// Waits for the child, and returns the result that it wrote to `notes`.
 #[track_caller]
 fn await_child(child: libc::pid_t, notes: &Path) -> String {
     let mut status = 0;
-    // SAFETY: the call writes one number.
+    // SAFETY: `waitpid` writes one integer to `status`.
     assert_eq!(unsafe { libc::waitpid(child, &raw mut status, 0) }, child);
     assert_eq!(status, 0, "the child hung or died");
     fs::read_to_string(notes).unwrap()
@@ -54,7 +56,7 @@ struct Clients {
     broker: Broker,
     producer: Producer,
     consumer: Consumer,
-    /// Of a record that lingers.
+    /// The acknowledgement of a record that is still lingering.
     ack: Ack,
 }
 
@@ -72,7 +74,7 @@ fn open(data: &Path) -> Clients {
     Clients { broker, producer, consumer, ack }
 }
 
-/// All goes on as if there had been no child.
+/// Asserts that the parent's broker and clients work as if there had been no child.
 fn go_on(data: &Path, Clients { broker, producer, mut consumer, ack }: Clients) {
     assert!(matches!(Broker::open(data).unwrap_err().kind(), ErrorKind::DirectoryLocked { .. }));
     assert_eq!(ack.wait().unwrap().offset, 0);
@@ -91,7 +93,7 @@ fn go_on(data: &Path, Clients { broker, producer, mut consumer, ack }: Clients) 
 
 /// Defends D18.
 #[test]
-fn a_child_that_ends_takes_nothing_with_it() {
+fn dropping_clients_in_child_does_not_affect_parent() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -113,7 +115,7 @@ fn a_child_that_ends_takes_nothing_with_it() {
 
 /// Defends D18.
 #[test]
-fn a_child_is_told_what_to_do() {
+fn calls_in_child_fail_with_advice_to_fork_first() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -157,9 +159,9 @@ fn a_child_is_told_what_to_do() {
     go_on(&data, clients);
 }
 
-/// As old daemons do: what opened the directory ends at once, and a child lives on.
+/// As in a traditional daemon, the process that opened the directory exits immediately and its child lives on.
 #[test]
-fn a_child_that_lets_go_keeps_nobody_out() {
+fn child_that_drops_broker_does_not_keep_directory_locked() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -168,7 +170,7 @@ fn a_child_that_lets_go_keeps_nobody_out() {
     let parent = fork();
     if parent == 0 {
         end_child(&notes, || {
-            let broker = std::mem::ManuallyDrop::new(Broker::open(&data).unwrap()); // it ends without a close
+            let broker = std::mem::ManuallyDrop::new(Broker::open(&data).unwrap()); // this process exits without closing the broker
             if fork() == 0 {
                 end_child(&dir.path().join("child"), || {
                     drop(end);
@@ -189,7 +191,7 @@ fn a_child_that_lets_go_keeps_nobody_out() {
 }
 
 #[test]
-fn a_child_reads_what_needs_neither_threads_nor_lock() {
+fn child_can_read_through_read_only_broker() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -203,9 +205,9 @@ fn a_child_reads_what_needs_neither_threads_nor_lock() {
     go_on(&data, clients);
 }
 
-/// A service that opens as root and goes on as somebody else, who may not look at the directory by its path.
+/// A service opens the directory as root and drops privileges. The new user cannot access the directory by its path.
 #[test]
-fn another_user_goes_on_where_root_began() {
+fn broker_keeps_working_after_setuid() {
     let _alone = alone();
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
@@ -215,7 +217,7 @@ fn another_user_goes_on_where_root_began() {
     if child == 0 {
         end_child(&notes, || {
             let Clients { broker: _broker, producer, .. } = open(&data);
-            // SAFETY: a number.
+            // SAFETY: `setuid` takes only an integer.
             if unsafe { libc::setuid(65_534) } != 0 {
                 return "skipped: only root can become another user".to_owned();
             }

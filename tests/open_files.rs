@@ -1,7 +1,9 @@
-//! Many partitions with few file handles and few maps. A process of its own, because the limits are the process's.
+//! Many partitions with few file descriptors and few memory maps.
+//!
+//! This is a separate binary because the tests change and count resources of the whole process.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::fs;
 use std::path::Path;
@@ -15,14 +17,14 @@ use thalweg::{
 const PARTITIONS: i32 = 300;
 const FEW: usize = 8;
 
-/// One test at a time: they count what the process has.
+/// Serializes the tests, which count the descriptors and maps of the process.
 static PROCESS: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A directory in memory, where there is one: what is counted here does not depend on the disk, and its syncs take long.
+/// Creates a directory on tmpfs if possible. The counts do not depend on the disk, and real syncs are slow.
 fn memory_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -35,13 +37,13 @@ fn is_log(path: &str, dir: &Path) -> bool {
     path.contains(dir.to_str().unwrap()) && path.ends_with(".log")
 }
 
-/// Handles of `.log` files that this process has open.
+/// Returns the number of segments under `dir` that this process has open.
 fn handles(dir: &Path) -> usize {
     let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     targets.filter(|target| is_log(target.to_str().unwrap_or_default(), dir)).count()
 }
 
-/// Maps of `.log` files that this process has.
+/// Returns the number of maps of segments under `dir` in this process.
 fn maps(dir: &Path) -> usize {
     fs::read_to_string("/proc/self/maps").unwrap().lines().filter(|line| is_log(line, dir)).count()
 }
@@ -79,12 +81,12 @@ fn read_all(broker: &Broker, rounds: usize) {
 }
 
 fn config_of_topic() -> TopicConfig {
-    // A few rounds fill a segment, so that there are sealed ones, too.
+    // A few rounds fill a segment, so that there are sealed segments too.
     TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300)
 }
 
 #[test]
-fn few_handles_and_maps_are_enough_for_many_partitions() {
+fn many_partitions_stay_within_open_file_and_map_limits() {
     let _alone = alone();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), few()).unwrap();
@@ -106,8 +108,8 @@ fn few_handles_and_maps_are_enough_for_many_partitions() {
         assert!(maps(dir.path()) <= 2 * FEW, "{} maps", maps(dir.path()));
         assert!(broker.stats().mapped_segments <= 2 * FEW, "{}", broker.stats());
     }
-    assert_eq!(handles(dir.path()), 0, "reading needs a handle for a moment");
-    // So it is with what is appended to.
+    assert_eq!(handles(dir.path()), 0, "a read should hold a descriptor only briefly");
+    // The limits also hold for active segments.
     append_to_all(&broker, 5);
     read_all(&broker, 6);
     assert!(broker.stats().mapped_segments <= 3 * FEW, "{}", broker.stats());
@@ -117,7 +119,7 @@ fn few_handles_and_maps_are_enough_for_many_partitions() {
 }
 
 #[test]
-fn slices_outlive_the_maps_that_are_given_up() {
+fn slices_outlive_evicted_maps() {
     let _alone = alone();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), few()).unwrap();
@@ -129,8 +131,8 @@ fn slices_outlive_the_maps_that_are_given_up() {
     let held: Vec<_> = (0..PARTITIONS).map(|partition| fetch(&broker, partition)).collect();
     let bytes: Vec<Vec<u8>> = held.iter().map(|fetched| fetched.slices().flatten().collect()).collect();
     read_all(&broker, 3);
-    assert!(maps(dir.path()) >= PARTITIONS as usize, "what is held stays mapped");
-    assert!(broker.stats().mapped_segments <= 2 * FEW, "for others it is given up");
+    assert!(maps(dir.path()) >= PARTITIONS as usize, "held segments should stay mapped");
+    assert!(broker.stats().mapped_segments <= 2 * FEW, "the cache should have evicted its own references");
     append_to_all(&broker, 3);
     read_all(&broker, 4);
     broker.delete_topic("t").unwrap();
@@ -143,9 +145,9 @@ fn slices_outlive_the_maps_that_are_given_up() {
     assert_eq!(maps(dir.path()), 0);
 }
 
-/// Where nothing is mapped, what is read takes handles as well: as many as what is written to, at most.
+/// In `pread` mode, reads need descriptors too, but at most as many as writes.
 #[test]
-fn few_handles_are_enough_where_nothing_is_mapped() {
+fn pread_mode_stays_within_open_file_limit() {
     let _alone = alone();
     let dir = memory_dir();
     let config = || few().max_mapped_segments(1024).read_mode(ReadMode::Pread);
@@ -162,7 +164,11 @@ fn few_handles_are_enough_where_nothing_is_mapped() {
 
     let broker = Broker::open_with(dir.path(), config()).unwrap();
     let held: Vec<_> = (0..PARTITIONS).map(|partition| fetch(&broker, partition)).collect();
-    assert!((1..=2 * FEW).contains(&handles(dir.path())), "what is held holds no handle: {}", handles(dir.path()));
+    assert!(
+        (1..=2 * FEW).contains(&handles(dir.path())),
+        "fetched data must hold no descriptor: {}",
+        handles(dir.path())
+    );
     read_all(&broker, 3);
     append_to_all(&broker, 3);
     read_all(&broker, 4);
@@ -174,7 +180,7 @@ fn few_handles_are_enough_where_nothing_is_mapped() {
     broker.close().unwrap();
 }
 
-/// Sets a limit of the process while it is there.
+/// Lowers a resource limit of the process until it is dropped.
 struct Limited(Resource, Rlimit);
 
 impl Limited {
@@ -192,14 +198,14 @@ impl Drop for Limited {
     }
 }
 
-/// The system refuses maps of large files, as it does all when a process has too many.
+/// An address space limit makes large maps fail, as all maps do when a process has too many.
 #[test]
-fn where_the_system_refuses_a_map_reading_goes_on() {
+fn reads_fall_back_to_pread_when_mmap_fails() {
     let _alone = alone();
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), few()).unwrap();
     let pages: u64 = fs::read_to_string("/proc/self/statm").unwrap().split(' ').next().unwrap().parse().unwrap();
-    let limited = Limited::to(Resource::As, pages * rustix::param::page_size() as u64 + (2000 << 20)); // threads need some
+    let limited = Limited::to(Resource::As, pages * rustix::param::page_size() as u64 + (2000 << 20)); // leaves space for thread stacks
     broker
         .create_topic("t", PARTITIONS, TopicConfig::new().durability(Durability::Os).segment_bytes((1 << 31) - 1))
         .unwrap();
@@ -217,12 +223,12 @@ fn where_the_system_refuses_a_map_reading_goes_on() {
 }
 
 #[test]
-fn a_process_with_few_handles_can_have_many_partitions() {
+fn many_partitions_work_under_low_nofile_limit_with_mmap() {
     many_partitions(ReadMode::Mmap);
 }
 
 #[test]
-fn and_so_can_one_that_maps_nothing() {
+fn many_partitions_work_under_low_nofile_limit_with_pread() {
     many_partitions(ReadMode::Pread);
 }
 
@@ -230,7 +236,7 @@ fn many_partitions(mode: ReadMode) {
     let _alone = alone();
     let _limited = Limited::to(Resource::Nofile, 64);
     let dir = memory_dir();
-    let broker = Broker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap(); // takes a quarter, at least 16
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().read_mode(mode)).unwrap(); // uses a quarter of the limit, but at least 16
     broker.create_topic("t", PARTITIONS, config_of_topic().durability(Durability::Interval)).unwrap();
     for round in 0..3 {
         append_to_all(&broker, round);

@@ -1,8 +1,10 @@
-//! Reading costs no memory: fetching, decoding and iterating plain batches allocates nothing, and compressed batches are
-//! inflated into memory that comes back.
+//! Allocation counts. Fetching, decoding and iterating uncompressed batches allocates nothing, compressed batches are
+//! decompressed into pooled buffers, and producers allocate per batch and not per record.
+//!
+//! This is a separate binary because it installs a global allocator.
 
 #![cfg(all(unix, not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -15,7 +17,7 @@ use thalweg::{
     ProducerRecord, TopicConfig, TopicPartition, typed,
 };
 
-/// Counts what each thread allocates.
+/// An allocator that counts the allocations of each thread.
 struct Counting;
 
 thread_local! {
@@ -29,36 +31,36 @@ struct Allocated {
 }
 
 fn count(bytes: usize) {
-    // A thread that ends has no counter any more.
+    // The counter is unavailable while a thread exits.
     let _ = ALLOCATED.try_with(|allocated| {
         let Allocated { times, bytes: before } = allocated.get();
         allocated.set(Allocated { times: times + 1, bytes: before + bytes });
     });
 }
 
-#[expect(unsafe_code, reason = "an allocator is unsafe to write")]
-// SAFETY: everything is passed on to the system's allocator.
+#[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `alloc_zeroed`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size);
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `realloc`.
         unsafe { System.realloc(at, layout, size) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -66,7 +68,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// What `work` allocates on this thread.
+/// Returns the allocations that `work` makes on this thread.
 fn allocated_by(work: impl FnOnce()) -> Allocated {
     let before = ALLOCATED.get();
     work();
@@ -76,7 +78,7 @@ fn allocated_by(work: impl FnOnce()) -> Allocated {
 
 const NOTHING: Allocated = Allocated { times: 0, bytes: 0 };
 
-/// What a scan has seen.
+/// The totals of a scan.
 #[derive(Debug, Default, PartialEq)]
 struct Seen {
     records: usize,
@@ -85,7 +87,7 @@ struct Seen {
     fetches: usize,
 }
 
-/// Reads a partition from its beginning to its end.
+/// Reads a whole partition with `Fetched::decode`.
 fn scan(partition: &Partition, max_bytes: usize) -> Seen {
     let options = FetchOptions::new().max_bytes(max_bytes);
     let (end, mut offset) = (partition.high_watermark().unwrap(), partition.log_start().unwrap());
@@ -107,7 +109,7 @@ fn scan(partition: &Partition, max_bytes: usize) -> Seen {
     seen
 }
 
-/// As [`scan`], batch by batch.
+/// Reads a whole partition with `Fetched::batches`.
 fn scan_batches(partition: &Partition, max_bytes: usize) -> Seen {
     let options = FetchOptions::new().max_bytes(max_bytes);
     let (end, mut offset) = (partition.high_watermark().unwrap(), partition.log_start().unwrap());
@@ -138,7 +140,7 @@ const RECORDS: usize = 50_000;
 const VALUE: [u8; 100] =
     *b"All of it is read where it lies. All of it is read where it lies. All of it is read where it lies...";
 
-/// A topic of many segments.
+/// Creates a topic with many segments.
 fn topic(compression: Compression) -> Topic {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
@@ -156,7 +158,7 @@ fn topic(compression: Compression) -> Topic {
 }
 
 #[test]
-fn an_allocation_is_counted() {
+fn counting_allocator_detects_allocations() {
     assert_eq!(allocated_by(|| drop(black_box(vec![1_u8; 100]))), Allocated { times: 1, bytes: 100 });
     assert_eq!(allocated_by(|| drop(black_box(vec![0_u8; 100]))), Allocated { times: 1, bytes: 100 });
     let mut grown = vec![1_u8; 100];
@@ -165,7 +167,7 @@ fn an_allocation_is_counted() {
 }
 
 #[test]
-fn plain_batches_are_read_without_an_allocation() {
+fn reading_uncompressed_batches_allocates_nothing() {
     let topic = topic(Compression::None);
     let expected = scan(&topic.partition, 32 << 10); // opens the segments
     assert_eq!((expected.records, expected.headers), (RECORDS, RECORDS / 2));
@@ -187,7 +189,7 @@ fn plain_batches_are_read_without_an_allocation() {
 }
 
 #[test]
-fn a_fetch_goes_over_the_end_of_a_segment() {
+fn test_topic_has_fetches_that_span_segments() {
     let topic = topic(Compression::None);
     let options = FetchOptions::new().max_bytes(600 << 10);
     let (mut offset, mut over) = (0, 0);
@@ -196,20 +198,20 @@ fn a_fetch_goes_over_the_end_of_a_segment() {
         over += usize::from(fetched.slices().count() == 2);
         offset = fetched.next_offset();
     }
-    assert!(over > 2, "what the test above asserts is about more than one segment");
+    assert!(over > 2, "the zero-allocation test must cover fetches that span segments");
 }
 
 #[test]
-fn sharing_a_value_is_what_allocates() {
+fn records_share_allocates() {
     let topic = topic(Compression::None);
     let records = topic.partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();
     let value = records.iter().next().unwrap().value().unwrap();
     assert_ne!(allocated_by(|| drop(records.share(value).unwrap())), NOTHING);
 }
 
-/// A poll allocates the list of its partitions, and a fetch a buffer for each partition and the list of them.
+/// A poll allocates its list of partitions. A fetch allocates one buffer per partition, and the list of these buffers.
 #[test]
-fn polling_allocates_for_polls_and_not_for_records() {
+fn polling_allocates_per_poll_not_per_record() {
     const PER_POLL: usize = 1;
     const PER_FETCH: usize = 2;
     let topic = topic(Compression::None);
@@ -236,7 +238,7 @@ fn polling_allocates_for_polls_and_not_for_records() {
     );
 }
 
-/// The codecs of this build.
+/// Returns the codecs that this build includes.
 fn codecs() -> impl Iterator<Item = Compression> {
     let codecs = [
         (Compression::Gzip, cfg!(feature = "gzip")),
@@ -248,7 +250,7 @@ fn codecs() -> impl Iterator<Item = Compression> {
 }
 
 #[test]
-fn compressed_batches_are_inflated_into_memory_that_comes_back() {
+fn decompression_reuses_pooled_buffers() {
     for compression in codecs() {
         let topic = topic(compression);
         let mut seen = Seen::default();
@@ -256,10 +258,14 @@ fn compressed_batches_are_inflated_into_memory_that_comes_back() {
             scan(&topic.partition, max_bytes);
             let allocated = allocated_by(|| seen = scan(&topic.partition, max_bytes));
             assert_eq!((seen.records, seen.headers), (RECORDS, RECORDS / 2));
-            // One for each decode, which counts who shows the buffer.
+            // Each decode allocates one reference count for its buffer.
             assert!(allocated.times <= 2 * seen.fetches, "{compression}: {allocated:?} in {} fetches", seen.fetches);
             assert!(allocated.times < RECORDS / 100, "{compression}: {allocated:?}");
-            assert!(allocated.bytes < seen.bytes / 100, "{compression}: {allocated:?}, inflated {}", seen.bytes);
+            assert!(
+                allocated.bytes < seen.bytes / 100,
+                "{compression}: {allocated:?} for {} decompressed bytes",
+                seen.bytes
+            );
             let mut in_batches = Seen::default();
             let allocated = allocated_by(|| in_batches = scan_batches(&topic.partition, max_bytes));
             assert_eq!(Seen { fetches: seen.fetches, ..in_batches }, seen);
@@ -271,10 +277,10 @@ fn compressed_batches_are_inflated_into_memory_that_comes_back() {
     }
 }
 
-/// Bytes that one decode inflates, unless its first batch alone takes more.
+/// The most bytes that one decode decompresses, unless its first batch alone is larger.
 const INFLATED_PER_DECODE: usize = 4 << 20;
 
-/// A topic of `count` batches, each of them one value of `size` zeros.
+/// Creates a topic with `count` compressed batches, each of which holds one value of `size` zeros.
 fn bombs(compression: Compression, count: usize, size: usize) -> Topic {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
@@ -293,28 +299,32 @@ fn bombs(compression: Compression, count: usize, size: usize) -> Topic {
 }
 
 #[test]
-fn thousands_of_small_bombs_in_one_fetch_meet_a_limit() {
+fn decode_of_many_highly_compressed_batches_stops_at_size_limit() {
     const SIZE: usize = 32 << 10;
     for compression in codecs() {
         let topic = bombs(compression, 2000, SIZE);
         let fetched = topic.partition.fetch(0, &FetchOptions::new().max_partition_bytes(8 << 20)).unwrap();
-        assert_eq!(fetched.next_offset(), 2000, "{compression}: one fetch has them all");
+        assert_eq!(fetched.next_offset(), 2000, "{compression}: one fetch should return all batches");
         let mut decoded = None;
         let allocated = allocated_by(|| decoded = Some(fetched.decode(true).unwrap()));
         let records = decoded.unwrap();
         let most = INFLATED_PER_DECODE / SIZE;
         assert!((most - 2..most).contains(&records.len()), "{compression}: {}", records.len());
-        assert!(allocated.bytes < 4 * INFLATED_PER_DECODE, "{compression}: {allocated:?}"); // growing included
+        assert!(allocated.bytes < 4 * INFLATED_PER_DECODE, "{compression}: {allocated:?}"); // includes buffer growth
         assert_eq!(records.next_offset(), records.len() as i64);
 
         let rest = topic.partition.fetch(records.next_offset(), &FetchOptions::new()).unwrap().decode(true).unwrap();
-        assert_eq!(rest.iter().next().unwrap().offset(), records.next_offset(), "{compression}: it goes on there");
+        assert_eq!(
+            rest.iter().next().unwrap().offset(),
+            records.next_offset(),
+            "{compression}: the next fetch should resume there"
+        );
         assert!(rest.iter().all(|record| record.value().is_some_and(|value| value.len() == SIZE)));
     }
 }
 
 #[test]
-fn the_first_batch_is_decoded_whatever_it_takes() {
+fn first_batch_is_decoded_even_above_size_limit() {
     for compression in codecs() {
         let topic = bombs(compression, 3, INFLATED_PER_DECODE + 1);
         for offset in 0..3 {
@@ -325,9 +335,9 @@ fn the_first_batch_is_decoded_whatever_it_takes() {
     }
 }
 
-/// A producer of types costs no more than one of bytes: keys and values are written into memory that is used again.
+/// Keys and values are serialized into reused buffers, so a typed producer allocates no more than a raw one.
 #[test]
-fn serializing_allocates_nothing() {
+fn serializing_adds_no_allocations() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -346,7 +356,7 @@ fn serializing_allocates_nothing() {
             typed.send(record).unwrap().detach();
         }
     };
-    // The first round makes the memory.
+    // Warm up the buffers.
     for _ in 0..2 {
         send_raw();
         send_typed();
@@ -358,9 +368,10 @@ fn serializing_allocates_nothing() {
     assert!(in_types.times < 100, "{in_types:?} for a thousand records");
 }
 
-/// A consumer of types that lie in the log costs a few allocations a poll more than one of bytes, and none a record.
+/// With borrowing deserializers, a typed consumer needs a few more allocations per poll than a raw one, and none per
+/// record.
 #[test]
-fn deserializing_allocates_for_polls_and_not_for_records() {
+fn deserializing_allocates_per_poll_not_per_record() {
     const PER_POLL: usize = 8;
     let topic = topic(Compression::None);
     let consumer = || {
@@ -389,13 +400,13 @@ fn deserializing_allocates_for_polls_and_not_for_records() {
     assert!(in_types.times <= in_bytes.times + PER_POLL * (polls + 1), "{in_types:?} for {polls} polls, {in_bytes:?}");
 }
 
-/// Records sent and waited for in the tests below.
+/// The number of records that the producer test sends.
 const SENT: usize = 100_000;
 
-/// A producer's allocations are those of its batches: so many for each, once its memory is there.
+/// A producer's allocations per batch, once its buffers exist.
 const PER_BATCH: usize = 4;
 
-/// A broker with topic `t` in mode `os`.
+/// Opens a broker with topic `t` in mode `os`.
 fn broker() -> (tempfile::TempDir, Broker) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
@@ -404,10 +415,10 @@ fn broker() -> (tempfile::TempDir, Broker) {
 }
 
 #[test]
-fn sending_allocates_for_batches_and_not_for_records() {
+fn sending_allocates_per_batch_not_per_record() {
     for batch_size in [16 << 10, 1 << 20] {
         let (_dir, broker) = broker();
-        // No lingering: the thread of the timer would write some of the batches.
+        // Linger never expires, because the timer thread would otherwise write some batches and hide their allocations.
         let config = ProducerConfig::new().batch_size(batch_size).linger(Duration::from_secs(3600));
         let producer = broker.producer(config).unwrap();
         let send =
@@ -423,13 +434,13 @@ fn sending_allocates_for_batches_and_not_for_records() {
             allocated.times <= PER_BATCH * batches * 11 / 10,
             "{allocated:?} for about {batches} batches of {SENT} records"
         );
-        assert!(allocated.bytes <= 1000 * batches * 11 / 10, "{allocated:?}: memory of batches is used again");
+        assert!(allocated.bytes <= 1000 * batches * 11 / 10, "{allocated:?}: batch buffers should be reused");
     }
 }
 
-/// One after the other: each record is a batch, and nothing is allocated beside that.
+/// A sender that waits for each record produces one batch per record, and allocates nothing else.
 #[test]
-fn sending_and_waiting_allocates_so_much_for_a_batch() {
+fn send_and_wait_allocates_a_bounded_amount_per_batch() {
     let (_dir, broker) = broker();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     let send = |count: usize| {
@@ -444,7 +455,7 @@ fn sending_and_waiting_allocates_so_much_for_a_batch() {
     assert!(many.times <= 10_000 * (PER_BATCH + 2), "{many:?} for 10000");
     assert!(many.bytes <= 10_000 * 1000, "{many:?}");
 
-    // Of a thousand records in one batch, each is waited for.
+    // Wait for each of a thousand records in one batch.
     let patient = broker.producer(ProducerConfig::new().batch_size(1 << 20).linger(Duration::from_secs(3600))).unwrap();
     let mut acks = Vec::with_capacity(1000);
     let round = |acks: &mut Vec<thalweg::Ack>| {
@@ -453,14 +464,14 @@ fn sending_and_waiting_allocates_so_much_for_a_batch() {
     };
     round(&mut acks);
     let allocated = allocated_by(|| round(&mut acks));
-    // What an acknowledgement tells names its partition, which is shared.
+    // The partition name in each record's metadata is shared, not copied.
     assert!(allocated.times <= 20, "{allocated:?} for 1000 records of one batch");
 }
 
-/// What a large record has taken is not kept by the small batches that come after it: with many partitions that would be
-/// far more than `buffer.memory`.
+/// Small batches must not inherit the buffers of large records. With many partitions, that would far exceed
+/// `buffer.memory`.
 #[test]
-fn memory_of_large_records_is_not_hoarded_by_small_batches() {
+fn small_batches_do_not_retain_buffers_of_large_records() {
     const PARTITIONS: i32 = 64;
     const LARGE: usize = 900 << 10;
     let dir = tempfile::tempdir().unwrap();
@@ -476,12 +487,12 @@ fn memory_of_large_records_is_not_hoarded_by_small_batches() {
             producer.send(ProducerRecord::new("t", "lingers").partition(partition)).unwrap().detach();
         }
     });
-    assert_eq!(producer.stats().record_send_total, PARTITIONS as u64, "the small ones linger, all of them");
+    assert_eq!(producer.stats().record_send_total, PARTITIONS as u64, "all small records should still be lingering");
     assert!(allocated.bytes as u64 <= 2 * limit, "{allocated:?}, where buffer.memory is {limit}");
 }
 
 #[test]
-fn a_producer_takes_memory_for_the_partitions_that_it_writes_to() {
+fn producer_memory_is_independent_of_unused_partitions() {
     let (_dir, broker) = broker();
     let first_record = |topic: &str| {
         let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -495,5 +506,5 @@ fn a_producer_takes_memory_for_the_partitions_that_it_writes_to() {
         first_record(topic); // opens the log
     }
     let (narrow, wide) = (first_record("narrow"), first_record("wide"));
-    assert!(wide < narrow + 1000, "{narrow} bytes of 10 partitions, {wide} of 1000");
+    assert!(wide < narrow + 1000, "{narrow} bytes with 10 partitions, {wide} with 1000");
 }

@@ -1,8 +1,8 @@
-//! The engine's behaviour, seen through its public interface: one module for each kind.
+//! Integration tests of the engine through its public API, with one module per subject.
 
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
-/// How the brokers of these tests read: by maps, unless there are none or `THALWEG_READ_MODE` is `pread`.
+/// Returns the read mode for this test run: `Mmap`, unless the platform has no maps or `THALWEG_READ_MODE` is `pread`.
 fn read_mode() -> thalweg::ReadMode {
     let is_pread = std::env::var("THALWEG_READ_MODE").is_ok_and(|mode| mode == "pread");
     let has_maps = cfg!(all(unix, not(thalweg_portable)));

@@ -1,4 +1,4 @@
-//! Transactions of producers in the broker's process.
+//! Transactions of in-process producers.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ macro_rules! assert_fails {
     };
 }
 
-/// A producer in its first transaction.
+/// Creates a transactional producer and begins its first transaction.
 fn begun(broker: &Broker, id: &str) -> Producer {
     let producer = broker.producer(ProducerConfig::new().transactional_id(id).linger(LONG)).unwrap();
     producer.init_transactions().unwrap();
@@ -40,7 +40,7 @@ fn write(producer: &Producer, partition: i32, value: &str) {
     ack.wait().unwrap();
 }
 
-/// Ends a transaction and begins the next.
+/// Commits or aborts the current transaction, and begins the next.
 fn end(producer: &Producer, commits: bool) {
     if commits { producer.commit_transaction() } else { producer.abort_transaction() }.unwrap();
     producer.begin_transaction().unwrap();
@@ -60,7 +60,7 @@ fn reader(broker: &Broker) -> Consumer {
     broker.consumer(config.auto_offset_reset(AutoOffsetReset::Earliest).default_api_timeout(Duration::ZERO)).unwrap()
 }
 
-/// Puts an offset of partition 0 into the transaction.
+/// Adds an offset commit for partition 0 to the transaction.
 fn send_offset(broker: &Broker, producer: &Producer, offset: Offset) {
     let group = reader(broker).group_metadata().unwrap();
     producer.send_offsets_to_transaction(&[(tp(0), OffsetAndMetadata::new(offset))], &group).unwrap();
@@ -76,7 +76,7 @@ fn names(dir: &Path, part: &str) -> Vec<String> {
 }
 
 #[test]
-fn an_open_transaction_holds_readers_back_and_its_end_decides() {
+fn read_committed_stops_at_open_transaction_and_skips_aborted_records() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, ["before"]);
@@ -110,14 +110,14 @@ fn an_open_transaction_holds_readers_back_and_its_end_decides() {
     expect(6, &["before", "between", "committed"]);
     write(&one, 0, "left open");
     broker.close().unwrap();
-    assert_eq!(partitions[1].last_stable_offset().unwrap(), 8, "the close has aborted it");
+    assert_eq!(partitions[1].last_stable_offset().unwrap(), 8, "close should abort the open transaction");
     let verified = thalweg::verify(store.dir.path()).unwrap();
     assert!(verified.findings.is_empty(), "{verified}");
     assert_eq!(committed(&store.open(), 0), ["before", "between", "committed"]);
 }
 
 #[test]
-fn a_marker_wakes_who_waits_for_more_bytes_than_it_has() {
+fn commit_marker_wakes_waiters_for_the_whole_transaction() {
     let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, fast());
     let (producer, partition) = (begun(&broker, "id"), broker.partition(&tp(0)).unwrap());
     write(&producer, 0, &"x".repeat(1000));
@@ -134,7 +134,7 @@ fn a_marker_wakes_who_waits_for_more_bytes_than_it_has() {
 }
 
 #[test]
-fn a_second_producer_of_the_id_fences_the_first() {
+fn second_producer_with_same_transactional_id_fences_first() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let zombie = begun(&broker, "id");
@@ -151,9 +151,9 @@ fn a_second_producer_of_the_id_fences_the_first() {
 }
 
 #[test]
-fn calls_out_of_order_and_failed_records_are_told() {
+fn out_of_order_calls_and_failed_records_return_errors() {
     let store = Store::new();
-    let broker = store.open_with_topic(1, fast().max_message_bytes(75)); // less than a marker has
+    let broker = store.open_with_topic(1, fast().max_message_bytes(75)); // smaller than a marker batch
     assert_fails!(broker.producer(ProducerConfig::new()).unwrap().init_transactions(), IllegalState);
     let slow = broker.producer(ProducerConfig::new().transactional_id("id").transaction_timeout(31 * LONG)).unwrap();
     assert_fails!(slow.begin_transaction(), IllegalState);
@@ -177,7 +177,7 @@ fn calls_out_of_order_and_failed_records_are_told() {
 }
 
 #[test]
-fn the_clock_ends_transactions_and_ids() {
+fn transactions_time_out_and_idle_transactional_ids_expire() {
     let world = Simulated::with_topic(1, fast());
     let (producer, dropped) = (begun(&world.broker, "id"), begun(&world.broker, "dropped"));
     write(&dropped, 0, "dropped");
@@ -203,7 +203,7 @@ fn the_clock_ends_transactions_and_ids() {
 }
 
 #[test]
-fn offsets_count_with_their_commit_in_the_order_of_the_log() {
+fn transactional_offsets_apply_on_commit_in_log_order() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["0", "1", "2"]);
@@ -223,7 +223,7 @@ fn offsets_count_with_their_commit_in_the_order_of_the_log() {
     send_offset(&broker, &one, 1);
     next.commit_sync().unwrap();
     let seen = open_read_only(store.dir.path()).unwrap().group("g").unwrap();
-    assert_eq!(seen.offsets[0].lag(), Some(0), "also behind an open transaction");
+    assert_eq!(seen.offsets[0].lag(), Some(0), "a plain commit after an open transaction should be visible");
     end(&one, true);
     assert_eq!(offset(&broker), Some(3));
     broker.close().unwrap();
@@ -231,7 +231,7 @@ fn offsets_count_with_their_commit_in_the_order_of_the_log() {
 }
 
 #[test]
-fn a_member_that_the_group_has_left_behind_publishes_nothing() {
+fn stale_group_member_cannot_commit_transaction() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["input"]);
@@ -247,7 +247,7 @@ fn a_member_that_the_group_has_left_behind_publishes_nothing() {
 }
 
 #[test]
-fn compaction_stops_in_front_of_an_open_transaction_and_deletion_does_not() {
+fn open_transaction_blocks_compaction_but_not_deletion() {
     let config =
         fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
     let Simulated { broker, store, .. } = Simulated::with_topic(1, config);
@@ -272,7 +272,7 @@ fn compaction_stops_in_front_of_an_open_transaction_and_deletion_does_not() {
 }
 
 #[test]
-fn no_abort_is_listed_whose_marker_compaction_has_taken() {
+fn aborted_transaction_is_unlisted_after_its_marker_is_compacted() {
     let config =
         fast().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
     let world = Simulated::with_topic(1, config.delete_retention(LONG));
@@ -290,11 +290,11 @@ fn no_abort_is_listed_whose_marker_compaction_has_taken() {
         Background::of(&world.broker).run().unwrap();
     }
     assert_eq!(listed()[0], 0);
-    eventually("the other reader's list", || listed() == [0, 0]);
+    eventually("the read-only broker's list of aborted transactions to empty", || listed() == [0, 0]);
 }
 
 #[test]
-fn a_send_that_outlasts_its_transaction_has_no_part_in_the_next() {
+fn send_outlasting_its_transaction_does_not_join_the_next() {
     for (commits, topic_comes) in [(false, true), (true, true), (false, false)] {
         let world = Simulated::new(BrokerConfig::new());
         let (producer, task) = (begun(&world.broker, "id"), Wakes::new());
@@ -320,14 +320,14 @@ fn a_send_that_outlasts_its_transaction_has_no_part_in_the_next() {
 }
 
 #[test]
-fn a_partition_that_cannot_be_read_keeps_neither_the_broker_nor_an_id_from_the_others() {
+fn unreadable_partition_blocks_neither_open_nor_other_transactions() {
     let config = || BrokerConfig::new().store_reserve_bytes(0);
     let Simulated { broker, disk, store } = Simulated::new(config());
     broker.create_topic("t", 2, fast()).unwrap();
     let killed = begun(&broker, "killed");
     write(&killed, 1, "left open");
     let (cut, copies) = (Cut { at: disk.operations(), survival: Survival::Everything, seed: 0 }, Store::new());
-    // One read of the open fails after the other, up to the one that looks for the partition's producers.
+    // Fail each read during the open in turn, until the one that loads the partition's producer state fails.
     let with_fault = |count: usize| {
         let (data, failing) = (copies.dir.path().join(count.to_string()), SimulatedDisk::new());
         disk.cut(&cut).write(store.dir.path(), &data).unwrap();
@@ -355,7 +355,7 @@ fn a_partition_that_cannot_be_read_keeps_neither_the_broker_nor_an_id_from_the_o
 }
 
 #[test]
-fn a_callback_that_a_commit_sets_off_can_make_a_backup() {
+fn callback_triggered_by_commit_can_take_backup() {
     let Simulated { broker, store: _store, .. } = Simulated::with_topic(1, TopicConfig::new());
     let (producer, copies) = (begun(&broker, "id"), tempfile::tempdir().unwrap());
     let broker = Arc::new(broker);
@@ -369,7 +369,7 @@ fn a_callback_that_a_commit_sets_off_can_make_a_backup() {
 }
 
 #[test]
-fn an_abort_that_meets_a_full_disk_is_finished_before_the_timeout() {
+fn abort_on_full_disk_completes_before_transaction_timeout() {
     let world = with_input();
     let producer = begun(&world.broker, "id");
     fill(&world.broker, &producer, 1);
@@ -381,16 +381,16 @@ fn an_abort_that_meets_a_full_disk_is_finished_before_the_timeout() {
     assert!(whole(&world.broker).unwrap().is_empty());
 }
 
-/// Writes transaction `number`: to partitions 1 and 2, and as the offset of partition 0.
+/// Writes transaction `number`: a record to partitions 1 and 2, and `number` as the committed offset of partition 0.
 fn fill(broker: &Broker, producer: &Producer, number: Offset) {
     let value = number.to_string();
-    // One of them is durable before anything that the coordinator has not synced.
+    // This record becomes durable before any unsynced state of the coordinator.
     producer.send(ProducerRecord::new("t", &value).partition(1).durability(Durability::Fsync)).unwrap().detach();
     write(producer, 2, &value);
     send_offset(broker, producer, number);
 }
 
-/// The numbers of the transactions that are there, if each is there as a whole and none is open.
+/// Returns the numbers of the committed transactions, or an error if any transaction is partial or still open.
 fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
     let (one, other, offset) = (committed(broker, 1), committed(broker, 2), offset(broker));
     let numbers: Vec<Offset> = one.iter().map(|value| value.parse().unwrap()).collect();
@@ -400,7 +400,7 @@ fn whole(broker: &Broker) -> Result<Vec<Offset>, String> {
     is_whole.then_some(numbers).ok_or_else(|| format!("{one:?}, {other:?}, offset {offset:?}, open: {is_open}"))
 }
 
-/// A broker with an input in partition 0, in a topic that promises no syncs.
+/// Returns a broker with input records in partition 0 of a topic in mode `os`.
 fn with_input() -> Simulated {
     let world = Simulated::new(BrokerConfig::new().store_reserve_bytes(0).offsets_topic_num_partitions(1));
     world.broker.create_topic("t", 3, fast()).unwrap();
@@ -409,7 +409,8 @@ fn with_input() -> Simulated {
     world
 }
 
-/// Cuts the power at every operation of three transactions, of which the second is aborted.
+/// Cuts the power at every disk operation of three transactions, of which the second is aborted. `omitted_sync` is a sync
+/// to omit.
 fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
     let Simulated { broker, disk, store } = with_input();
     let (mut from, producer) = (disk.operations(), begun(&broker, "id"));
@@ -418,7 +419,7 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
     }
     let is_long = std::env::var_os("THALWEG_LONG").is_some_and(|long| !long.is_empty());
     if !is_long {
-        send_offset(&broker, &producer, 0); // cuts while the engine's topics are made take most of the time
+        send_offset(&broker, &producer, 0); // skips the slow cuts during creation of the internal topics
         from = disk.operations();
     }
     let returned = [1, 2, 3].map(|number| {
@@ -447,7 +448,7 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
             if !is_long && survival != Survival::Everything {
                 continue;
             }
-            // The next commit takes nothing along that was left.
+            // The next commit must not include leftover records of an earlier transaction.
             let producer = begun(&broker, "id");
             fill(&broker, &producer, 4);
             end(&producer, true);
@@ -460,19 +461,19 @@ fn cut_everywhere(left_out: Option<SyncPoint>) -> Result<(), String> {
 
 /// Defends D25.
 #[test]
-fn a_power_cut_leaves_each_transaction_whole_or_not_at_all() {
+fn transactions_are_atomic_across_power_cuts() {
     cut_everywhere(None).unwrap();
 }
 
 #[test]
-fn a_sync_of_a_transaction_that_is_left_out_is_missed() {
+fn omitting_a_transaction_sync_is_detected() {
     cut_everywhere(Some(SyncPoint::Commit)).unwrap_err();
     assert!(cut_everywhere(Some(SyncPoint::AbortedIndex)).unwrap_err().contains("index"));
 }
 
 /// Defends D25.
 #[test]
-fn a_commit_that_fails_anywhere_is_whole_or_not_at_all_after_a_kill() {
+fn commit_failing_at_any_operation_is_atomic_after_kill() {
     for count in 0.. {
         let Simulated { broker, disk, store } = with_input();
         let producer = begun(&broker, "id");
@@ -492,7 +493,7 @@ fn a_commit_that_fails_anywhere_is_whole_or_not_at_all_after_a_kill() {
 }
 
 #[test]
-fn a_commit_that_meets_a_full_disk_is_finished_later() {
+fn commit_on_full_disk_completes_later() {
     for count in 0..5 {
         let world = with_input();
         let producer = begun(&world.broker, "id");
@@ -512,7 +513,7 @@ fn a_commit_that_meets_a_full_disk_is_finished_later() {
 
 /// Defends D25.
 #[test]
-fn a_backup_has_each_transaction_whole_or_not_at_all() {
+fn transactions_are_atomic_in_backups() {
     let (store, copies, is_over) = (Store::new(), tempfile::tempdir().unwrap(), AtomicBool::new(false));
     let broker = store.open_with_topic(3, TopicConfig::new());
     let copy = |number: usize| copies.path().join(number.to_string());
@@ -537,7 +538,7 @@ fn a_backup_has_each_transaction_whole_or_not_at_all() {
 }
 
 #[test]
-fn the_state_that_kafka_left_is_set_aside_and_our_own_is_known_without_its_file() {
+fn kafka_transaction_state_is_set_aside_and_own_state_is_recognized() {
     let store = Store::new();
     store.open_with_topic(1, fast()).close().unwrap();
     let (dir, segment) = (store.dir.path(), "__transaction_state-0/00000000000000000000.log");

@@ -1,4 +1,4 @@
-//! The example that ends in order: a process that gets a signal, and what it leaves.
+//! The `graceful_shutdown` example: how it reacts to signals and errors, and the directory that it leaves.
 
 #![cfg(unix)]
 
@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use thalweg::{Broker, ConsumerConfig, Offset, OffsetAndMetadata, TopicPartition};
 
 #[test]
-fn a_signal_ends_it_in_order() {
+fn signal_causes_clean_shutdown_and_commit() {
     let dir = tempfile::tempdir().unwrap();
     let mut printed = 0;
     for signal in ["TERM", "INT", "TERM"] {
@@ -24,14 +24,13 @@ fn a_signal_ends_it_in_order() {
         assert!(before + 3 <= printed);
         let (clean, end, committed) = left(dir.path());
         assert!(clean, "{signal}");
-        assert_eq!(committed, printed, "what was printed is committed");
+        assert_eq!(committed, printed, "every printed record should be committed");
         assert!(printed <= end, "{printed} of {end}");
     }
 }
 
-/// Without an end in order nothing is lost, either, but it shows.
 #[test]
-fn a_kill_is_no_end_in_order() {
+fn sigkill_loses_nothing_but_leaves_unclean_directory() {
     let dir = tempfile::tempdir().unwrap();
     let mut example = Example::start(dir.path());
     let printed = example.print_from(0, 3);
@@ -43,13 +42,13 @@ fn a_kill_is_no_end_in_order() {
     assert!(committed <= printed && printed <= end, "{committed} {printed} {end}");
 }
 
-/// An error of a part ends the others as well, in order, and is said.
+/// An error in one component stops the others cleanly, and is printed.
 #[test]
-fn an_error_ends_it_in_order() {
+fn component_error_causes_clean_shutdown_and_exit_code_1() {
     let dir = tempfile::tempdir().unwrap();
     let mut example = Example::start(dir.path());
     example.print_from(0, 1);
-    example.stdout = None; // a pipe that nobody reads
+    example.stdout = None; // closes the pipe
     let (status, complaint) = example.end();
     assert_eq!(status.code(), Some(1), "{complaint}");
     assert!(complaint.starts_with("graceful_shutdown: consume: ") && complaint.lines().count() == 1, "{complaint}");
@@ -61,7 +60,7 @@ fn an_error_ends_it_in_order() {
     broker.close().unwrap();
 }
 
-/// The example while it runs.
+/// A running process of the example.
 struct Example {
     process: Child,
     stdout: Option<Lines<BufReader<ChildStdout>>>,
@@ -76,7 +75,7 @@ impl Example {
         Example { process, stdout: Some(stdout) }
     }
 
-    /// Reads up to `count` lines, the first of which is that of offset `from`, and returns the offset behind the last.
+    /// Reads up to `count` lines, which must start at offset `from`. Returns the offset after the last line.
     fn print_from(&mut self, from: Offset, count: usize) -> Offset {
         let mut next = from;
         for line in self.stdout.as_mut().unwrap().take(count) {
@@ -91,7 +90,7 @@ impl Example {
         assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
     }
 
-    /// How it ended, and what it complained about.
+    /// Waits for the process, and returns its exit status and standard error.
     fn end(mut self) -> (ExitStatus, String) {
         let mut complaint = String::new();
         self.process.stderr.take().unwrap().read_to_string(&mut complaint).unwrap();
@@ -99,7 +98,7 @@ impl Example {
     }
 }
 
-/// Whether the directory was closed in order, the end of its log, and what the group has committed.
+/// Returns whether the directory was closed cleanly, its log end offset, and the group's committed offset.
 fn left(dir: &Path) -> (bool, Offset, Offset) {
     let broker = Broker::open(dir).unwrap();
     let name = TopicPartition::new("ticks", 0);
@@ -111,7 +110,7 @@ fn left(dir: &Path) -> (bool, Offset, Offset) {
     (clean, end, committed)
 }
 
-/// Cargo builds examples with the tests, but tells tests where binaries are, not examples.
+/// Returns the path of the example. Cargo builds examples with the tests, but gives tests only the paths of binaries.
 fn example() -> PathBuf {
     let test = std::env::current_exe().unwrap(); // target/<profile>/deps/examples-<hash>
     let example = test.parent().and_then(Path::parent).unwrap().join("examples/graceful_shutdown");

@@ -1,5 +1,5 @@
-//! The quickstart example as a user runs it: a process of its own, good and bad input, and what it left in the log
-//! compared with what went in, byte by byte.
+//! The `quickstart` example, run as a process with valid and invalid input. The resulting log is compared with the
+//! input, byte by byte.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -14,7 +14,7 @@ const TOPIC: &str = "quickstart";
 const BUNDLED: &[u8] = include_bytes!("../../examples/quickstart/quickstart.log");
 
 #[test]
-fn the_second_run_consumes_what_the_second_run_sent() {
+fn second_run_consumes_only_its_own_records() {
     let bench = Bench::new();
     let first = bench.run_ok::<&str>(&[]);
     assert!(first.contains("new directory"), "{first}");
@@ -30,7 +30,7 @@ fn the_second_run_consumes_what_the_second_run_sent() {
 }
 
 #[test]
-fn every_group_gets_everything_once() {
+fn each_group_consumes_every_record_once() {
     let bench = Bench::new();
     bench.run_ok::<&str>(&[]);
     let other = Summary::of(&bench.run_ok(&["--group", "other"]));
@@ -40,7 +40,7 @@ fn every_group_gets_everything_once() {
 }
 
 #[test]
-fn lines_are_bytes() {
+fn input_lines_are_treated_as_raw_bytes() {
     let every_byte: Vec<u8> = (0..=255).cycle().take(3 * 256).collect();
     let inputs: [(&[u8], usize); 10] = [
         (b"", 0),
@@ -66,11 +66,11 @@ fn lines_are_bytes() {
 }
 
 #[test]
-fn an_empty_file_consumes_what_is_left() {
+fn empty_input_still_consumes_backlog() {
     let bench = Bench::new();
     let empty = bench.file(b"");
     assert_eq!(Summary::of(&bench.run_ok(&[&empty])), Summary::complete(b"", 0));
-    bench.broker().close().unwrap(); // it is a whole data directory
+    bench.broker().close().unwrap(); // the result is a valid data directory
     let bundled = bench.file(BUNDLED);
     bench.run_ok(&[OsStr::new("--group"), OsStr::new("other"), bundled.as_os_str()]);
     let empty = bench.file(b"");
@@ -79,7 +79,7 @@ fn an_empty_file_consumes_what_is_left() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_creates_nothing() {
+fn unreadable_input_file_creates_no_directory() {
     let bench = Bench::new();
     let missing = bench.outside("missing.log");
     assert_complains(&bench.run(&[&missing]), 1, &["cannot read", "missing.log", "(os error 2)"]);
@@ -90,7 +90,7 @@ fn a_file_that_cannot_be_read_creates_nothing() {
 }
 
 #[test]
-fn a_record_above_the_limit_is_named_and_the_rest_is_kept() {
+fn oversized_line_is_reported_and_other_lines_are_stored() {
     let bench = Bench::new();
     bench.run_ok::<&str>(&[]);
     let mut input = b"small one\nsmall two\n".to_vec();
@@ -105,7 +105,7 @@ fn a_record_above_the_limit_is_named_and_the_rest_is_kept() {
 }
 
 #[test]
-fn a_locked_directory_names_the_process_and_keeps_its_records() {
+fn locked_directory_error_names_process() {
     let bench = Bench::new();
     bench.run_ok::<&str>(&[]);
     let broker = bench.broker();
@@ -117,7 +117,7 @@ fn a_locked_directory_names_the_process_and_keeps_its_records() {
 }
 
 #[test]
-fn a_directory_of_foreign_files_stays_as_it_is() {
+fn foreign_directory_is_rejected_and_unchanged() {
     let bench = Bench::new();
     fs::create_dir_all(bench.dir().join("photos")).unwrap();
     fs::write(bench.dir().join("notes.txt"), "mine").unwrap();
@@ -130,7 +130,7 @@ fn a_directory_of_foreign_files_stays_as_it_is() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_one() {
+fn empty_path_or_file_is_rejected_as_directory() {
     let bench = Bench::new();
     assert_complains(&quickstart(&["--dir", ""]), 1, &["path", "empty"]);
     let file = bench.file(b"mine");
@@ -143,7 +143,7 @@ fn a_directory_that_cannot_be_one() {
 }
 
 #[test]
-fn a_directory_made_by_the_library_is_used() {
+fn existing_directory_and_topic_are_reused() {
     let bench = Bench::new();
     let broker = bench.broker();
     broker.create_topic("lines", 2, TopicConfig::new()).unwrap();
@@ -155,7 +155,7 @@ fn a_directory_made_by_the_library_is_used() {
 
 #[test]
 #[cfg(unix)]
-fn an_unwritable_directory() {
+fn unwritable_directory_reports_permission_error() {
     use std::os::unix::fs::PermissionsExt;
     let bench = Bench::new();
     fs::create_dir(bench.dir()).unwrap();
@@ -172,7 +172,7 @@ fn an_unwritable_directory() {
 }
 
 #[test]
-fn topic_names_that_kafka_refuses() {
+fn invalid_topic_names_are_rejected() {
     let bench = Bench::new();
     bench.run_ok::<&str>(&[]);
     let long = "x".repeat(250);
@@ -184,7 +184,7 @@ fn topic_names_that_kafka_refuses() {
 }
 
 #[test]
-fn numbers_of_partitions() {
+fn partition_count_is_validated_and_never_changed() {
     let bench = Bench::new();
     for refused in ["0", "-1", "10001", "2147483647"] {
         assert_complains(&bench.run(&["--partitions", refused]), 1, &[refused, "number of partitions"]);
@@ -200,13 +200,13 @@ fn numbers_of_partitions() {
 }
 
 #[test]
-fn a_group_needs_a_name() {
+fn empty_group_id_is_rejected() {
     let bench = Bench::new();
     assert_complains(&bench.run(&["--group", ""]), 1, &["group"]);
 }
 
 #[test]
-fn the_command_line() {
+fn help_and_usage_errors_are_printed() {
     let bench = Bench::new();
     let help = bench.run_ok(&["--help"]);
     assert!(help.starts_with("usage: quickstart [--dir DIR] [--topic NAME] [--partitions N] [--group G] [FILE]\n"));
@@ -225,7 +225,7 @@ fn the_command_line() {
 }
 
 #[test]
-fn real_logs() {
+fn real_log_files_round_trip() {
     let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/data/loghub");
     let folder = std::env::var_os("THALWEG_LOGHUB").map_or(default, PathBuf::from);
     let Ok(entries) = fs::read_dir(&folder) else {
@@ -245,7 +245,7 @@ fn real_logs() {
     }
 }
 
-/// A place for one data directory and some files beside it.
+/// A temporary directory for one data directory and input files.
 struct Bench(TempDir);
 
 impl Bench {
@@ -253,7 +253,7 @@ impl Bench {
         Bench(tempfile::tempdir().unwrap())
     }
 
-    /// The data directory; not there before the first run.
+    /// Returns the path of the data directory, which the first run creates.
     fn dir(&self) -> PathBuf {
         self.outside("data")
     }
@@ -274,12 +274,12 @@ impl Bench {
         quickstart(&own.into_iter().chain(arguments.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
     }
 
-    /// What a run that succeeds prints.
+    /// Runs the example, asserts that it succeeds, and returns its standard output.
     fn run_ok<S: AsRef<OsStr>>(&self, arguments: &[S]) -> String {
         let output = self.run(arguments);
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
-        assert_eq!(stderr, "", "something is said where no terminal is");
+        assert_eq!(stderr, "", "stderr should be empty when it is not a terminal");
         stdout
     }
 
@@ -287,7 +287,7 @@ impl Bench {
         Broker::open(self.dir()).unwrap()
     }
 
-    /// Keys and values of the topic's partitions, in the order of the log.
+    /// Returns the keys and values of each partition of `topic`, in log order.
     fn log(&self, topic: &str) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
         let broker = self.broker();
         let count = broker.topic(topic).unwrap().partitions();
@@ -296,8 +296,8 @@ impl Bench {
         partitions
     }
 
-    /// Every line of the inputs is in the log, with its bytes and its key, in the order of the input within its
-    /// partition, and nothing else is.
+    /// Asserts that the log contains exactly the lines of `inputs`, with the right keys, and in input order within each
+    /// partition.
     fn assert_log_is(&self, inputs: &[&[u8]]) {
         let log = self.log(TOPIC);
         let mut partition_of = BTreeMap::new();
@@ -325,7 +325,7 @@ fn read(broker: &Broker, name: &TopicPartition) -> Vec<(Vec<u8>, Vec<u8>)> {
     while offset < partition.high_watermark().unwrap() {
         let records = partition.fetch(offset, &FetchOptions::new().max_bytes(16 << 10)).unwrap().decode(true).unwrap();
         for record in &records {
-            assert_eq!(record.offset(), found.len() as i64, "offsets are dense");
+            assert_eq!(record.offset(), found.len() as i64, "offsets should be contiguous");
             found.push((record.key().unwrap().to_vec(), record.value().unwrap().to_vec()));
         }
         offset = records.next_offset();
@@ -333,7 +333,7 @@ fn read(broker: &Broker, name: &TopicPartition) -> Vec<(Vec<u8>, Vec<u8>)> {
     found
 }
 
-/// The lines of a file, found in another way than the example does it.
+/// Splits `input` into lines, independently of the example's implementation.
 fn lines(input: &[u8]) -> Vec<&[u8]> {
     let mut lines: Vec<_> = input.split(|byte| *byte == b'\n').collect();
     if lines.last().is_some_and(|last| last.is_empty()) {
@@ -346,7 +346,7 @@ fn key(line: &[u8]) -> Vec<u8> {
     line.iter().copied().take_while(|byte| !b" \t\n\x0c\r".contains(byte)).collect()
 }
 
-/// What the example counted.
+/// The counts that the example prints.
 #[derive(Debug, PartialEq)]
 struct Summary {
     /// Records and bytes.
@@ -360,7 +360,7 @@ struct Summary {
 }
 
 impl Summary {
-    /// All of `input` sent and consumed, `end` records in the log, nothing left.
+    /// Returns the summary of a run that sent and consumed all of `input`, with `end` records in the log and no lag.
     fn complete(input: &[u8], end: u64) -> Self {
         let lines = lines(input);
         let counts = (lines.len() as u64, lines.iter().map(|line| line.len() as u64).sum());
@@ -388,7 +388,7 @@ impl Summary {
     }
 }
 
-/// One line on stderr with all of `parts`, and the exit status.
+/// Asserts the exit status, and that standard error is one line that contains all of `parts`.
 #[track_caller]
 fn assert_complains(output: &Output, status: i32, parts: &[&str]) {
     let stderr = text(&output.stderr);
@@ -407,7 +407,7 @@ fn quickstart<S: AsRef<OsStr>>(arguments: &[S]) -> Output {
     Command::new(example()).args(arguments).output().unwrap()
 }
 
-/// Cargo builds examples with the tests, but tells tests where binaries are, not examples.
+/// Returns the path of the example. Cargo builds examples with the tests, but gives tests only the paths of binaries.
 fn example() -> PathBuf {
     let test = std::env::current_exe().unwrap(); // target/<profile>/deps/examples-<hash>
     let example = test.parent().and_then(Path::parent).unwrap().join("examples/quickstart");

@@ -1,7 +1,10 @@
-//! A file system that is full to the last byte: what is refused, what goes on all the same, and how room is made.
+//! Real file systems that are completely full: which operations fail, which still work, and how space is freed.
+//!
+//! This is a separate binary because the tests mount and unmount file systems, which child processes of other tests
+//! could keep busy, and because the soak test runs it as a child with a panic hook.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 mod queue;
 mod queue_space;
@@ -17,30 +20,30 @@ use thalweg::{
     OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
 };
 
-/// Room for the records of a test.
+/// The free space that a test leaves for its records.
 const ROOM: u64 = 2 << 20;
 
 /// Defends D11.
 #[test]
-fn tmpfs() {
+fn full_tmpfs_recovers_after_space_is_freed() {
     everything_on(FileSystem::Tmpfs);
 }
 
 /// Defends D11.
 #[test]
-fn ext4() {
+fn full_ext4_recovers_after_space_is_freed() {
     everything_on(FileSystem::Ext4);
 }
 
 /// Defends D11.
 #[test]
-fn xfs() {
+fn full_xfs_recovers_after_space_is_freed() {
     everything_on(FileSystem::Xfs);
 }
 
 /// Defends D11.
 #[test]
-fn no_inodes() {
+fn inode_exhaustion_is_reported_and_deletion_still_works() {
     let disk = match Small::mount(FileSystem::FewInodes) {
         Ok(disk) => disk,
         Err(complaint) => return println!("skipped: ext4 cannot be mounted here: {complaint}"),
@@ -53,7 +56,7 @@ fn no_inodes() {
     disk.take_all_inodes();
     let error = broker.create_topic("new", 1, config()).unwrap_err();
     assert!(*error.kind() == ErrorKind::StorageFull && error.to_string().contains("inodes"), "{error}");
-    let error = fill(&broker, 1000); // the next segment is a new file
+    let error = fill(&broker, 1000); // fails when the next segment needs an inode
     assert!(*error.kind() == ErrorKind::StorageFull && error.to_string().contains("inodes"), "{error}");
     let end = partition(&broker).high_watermark().unwrap();
     assert_eq!(partition(&broker).delete_records(end).unwrap(), end);
@@ -67,11 +70,11 @@ fn no_inodes() {
     broker.create_topic("new", 1, config()).unwrap();
 }
 
-/// What is scheduled already waits in its order, no more is taken, and the space that is kept back stays there for others.
+/// Scheduled records wait in order, new ones are rejected, and the reserve stays available for commits.
 ///
 /// Defends D11.
 #[test]
-fn scheduled_records_wait_for_room() {
+fn scheduled_records_wait_for_free_space() {
     let disk = match Small::mount(FileSystem::Tmpfs) {
         Ok(disk) => disk,
         Err(complaint) => return println!("skipped: tmpfs cannot be mounted here: {complaint}"),
@@ -99,7 +102,7 @@ fn scheduled_records_wait_for_room() {
     consumer.subscribe(&["t"]).unwrap();
     consume_and_commit(&mut consumer);
     let due = broker.partition(&TopicPartition::new("u", 0)).unwrap();
-    assert!(due.log_end().unwrap() < 500, "there is no room for all");
+    assert!(due.log_end().unwrap() < 500, "the disk should be too full for all due records");
     partition(&broker).delete_records(partition(&broker).log_end().unwrap()).unwrap();
     let mut found = Vec::new();
     while found.len() < taken {
@@ -111,7 +114,7 @@ fn scheduled_records_wait_for_room() {
     assert!(found.iter().enumerate().all(|(number, value)| *value == format!("{number:01000}")));
 }
 
-#[expect(clippy::print_stdout, reason = "a test that is skipped says so")]
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
 fn everything_on(kind: FileSystem) {
     if let Err(complaint) = Small::mount(kind) {
         println!("skipped: {kind:?} cannot be mounted here: {complaint}");
@@ -135,7 +138,7 @@ fn deleting_records_makes_room(kind: FileSystem, config: TopicConfig) {
 
 fn retention_by_size_makes_room(kind: FileSystem) {
     on_a_full_disk(kind, config(), |broker| {
-        // The settings are a file, for which there is no room: they were changed before, or are changed when there is.
+        // Changing the settings writes a file, which may not fit. In that case, free some space first.
         let limit = config().retention_bytes(Some(300_000));
         if broker.alter_topic("t", limit.clone()).is_err() {
             partition(broker).delete_records(partition(broker).log_start().unwrap() + 400).unwrap();
@@ -148,7 +151,7 @@ fn retention_by_size_makes_room(kind: FileSystem) {
 fn retention_by_age_makes_room_even_where_everything_goes(kind: FileSystem) {
     let disk = Small::mount(kind).unwrap();
     let broker = Broker::open(disk.data()).unwrap();
-    broker.create_topic("t", 1, config().retention(Some(Duration::from_secs(3600)))).unwrap(); // records are of 1970
+    broker.create_topic("t", 1, config().retention(Some(Duration::from_secs(3600)))).unwrap(); // the records have timestamps from 1970
     disk.leave(ROOM);
     fill(&broker, 1000);
     disk.take_the_rest();
@@ -163,13 +166,14 @@ fn retention_by_age_makes_room_even_where_everything_goes(kind: FileSystem) {
     drop(Broker::open(disk.data()).unwrap());
 }
 
-/// Fills a disk, `free`s some of it, fills it again, and looks at what is there in between and in the end.
+/// Repeatedly fills a disk and frees space with `free`, and checks the records and offsets each time and after a
+/// restart.
 fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker)) {
     let disk = Small::mount(kind).unwrap();
     let broker = Broker::open(disk.data()).unwrap();
     broker.create_topic("t", 1, config).unwrap();
     let mut consumer = consumer(&broker);
-    consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap(); // what groups need is made by the first commit
+    consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap(); // the first commit creates the offsets topic
     consumer.subscribe(&["t"]).unwrap();
     disk.leave(ROOM);
     for len in [3000, 100, 4] {
@@ -200,11 +204,11 @@ fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker))
     reopen(&disk.data(), start, end, committed);
 }
 
-/// Reads what is new and commits it some times, for which there is room kept back. Returns what is committed.
+/// Consumes the new records and commits several times, using the reserved space. Returns the committed offset.
 fn consume_and_commit(consumer: &mut Consumer) -> Offset {
     while !consumer.poll(Duration::ZERO).unwrap().is_empty() {}
     let position = consumer.position(&name()).unwrap();
-    // Each of these needs a block of its own: the end of one that is there has room for many that are smaller.
+    // Each large commit needs a new block. Small commits would fit into the end of an existing one.
     for _ in 0..4 {
         let large = OffsetAndMetadata::new(position).with_metadata("m".repeat(4000));
         consumer.commit_sync_offsets(&[(name(), large)]).unwrap();
@@ -250,7 +254,7 @@ fn committed(consumer: &Consumer) -> Offset {
     committed[0].1.as_ref().map(OffsetAndMetadata::offset).unwrap()
 }
 
-/// Sends records of `len` bytes, a few at a time and each in a batch of its own, until one is not taken.
+/// Sends records of `len` bytes, each in its own batch, until one fails. Returns that error.
 fn fill(broker: &Broker, len: usize) -> Error {
     let producer = broker.producer(ProducerConfig::new().retries(0).batch_size(0)).unwrap();
     for number in 0..100_000u32 {
@@ -263,10 +267,10 @@ fn fill(broker: &Broker, len: usize) -> Error {
             return error;
         }
     }
-    panic!("the disk is never full");
+    panic!("the disk did not fill up");
 }
 
-/// Everything from log start to log end can be read.
+/// Returns the number of records in the log, and asserts that all are readable.
 fn count_records(broker: &Broker) -> i64 {
     let partition = partition(broker);
     let (start, end) = (partition.log_start().unwrap(), partition.log_end().unwrap());

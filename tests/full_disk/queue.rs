@@ -1,4 +1,4 @@
-//! A queue whose backlog has filled the file system can be worked off, with default settings.
+//! A queue whose backlog has filled the file system can be drained, with default settings.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 use crate::small::{FileSystem, Small};
 
 #[test]
-fn backlog_is_worked_off_after_a_restart() {
+fn backlog_on_full_disk_drains_after_restart() {
     for kind in [FileSystem::Tmpfs, FileSystem::Ext4, FileSystem::Xfs] {
         match Small::mount(kind) {
             Ok(disk) => work_off(&disk, kind),

@@ -1,4 +1,4 @@
-//! The space of a queue follows its unfinished jobs, and a queue can be worked off when there is no space.
+//! A queue's disk use follows its unfinished jobs, and a queue can be drained on a full disk.
 
 use std::path::Path;
 use std::time::Duration;
@@ -156,9 +156,9 @@ fn a_rejected_job_does_not_block_a_full_store_or_disk() {
     }
 }
 
-/// A file creation that keeps failing is what the broker sees while another program takes every byte that is released.
+/// File creation that keeps failing simulates another program that takes every byte as soon as it is released.
 #[test]
-fn a_checkpoint_leaves_half_of_the_reserve() {
+fn checkpoint_write_leaves_half_of_reserve() {
     const ENOSPC: i32 = 28;
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
@@ -179,7 +179,7 @@ fn corrupt_state(dir: &Path, group: &str) {
 }
 
 #[test]
-fn lost_state_is_reported_and_holds_back_only_its_topic() {
+fn lost_share_state_is_reported_and_blocks_retention_of_only_its_topic() {
     let dir = tempfile::tempdir().unwrap();
     let config = BrokerConfig::new().share_coordinator_state_topic_num_partitions(1);
     let broker = Broker::open_with(dir.path(), config.clone()).unwrap();

@@ -1,4 +1,4 @@
-//! Small file systems that are mounted for a test, which only root can do.
+//! Small file systems that are mounted for a test. Mounting requires root.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,38 +7,36 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
-/// What a test can be run on. Each finds out in its own way that it is full.
+/// The file systems under test. Each reports a full disk in its own way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileSystem {
     Tmpfs,
     Ext4,
     Xfs,
-    /// Ext4 that is out of inodes long before it is out of space.
+    /// An ext4 that runs out of inodes long before it runs out of space.
     FewInodes,
 }
 
-/// A small file system, while it is there. It goes with the value, also when a test panics.
+/// A small mounted file system, unmounted on drop.
 pub(crate) struct Small {
     dir: TempDir,
     kind: FileSystem,
 }
 
 impl Small {
-    /// # Errors
-    ///
-    /// Why it cannot be mounted here.
+    /// Creates and mounts a file system, or returns the reason why that is not possible here.
     pub(crate) fn mount(kind: FileSystem) -> Result<Self, String> {
         let small = Small { dir: tempfile::tempdir().unwrap(), kind };
         small.make_and_mount().map(|()| small)
     }
 
-    /// An image lies in memory as well: what it is on makes no difference, except that syncs take longer.
+    /// Creates the image on a tmpfs, which makes syncs faster, and mounts it.
     fn make_and_mount(&self) -> Result<(), String> {
         let (make, bytes) = match self.kind {
             FileSystem::Tmpfs => (&[][..], 24 << 20),
             FileSystem::Ext4 => (&["mkfs.ext4", "-q", "-F", "-m", "0"][..], 24 << 20),
             FileSystem::FewInodes => (&["mkfs.ext4", "-q", "-F", "-m", "0", "-N", "512"][..], 24 << 20),
-            FileSystem::Xfs => (&["mkfs.xfs", "-q"][..], 300 << 20), // it takes no less
+            FileSystem::Xfs => (&["mkfs.xfs", "-q"][..], 300 << 20), // the minimum size of XFS
         };
         let in_memory = self.dir.path().join("memory");
         fs::create_dir(&in_memory).map_err(|error| error.to_string())?;
@@ -60,7 +58,7 @@ impl Small {
         self.root().join("data")
     }
 
-    /// Takes all there is but for about so many bytes, without writing it.
+    /// Allocates all free space except about `bytes`, without writing it.
     pub(crate) fn leave(&self, bytes: u64) {
         let ballast = File::options().create(true).append(true).open(self.ballast()).unwrap();
         for step in [16 << 20, 1 << 20, 1 << 16] {
@@ -74,13 +72,13 @@ impl Small {
         run(Command::new("fallocate").args(["-o", &from.to_string(), "-l", &bytes.to_string()]).arg(self.ballast()))
     }
 
-    /// Makes files until there can be no more.
+    /// Creates files until no inode is left.
     pub(crate) fn take_all_inodes(&self) {
         let make = |number: i32| File::create(self.root().join(format!("file{number}")));
         while (0..).map(make).all(|made| made.is_ok()) {}
     }
 
-    /// Takes what is left, to the last byte. A new file would need more than there is.
+    /// Fills the remaining space to the last byte, by extending an existing file.
     pub(crate) fn take_the_rest(&self) {
         [4096, 512, 1].into_iter().for_each(|step| fill(&self.ballast(), step));
     }
@@ -90,13 +88,13 @@ impl Small {
     }
 }
 
-/// Appends to a file until nothing more goes in.
+/// Appends to a file until a write fails.
 fn fill(path: &Path, step: usize) {
     let mut file = File::options().append(true).create(true).open(path).unwrap();
     while file.write_all(&vec![1; step]).and_then(|()| late_refusal(&file, step)).is_ok() {}
 }
 
-/// Some file systems take small writes for which they find no room later.
+/// Syncs after single-byte writes, because some file systems accept them and run out of space only on writeback.
 fn late_refusal(file: &File, step: usize) -> io::Result<()> {
     if step > 1 { Ok(()) } else { file.sync_all() }
 }
@@ -115,7 +113,7 @@ impl Drop for Small {
     fn drop(&mut self) {
         for place in ["root", "memory"] {
             let umount = |lazily: &[&str]| run(Command::new("umount").args(lazily).arg(self.dir.path().join(place)));
-            let _ = umount(&[]).or_else(|_| umount(&["-l"])); // a test that fails may have files open
+            let _ = umount(&[]).or_else(|_| umount(&["-l"])); // a failed test may still have files open
         }
     }
 }

@@ -41,7 +41,7 @@ fn job(id: u64) -> Vec<u8> {
 /// Returns the id of a job, after checking that the job is complete.
 fn id_of(value: &[u8]) -> u64 {
     let id = u64::from_be_bytes(*value.first_chunk().expect("the job has lost its content"));
-    assert!(value == job(id), "job {id} is not what was pushed");
+    assert!(value == job(id), "job {id} differs from what was pushed");
     id
 }
 
@@ -132,7 +132,7 @@ struct History {
 }
 
 impl History {
-    /// Records a line of the child, and returns whether it reports a push.
+    /// Records a line of the child's output, and returns whether it reports a push.
     fn record(&mut self, line: &str) -> bool {
         let Some((event, Ok(id))) = line.split_once(' ').map(|(event, id)| (event, id.parse())) else { return false };
         match event {
@@ -145,10 +145,10 @@ impl History {
         event == "pushed"
     }
 
-    /// Runs a child, and kills it when it has pushed some hundred jobs after finding the disk full.
+    /// Runs a child, and kills it once it has pushed a few hundred jobs after finding the disk full.
     fn run_round(&mut self, round: u64, dir: &Path) {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "soak::every_job_ends_and_the_space_returns", "--nocapture"]);
+        command.args(["--exact", "soak::every_job_finishes_and_disk_space_is_reclaimed", "--nocapture"]);
         command.env(CHILD, format!("{} {}", round * 1_000_000, dir.display()));
         let mut child = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
         let (sender, lines) = mpsc::channel();
@@ -177,7 +177,7 @@ fn allocated_bytes(path: &Path) -> u64 {
 }
 
 #[test]
-fn every_job_ends_and_the_space_returns() {
+fn every_job_finishes_and_disk_space_is_reclaimed() {
     if let Ok(role) = env::var(CHILD) {
         let (first_id, dir) = role.split_once(' ').unwrap();
         return run_child(first_id.parse().unwrap(), Path::new(dir));
@@ -202,7 +202,7 @@ fn every_job_ends_and_the_space_returns() {
         let workers = scope.spawn(|| queue.work_until_empty(3, |job| handle(job, &postponed, report)).unwrap());
         let began = now();
         while !workers.is_finished() {
-            history.dead += discard(&broker, report).unwrap_or(0); // the letters may need the space of earlier ones
+            history.dead += discard(&broker, report).unwrap_or(0); // new dead letters may need the space of earlier ones
             if began + STUCK < now() {
                 queue.close(Duration::ZERO).unwrap();
             }

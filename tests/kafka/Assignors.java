@@ -7,8 +7,8 @@ import org.apache.kafka.clients.consumer.ConsumerPartitionAssignor.*;
 import org.apache.kafka.common.*;
 
 /**
- * Has Kafka's assignors share out partitions. A line of the input is ASSIGNOR|TOPIC:PARTITIONS ...|MEMBER|MEMBER..., where a
- * member is ID;TOPIC ...;TOPIC-PARTITION ...;GENERATION;USER DATA; the answer is ID=TOPIC-PARTITION ...|ID=...
+ * Runs Kafka's assignors. Each input line is ASSIGNOR|TOPIC:PARTITIONS ...|MEMBER|MEMBER..., where a member is
+ * ID;TOPIC ...;TOPIC-PARTITION ...;GENERATION;USER DATA. Each output line is ID=TOPIC-PARTITION ...|ID=...
  */
 public class Assignors {
     static final Node NODE = new Node(0, "localhost", 1);

@@ -6,15 +6,15 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * Writes the same records in every codec and at several levels, keys whose
- * partitions Kafka's producer chooses, and batches of idempotent producers.
- * What the records are, `codecs.rs` computes as well. Codecs.java BOOTSTRAP
+ * Writes the same records in every codec and at several levels, keyed records that
+ * Kafka's producer partitions, and batches from idempotent producers. `codecs.rs`
+ * generates the same records. Usage: Codecs.java BOOTSTRAP
  */
 public class Codecs {
     /** 2024-01-01T00:00:00Z */
     static final long T0 = 1704067200000L;
     static final int RECORDS = 24, PER_BATCH = 8, KEYS = 400, PLACES = 12;
-    /** More than a block of lz4, and than two of snappy. */
+    /** Larger than one lz4 block and than two snappy blocks. */
     static final int LONG_VALUE = 70_000;
 
     static String server;
@@ -53,7 +53,7 @@ public class Codecs {
         return r;
     }
 
-    /** One batch a flush. */
+    /** Writes one batch per flush. */
     static void write(String topic, String... settings) throws Exception {
         create(topic, 1);
         try (var p = producer(settings)) {
@@ -73,7 +73,7 @@ public class Codecs {
         }
     }
 
-    /** Two producers in turns, more batches than the window of five, and a third one later. */
+    /** Alternates two producers for more batches than the window of five, then adds a third. */
     static void idempotent() throws Exception {
         create("idempotent", 1);
         try (var a = producer(); var b = producer("compression.type", "lz4")) {

@@ -29,13 +29,13 @@ import org.apache.kafka.server.authorizer.AuthorizableRequestContext;
 import org.apache.kafka.timeline.SnapshotRegistry;
 
 /**
- * Has Kafka's coordinator of consumer groups live through random stories, and
- * prints the events, its answers and the records that it writes.
- * ConsumerGroupStories FIRST_SEED END_SEED STEPS
+ * Runs random scenarios against Kafka's consumer group coordinator, and prints the
+ * events, the responses and the records that the coordinator writes.
+ * Usage: ConsumerGroupStories FIRST_SEED END_SEED STEPS
  *
- * `-` stands for null and `=` for an empty list; a partition is the last part
- * of its topic's id and its number. The package is that of the class that it
- * looks into.
+ * `-` stands for null and `=` for an empty list. A partition is printed as the last
+ * part of its topic ID and its index. This class is in the coordinator's package so
+ * that it can inspect its state.
  */
 public class ConsumerGroupStories {
     static final long START = 1_700_000_000_000L, ID_HIGH = 0x1122;
@@ -43,7 +43,7 @@ public class ConsumerGroupStories {
     static final TopicPartition OFFSETS = new TopicPartition("__consumer_offsets", 0);
     static final int CLIENTS = 5, STATIC_CLIENTS = 2, SIZE_MAX = 5, TOPICS = 4, REBALANCE_TIMEOUT = 20_000;
 
-    /** Partition p of a topic goes to subscriber p mod n, so that much moves when members come and go. */
+    /** Assigns partition p of a topic to subscriber p mod n, so that membership changes move many partitions. */
     public static class Modulo implements ConsumerGroupPartitionAssignor {
         public String name() { return "modulo"; }
 
@@ -133,7 +133,7 @@ public class ConsumerGroupStories {
         public int correlationId() { return 0; }
     }
 
-    /** A consumer: what it believes, what it was given and what it has. */
+    /** A simulated consumer, with its view of the group, its assignment and the partitions it owns. */
     static class Client {
         String id, instance;
         int epoch;
@@ -241,7 +241,7 @@ public class ConsumerGroupStories {
         return names;
     }
 
-    /** With `isFull` the client says all that it has to say. */
+    /** Sends a heartbeat. With `isFull`, the request has every field set. */
     void beat(Client client, int epoch, boolean isFull, Set<String> owned, boolean isAnswerLost) {
         Set<String> topics = isFull ? client.topics : null;
         print("beat", client.id, epoch, orNone(client.instance), isFull ? REBALANCE_TIMEOUT : "-", list(topics),
@@ -321,7 +321,7 @@ public class ConsumerGroupStories {
             beat(client, 0, true, Set.of(), isAnswerLost);
         } else if (what < 6) {
             beat(client, client.instance != null && what < 4 ? -2 : -1, false, null, false);
-        } else if (what < 9) { // somebody who takes himself for the client
+        } else if (what < 9) { // another client that claims to be this one
             int epoch = Math.max(1, client.epoch + random.nextInt(5) - 2);
             beat(client, epoch, random.nextBoolean(), random.nextBoolean() ? client.owned : null, true);
         } else if (what < 11) {
@@ -333,7 +333,7 @@ public class ConsumerGroupStories {
                 client.saysAll = true;
             }
             boolean hasNews = !client.owned.equals(client.granted);
-            if (what < 80) { // gives up first, and takes the rest later
+            if (what < 80) { // revoke first, and take the new partitions later
                 if (client.granted.containsAll(client.owned)) client.owned = new TreeSet<>(client.granted);
                 else client.owned.retainAll(client.granted);
             }

@@ -13,8 +13,8 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * Writes the fixture topics with Kafka's own producer, and the list of what it
- * wrote. Run by make-fixtures.sh: Fixture.java BOOTSTRAP OUT_DIR produce|commit|list
+ * Writes the fixture topics with Kafka's producer, and a list of the records written.
+ * Run by make-fixtures.sh: Fixture.java BOOTSTRAP OUT_DIR produce|commit|list
  */
 public class Fixture {
     /** 2024-01-01T00:00:00Z: every timestamp is this plus a fixed step. */
@@ -29,7 +29,7 @@ public class Fixture {
         return s == null ? null : s.getBytes(StandardCharsets.UTF_8);
     }
 
-    /** Text with backslash escapes; null is \N; bytes that are no printable ASCII are \xHH. */
+    /** Escapes bytes as text. Null is \N, and bytes other than printable ASCII are \xHH. */
     static String escape(byte[] bytes) {
         if (bytes == null) return "\\N";
         StringBuilder out = new StringBuilder();
@@ -45,7 +45,7 @@ public class Fixture {
     static KafkaProducer<byte[], byte[]> producer(String... more) {
         Map<String, Object> p = new HashMap<>();
         p.put("bootstrap.servers", server);
-        p.put("linger.ms", "5000"); // one batch a flush and partition
+        p.put("linger.ms", "5000"); // one batch per flush and partition
         p.put("batch.size", "65536");
         for (int i = 0; i < more.length; i += 2) p.put(more[i], more[i + 1]);
         return new KafkaProducer<>(p, new ByteArraySerializer(), new ByteArraySerializer());
@@ -155,7 +155,7 @@ public class Fixture {
     }
 
     static void commit() throws Exception {
-        // A commit made by hand: metadata, a leader epoch, and an offset that no record has.
+        // An explicit commit, with metadata, a leader epoch, and an offset that no record has.
         try (var c = new KafkaConsumer<>(Map.<String, Object>of("bootstrap.servers", server, "group.id", "by-hand",
                 "enable.auto.commit", "false"), new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
             var p0 = new TopicPartition("orders", 0);
@@ -165,7 +165,7 @@ public class Fixture {
             c.commitSync(Map.of(p0, new OffsetAndMetadata(11, Optional.of(0), "note, with \u00fcmlaut"),
                 p1, new OffsetAndMetadata(7)));
         }
-        // A group that is deleted afterwards: tombstones.
+        // Deleting this group writes tombstones.
         try (var c = new KafkaConsumer<>(Map.<String, Object>of("bootstrap.servers", server, "group.id", "deleted",
                 "enable.auto.commit", "false"), new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
             c.commitSync(Map.of(new TopicPartition("orders", 0), new OffsetAndMetadata(5)));
@@ -175,7 +175,7 @@ public class Fixture {
         }
     }
 
-    /** committed.tsv, as the broker itself answers. */
+    /** Writes committed.tsv from the offsets that the broker reports. */
     static void list(Path out) throws Exception {
         List<String> lines = new ArrayList<>();
         try (var a = Admin.create(Map.of("bootstrap.servers", server))) {

@@ -11,24 +11,24 @@ import org.apache.kafka.common.*;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * Runs the scripts of groups/ with Kafka's own consumers against a broker, and writes a transcript of each:
- * Groups.java BOOTSTRAP SCRIPTS_DIR OUT_DIR. The language is in groups/README.md.
+ * Runs the scripts in groups/ with Kafka's consumers against a broker, and writes a transcript of each.
+ * Usage: Groups.java BOOTSTRAP SCRIPTS_DIR OUT_DIR. groups/README.md describes the script language.
  */
 public class Groups {
-    /** What a script leaves out. */
+    /** Defaults for the settings that a script does not set. */
     static final Map<String, String> DEFAULTS = Map.of("auto.offset.reset", "earliest", "enable.auto.commit", "false",
         "fetch.max.wait.ms", "10", "retry.backoff.ms", "20");
     static final Map<String, Class<?>> ASSIGNORS = Map.of("range", RangeAssignor.class,
         "roundrobin", RoundRobinAssignor.class, "sticky", StickyAssignor.class,
         "cooperative-sticky", CooperativeStickyAssignor.class);
-    /** Milliseconds: of a poll, without news until a group counts as settled, and until a step gives up. */
+    /** In milliseconds: the poll timeout, the idle time after which a group is settled, and the step timeout. */
     static final long POLL = 10, QUIET = 300, LIMIT = 20_000;
 
     static String server;
     static Admin admin;
     static KafkaProducer<String, String> producer;
 
-    /** One script. Its topics and groups have a prefix of its own on the broker, which the transcript does not show. */
+    /** One run of a script. Its topics and groups get a unique prefix on the broker, which the transcript omits. */
     static class Story {
         final String prefix;
         final Map<String, Member> members = new TreeMap<>();
@@ -95,7 +95,7 @@ public class Groups {
                 .map(p -> offset(p, found.get(p))).collect(Collectors.joining(" "));
         }
 
-        /** Polls all of NAME=COUNT in turn until each has that many partitions and nothing happens any more. */
+        /** Polls each NAME=COUNT consumer in turn until it has that many partitions and the group is idle. */
         void settle(List<String> goals) throws Exception {
             Map<Member, Integer> wanted = new LinkedHashMap<>();
             for (String goal : goals) {
@@ -143,7 +143,7 @@ public class Groups {
             return p.toString().substring(prefix.length());
         }
 
-        /** " t-0 t-1", sorted. */
+        /** Formats partitions in sorted order, as " t-0 t-1". */
         String list(Collection<TopicPartition> partitions) {
             if (partitions.isEmpty()) return " nothing";
             return partitions.stream().sorted(Comparator.comparing(TopicPartition::topic)
@@ -166,23 +166,23 @@ public class Groups {
         }
     }
 
-    /** Whatever a member does. */
+    /** An action of a member. */
     interface Step {
         void run() throws Exception;
     }
 
-    /** A consumer, and what it has seen in this step. */
+    /** A consumer and the events it has seen in the current step. */
     static class Member implements ConsumerRebalanceListener {
         final Story story;
         final String name;
         final List<String> events = new ArrayList<>();
-        /** What it does when it is told the next time: "assigned" -> [seek, t-0, 1]. */
+        /** The step to run on the next listener callback, such as "assigned" -> [seek, t-0, 1]. */
         final Map<String, List<String>> reactions = new HashMap<>();
         KafkaConsumer<String, String> consumer;
         String group;
-        /** Whether it has been told of an assignment since it subscribed. */
+        /** Whether the listener has received an assignment since the consumer subscribed. */
         boolean joined;
-        /** What it was assigned by the last event, if that was one of those. */
+        /** The partitions of the last event, if that event was an assignment. */
         final Set<TopicPartition> added = new HashSet<>();
 
         Member(Story story, String name) {
@@ -200,7 +200,7 @@ public class Groups {
                 step.run();
             } catch (KafkaException | IllegalStateException | IllegalArgumentException e) {
                 String error = "error " + error(e);
-                // Some come back at every poll.
+                // Some errors recur on every poll.
                 if (events.isEmpty() || !events.get(events.size() - 1).equals(error)) events.add(error);
             }
         }
@@ -285,7 +285,7 @@ public class Groups {
                 .map(o -> story.offset(o.getKey(), o.getValue())).sorted().collect(Collectors.joining(" ")));
         }
 
-        /** Polls until COUNT records have come; with 0 for a while, in which nothing should come. */
+        /** Polls until COUNT records have arrived. With 0, polls for a while and expects none. */
         void poll(int count) {
             Map<TopicPartition, StringBuilder> read = new TreeMap<>(Comparator.comparing(TopicPartition::toString));
             long end = System.currentTimeMillis() + (count == 0 ? QUIET : LIMIT);
@@ -303,28 +303,28 @@ public class Groups {
             }
         }
 
-        /** Polls until it has been told that partitions are EVENT, or until a poll fails. */
+        /** Polls until the listener reports EVENT, or until a poll fails. */
         void await(String event) {
             long end = System.currentTimeMillis() + LIMIT;
             while (events.stream().noneMatch(e -> e.startsWith(event)) && System.currentTimeMillis() < end)
                 pollAndGiveBack();
         }
 
-        /** Polls until its group waits for the others. */
+        /** Polls until the group is waiting for its other members. */
         void join() throws Exception {
             long end = System.currentTimeMillis() + LIMIT;
             while (story.state(group) != GroupState.PREPARING_REBALANCE && System.currentTimeMillis() < end)
                 pollAndGiveBack();
         }
 
-        /** A poll after which every position is where it was. */
+        /** Polls and then restores every position. */
         void pollAndGiveBack() {
             var records = consumer.poll(Duration.ofMillis(POLL));
             for (var p : records.partitions()) {
                 try {
                     consumer.seek(p, records.records(p).get(0).offset());
                 } catch (IllegalStateException e) {
-                    // With the consumer protocol it can be gone between two calls.
+                    // With the consumer protocol, a partition can be revoked between two calls.
                 }
             }
         }
@@ -334,7 +334,7 @@ public class Groups {
         }
 
         void told(String event, Collection<TopicPartition> partitions) {
-            // Assignments in a row are one: in how many rounds they come depends on who is faster.
+            // Merge consecutive assignments, because the number of rounds depends on timing.
             boolean isMore = event.equals("assigned") && !events.isEmpty()
                 && events.get(events.size() - 1).equals("assigned" + story.list(added));
             if (isMore) events.remove(events.size() - 1);
@@ -365,7 +365,7 @@ public class Groups {
         }
     }
 
-    /** On a busy machine members miss each other, and the group takes more rounds than usual: then once more. */
+    /** Runs a script, and retries if load on the machine made the group take more rounds than usual. */
     static String run(String name, Path script) throws Exception {
         Path usual = script.resolveSibling(name + ".expected");
         String transcript = "";
@@ -385,7 +385,7 @@ public class Groups {
         try (var files = Files.list(Path.of(args[1]))) {
             scripts = files.filter(f -> f.toString().endsWith(".txt")).sorted().toList();
         }
-        // They wait more than they work.
+        // The scripts spend most of their time waiting.
         ExecutorService pool = Executors.newFixedThreadPool(8);
         List<Future<Path>> done = new ArrayList<>();
         for (Path script : scripts) {

@@ -10,16 +10,16 @@ import org.apache.kafka.common.header.Header;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /**
- * Reads every record of every topic that is not internal with Kafka's own
- * consumer: Reader.java BOOTSTRAP OUT_DIR writes read_uncommitted.tsv,
- * read_committed.tsv, and ends.tsv (where each of the two began and ended).
+ * Reads every record of every non-internal topic with Kafka's consumer.
+ * `Reader.java BOOTSTRAP OUT_DIR` writes read_uncommitted.tsv, read_committed.tsv,
+ * and ends.tsv, which has the start and end offsets of both reads.
  */
 public class Reader {
-    /** Of all records, from the reading that passes over none. */
+    /** Covers all records, because it is filled by the read that skips none. */
     static final Map<TopicPartition, TreeSet<Long>> offsets = new HashMap<>();
     static final List<String> ends = new ArrayList<>(List.of("#isolation\ttopic\tpartition\tstart\tend"));
 
-    /** Text with backslash escapes; null is \N; bytes that are no printable ASCII are \xHH. */
+    /** Escapes bytes as text. Null is \N, and bytes other than printable ASCII are \xHH. */
     static String escape(byte[] bytes) {
         if (bytes == null) return "\\N";
         StringBuilder out = new StringBuilder();
@@ -51,7 +51,7 @@ public class Reader {
             for (TopicPartition p : partitions) {
                 ends.add(String.join("\t", isolation, p.topic(), "" + p.partition(), "" + start.get(p), "" + end.get(p)));
                 var found = offsets.computeIfAbsent(p, any -> new TreeSet<>());
-                // A gap in front of a transaction that never ended is not passed: the last record is where it ends.
+                // The consumer does not skip a gap before an open transaction, so the read ends at the last record.
                 Long last = found.lower(end.get(p));
                 long goal = isolation.equals("read_uncommitted") ? end.get(p) : last == null ? 0 : last + 1;
                 c.assign(List.of(p));

@@ -12,8 +12,8 @@ import org.apache.kafka.common.utils.Exit;
 import org.apache.kafka.tools.consumer.group.ShareGroupCommand;
 
 /**
- * Has Kafka's share consumers and its tool for share groups work on thalweg's server, and prints what they see.
- *   RemoteShares.java BOOTSTRAP      the topic `t` has the records 0 to 5, and another member of the group `g` has the first
+ * Runs Kafka's share consumers and its share group tool against thalweg's server, and prints what they see.
+ *   RemoteShares.java BOOTSTRAP      topic `t` must have records 0 to 5, the first acquired by another member of group `g`
  */
 public class RemoteShares {
     static String server;
@@ -56,7 +56,7 @@ public class RemoteShares {
         System.out.println(taken);
     }
 
-    /** Two consumers with their defaults, whose fetches carry the acknowledgements, on compressed batches. */
+    /** Reads compressed batches with two default consumers, whose fetches carry the acknowledgements. */
     static void many() throws Exception {
         try (var admin = Admin.create(Map.of("bootstrap.servers", server))) {
             admin.createTopics(List.of(new NewTopic("u", 3, (short) 1))).all().get();

@@ -7,11 +7,11 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * Has Kafka's share consumers work on the topic `jobs`.
- *   ShareConsumers.java BOOTSTRAP fill COUNT              creates it, with the records 0, 1, ...
+ * Runs Kafka's share consumers on the topic `jobs`.
+ *   ShareConsumers.java BOOTSTRAP fill COUNT              creates the topic, with the records 0, 1, ...
  *   ShareConsumers.java BOOTSTRAP take GROUP [OFFSET=accept|release|reject ...]
- *                                   takes what is free, prints OFFSET:DELIVERIES of each, and releases all others
- *   ShareConsumers.java BOOTSTRAP stay GROUP RESET        joins until it has a partition, and ends without leaving the group
+ *                 acquires the available records, prints OFFSET:DELIVERIES for each, and releases those not listed
+ *   ShareConsumers.java BOOTSTRAP stay GROUP RESET        waits for an assignment, then exits without leaving the group
  */
 public class ShareConsumers {
     static final String TOPIC = "jobs";

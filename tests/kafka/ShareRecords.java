@@ -16,9 +16,9 @@ import org.apache.kafka.tools.consumer.ShareGroupMessageFormatter;
 import org.apache.kafka.tools.consumer.group.share.ShareGroupStateMessageFormatter;
 
 /**
- * Prints records of share groups as Kafka writes them, always the same:
- * whether they have fields of a later version, key and value in hexadecimal
- * digits, and what Kafka's formatters say of them.
+ * Prints a fixed set of share group records as Kafka serializes them. Each line says
+ * whether the record has fields from a later version, and has the key and value in
+ * hexadecimal and the output of Kafka's formatters.
  */
 public class ShareRecords {
     static final Random RANDOM = new Random(20);
@@ -44,7 +44,7 @@ public class ShareRecords {
         return Stream.generate(one).limit(RANDOM.nextInt(most + 1)).collect(Collectors.toList());
     }
 
-    /** What a later version may add. */
+    /** Adds fields such as a later version might add. */
     static <T extends Message> T later(boolean is, T message) {
         if (is) message.unknownTaggedFields().add(new RawTaggedField(3 + RANDOM.nextInt(50), new byte[RANDOM.nextInt(9)]));
         return message;

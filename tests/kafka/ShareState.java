@@ -18,9 +18,9 @@ import org.apache.kafka.tools.consumer.ShareGroupMessageFormatter;
 import org.apache.kafka.tools.consumer.group.share.ShareGroupStateMessageFormatter;
 
 /**
- * What Kafka reads in the share groups of a data directory: each record as its
- * formatters print it, and the state that its share coordinator has after it
- * has loaded them. ShareState.java DIR
+ * Prints the share groups of a data directory as Kafka reads them: each record through
+ * Kafka's formatters, and the share coordinator's state after loading the records.
+ * Usage: ShareState.java DIR
  */
 public class ShareState {
     static List<Path> logs(Path dir, String topic) throws IOException {
@@ -41,7 +41,7 @@ public class ShareState {
         if (out.size() > 0) System.out.println("record\t" + partition + "\t" + out.toString().trim());
     }
 
-    /** What a broker knows once it has loaded the partition. */
+    /** Describes the state of a broker that has loaded the partition. */
     static ShareCoordinatorShard shard(TopicPartition partition) {
         var log = new LogContext();
         var builder = new ShareCoordinatorShard.Builder(
@@ -81,7 +81,7 @@ public class ShareState {
                             .replay(record.offset(), -1, (short) -1, serde.deserialize(record.key(), record.value()));
                     }
                 } catch (CorruptRecordException e) {
-                    // The zeros that a killed process leaves behind its last batch: a broker cuts them off.
+                    // A killed process leaves zeros after its last batch, which a broker truncates.
                 }
             }
         }

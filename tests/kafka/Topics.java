@@ -1,7 +1,7 @@
 import java.util.*;
 import org.apache.kafka.clients.admin.*;
 
-/** Creates topics, all with one process: Topics.java BOOTSTRAP TOPIC=PARTITIONS... */
+/** Creates several topics in one process. Usage: Topics.java BOOTSTRAP TOPIC=PARTITIONS... */
 public class Topics {
     public static void main(String[] args) throws Exception {
         List<NewTopic> topics = new ArrayList<>();

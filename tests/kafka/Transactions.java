@@ -13,9 +13,9 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
  * Writes topics with transactions, in every codec, rolled, trimmed and
- * compacted. Every record has a header "outcome" that says what becomes of it:
- * plain (in no transaction), committed, aborted, or open (its transaction never
- * ends). Transactions.java BOOTSTRAP LOGS_DIR
+ * compacted. Every record has an "outcome" header: plain (outside a transaction),
+ * committed, aborted, or open (its transaction never ends).
+ * Usage: Transactions.java BOOTSTRAP LOGS_DIR
  */
 public class Transactions {
     /** 2024-01-01T00:00:00Z: every timestamp is this plus a fixed step. */
@@ -24,11 +24,11 @@ public class Transactions {
 
     static String server;
     static Admin admin;
-    /** Fixed: the same script in every run. */
+    /** Seeded, so that every run does the same. */
     static final Random random = new Random(42);
     static long number;
 
-    /** A producer, and what will become of its transaction. */
+    /** A producer and the planned outcome of its transaction. */
     static class Writer {
         final KafkaProducer<byte[], byte[]> producer;
         final boolean transactional;
@@ -37,7 +37,7 @@ public class Transactions {
         Writer(String id, String codec) {
             transactional = id != null;
             Map<String, Object> p = new HashMap<>(Map.of("bootstrap.servers", server, "linger.ms", "5000",
-                "compression.type", codec)); // one batch a flush
+                "compression.type", codec)); // one batch per flush
             if (transactional) p.putAll(Map.of("transactional.id", id, "transaction.timeout.ms", "900000"));
             producer = new KafkaProducer<>(p, new ByteArraySerializer(), new ByteArraySerializer());
             if (transactional) producer.initTransactions();
@@ -54,7 +54,7 @@ public class Transactions {
             outcome = null;
         }
 
-        /** One batch. */
+        /** Writes one batch. */
         void send(String topic, int count) {
             for (int i = 0; i < count; i++) send(topic, random.nextInt(8) == 0 ? null : "key-" + random.nextInt(12),
                 random.nextInt(8) == 0 ? null : "value-" + number + " ".repeat(random.nextInt(40)));
@@ -81,7 +81,7 @@ public class Transactions {
         admin.createTopics(List.of(new NewTopic(topic, 1, (short) 1).configs(config))).all().get();
     }
 
-    /** Transactions of all writers that may have any, interleaved at random, all of them ended. */
+    /** Writes randomly interleaved transactions from all transactional writers, and ends them all. */
     static void interleave(String topic, List<Writer> writers, int steps) {
         for (int step = 0; step < steps; step++) {
             Writer w = writers.get(random.nextInt(writers.size()));
@@ -95,7 +95,7 @@ public class Transactions {
         for (Writer w : writers) if (w.outcome != null) w.end();
     }
 
-    /** A transaction that never ends, and what others write behind it. Closes the producer without its goodbye. */
+    /** Leaves a transaction open, writes other records after it, and closes the producer without ending it. */
     static void leaveOpen(String topic, Writer hanging, Writer other, Writer plain) {
         hanging.begin("open");
         hanging.send(topic, 2);
@@ -111,7 +111,7 @@ public class Transactions {
         hanging.producer.close(Duration.ZERO);
     }
 
-    /** Waits until the cleaner has been through all that it may clean. */
+    /** Waits until the log cleaner has processed everything that is cleanable. */
     static void awaitCleaned(Path logs, String topic) throws Exception {
         Path dir = logs.resolve(topic + "-0");
         for (int i = 0; i < 600; i++) {
@@ -127,14 +127,14 @@ public class Transactions {
         throw new IllegalStateException(topic + " is not compacted");
     }
 
-    /** Every key written often, in transactions and outside; tombstones; two passes of the cleaner; a tail as written. */
+    /** Overwrites every key in and outside transactions, with tombstones, two cleaner passes and an uncompacted tail. */
     static void compacted(Path logs, String topic, List<Writer> writers) throws Exception {
         Writer once = new Writer(null, "none"), filler = new Writer(null, "none");
         once.send(topic, "key-0", "the only batch of its producer: its header stays");
         once.producer.close();
         for (int pass = 0; pass < 2; pass++) {
             for (int round = 0; round < 8; round++) keyed(topic, writers.get(round % writers.size()), pass + "-" + round);
-            // Each fills a segment, so that all before can be compacted.
+            // Each record fills a segment, so that everything before it can be compacted.
             for (String letter : List.of("x", "y")) {
                 filler.send(topic, "filler", letter.repeat(SEGMENT_BYTES - 200));
                 filler.producer.flush();
@@ -145,7 +145,7 @@ public class Transactions {
         filler.producer.close();
     }
 
-    /** A batch with a key of its own and three that others write, too; a transaction of its own if it can be one. */
+    /** Writes a batch with one unique key and three shared keys, in its own transaction if the writer is transactional. */
     static void keyed(String topic, Writer w, String own) {
         if (w.transactional) w.begin(random.nextInt(3) == 0 ? "aborted" : "committed");
         w.send(topic, own, "own-" + number);
@@ -155,8 +155,8 @@ public class Transactions {
         if (w.transactional) w.end();
     }
 
-    /** A group that commits offsets in transactions, of which the last one that counts says 3. */
-    @SuppressWarnings("removal") // a group by its name alone, without a member
+    /** Commits a group's offsets in transactions. The last committed offset is 3. */
+    @SuppressWarnings("removal") // group metadata with only a group ID, and no member
     static void commitOffsets(Writer w) {
         var group = new ConsumerGroupMetadata("transactional");
         for (var commit : List.of(Map.entry(2L, "committed"), Map.entry(3L, "committed"), Map.entry(7L, "aborted"))) {
@@ -187,7 +187,7 @@ public class Transactions {
         var zstd = new Writer("zstd", "zstd");
         interleave("zstd", List.of(zstd, a), 12);
 
-        // An aborted transaction whose beginning is deleted.
+        // An aborted transaction whose first records are deleted.
         a.begin("aborted");
         b.begin("aborted");
         for (int i = 0; i < 5; i++) {

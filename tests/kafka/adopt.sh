@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Starts a broker whose partitions hold the bytes of the NAME-N directories
-# below LOGS, so that Kafka's own clients can read them.
+# Starts a broker on copies of the NAME-N partition directories in LOGS, so that
+# Kafka's clients can read them.
 #   adopt.sh LOGS DATA_DIR PORT [KEY=VALUE...]      (stop: broker.sh stop DATA_DIR)
-# A fresh broker makes the topics, stops, gets the files in place of its own and
-# starts again. Everything but partition.metadata (the topic's id is the
-# broker's to give) is taken over. THALWEG_KAFKA_RECOVER=1 removes the mark of
-# the clean stop, so that the broker recovers every segment.
+# A new broker creates the topics and stops. Its files are then replaced and it is
+# restarted. Every file is copied except partition.metadata, because the broker
+# assigns the topic ID. THALWEG_KAFKA_RECOVER=1 removes the clean shutdown marker,
+# so that the broker recovers every segment.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/common.sh"
@@ -45,7 +45,7 @@ for dir in "$logs"/*-[0-9]*/; do
         esac
     done
 done
-# What these say is about the empty partitions.
+# These files describe the empty partitions, so they are now stale.
 rm -f "$data"/logs/{recovery-point-offset-checkpoint,replication-offset-checkpoint,log-start-offset-checkpoint}
 [ "${THALWEG_KAFKA_RECOVER:-0}" = 0 ] || rm -f "$data/logs/.kafka_cleanshutdown"
 "$here/broker.sh" start "$data" "$port" log.retention.ms=-1 "$@"

@@ -1,7 +1,7 @@
-//! Kafka's own assignors share out partitions as ours do. Skips where Kafka is not installed; see `tests/kafka/README.md`.
+//! Thalweg's assignors, compared with Kafka's. Skips if Kafka is not installed; see `tests/kafka/README.md`.
 
 #![cfg(unix)] // shell scripts start Kafka
-#![expect(clippy::print_stdout, reason = "a skip is said")]
+#![expect(clippy::print_stdout, reason = "reports a skipped test")]
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,13 +15,13 @@ use thalweg::{
     StickyAssignor, TopicPartition,
 };
 
-/// Exit code of the scripts where Kafka or Java is missing.
+/// The exit code of the scripts if Kafka or Java is missing.
 const SKIPPED: i32 = 77;
 
-/// Members that come and go. With the sticky assignors all subscribe to the same topics: for others Kafka's answer is not the
-/// only one that is as even.
+/// Members join and leave at random. With the sticky assignors, all members subscribe to the same topics, because
+/// otherwise Kafka's result is only one of several equally balanced ones.
 #[test]
-fn kafka_shares_out_alike() {
+fn assignors_match_kafka_on_random_groups() {
     let mut random = numbers();
     let (mut questions, mut answers) = (String::new(), Vec::new());
     let assignors: [&dyn PartitionAssignor; 4] =
@@ -33,7 +33,7 @@ fn kafka_shares_out_alike() {
         let mut members: Vec<MemberSubscription> = Vec::new();
         for generation in 0..5 {
             members.retain(|_| 0 < random(4));
-            // Kafka goes through its members in the order of a hash map, which for these ids is that of the alphabet.
+            // Kafka iterates over members in hash map order, which for these ids is alphabetical.
             for id in ('a'..='j').map(String::from) {
                 if random(4) == 0 && members.iter().all(|member| member.member_id != id) {
                     let topics: Vec<_> = counts.keys().filter(|_| is_sticky || 0 < random(3)).cloned().collect();
@@ -41,7 +41,7 @@ fn kafka_shares_out_alike() {
                 }
             }
             if members.is_empty() {
-                continue; // Kafka never asks for that
+                continue; // Kafka never assigns an empty group
             }
             let assigned = assignor.assign(&counts, &members);
             questions += &question(assignor, &counts, &members);
@@ -60,7 +60,7 @@ fn kafka_shares_out_alike() {
     }
 }
 
-/// The answers of `Assignors.java`; `None` where Kafka is missing, which is said.
+/// Returns the output of `Assignors.java`, or prints a notice and returns `None` if Kafka is missing.
 fn ask_kafka(questions: &str) -> Option<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka");
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -103,7 +103,7 @@ fn words(words: impl IntoIterator<Item: Display>) -> String {
     words.into_iter().map(|word| word.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Numbers below a limit that look like chance and are the same each time.
+/// Returns a deterministic pseudo-random generator of numbers below a given limit.
 fn numbers() -> impl FnMut(i32) -> i32 {
     let mut state = 1_u64;
     move |limit| {

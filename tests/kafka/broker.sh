@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# A single-node KRaft broker on 127.0.0.1.
+# Starts or stops a single-node KRaft broker on 127.0.0.1.
 #   broker.sh start DATA_DIR PORT [KEY=VALUE...]   (the controller takes PORT+1)
 #   broker.sh stop DATA_DIR
-# Partition directories are in DATA_DIR/logs, its own log is DATA_DIR/broker.out, of all its starts.
-# KEY=VALUE are extra broker settings. A broker nobody stops ends by itself
-# after THALWEG_KAFKA_TTL seconds (default 1800). Exit 77: no cache or no java.
-# THALWEG_KAFKA_JVM replaces the options of the JVM, which are those for a quick start.
+# Partition directories are in DATA_DIR/logs. The output of every run is appended to DATA_DIR/broker.out.
+# KEY=VALUE are extra broker settings. A broker that is not stopped exits after
+# THALWEG_KAFKA_TTL seconds (default 1800). Exit 77: no cache or no java.
+# THALWEG_KAFKA_JVM replaces the default JVM options, which are tuned for a quick start.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/common.sh"
@@ -77,7 +77,7 @@ CONF
             tail -20 "$data/broker.out" >&2
             exit 1
         fi
-        # It answers: the port is open, and an API request is served.
+        # The broker is ready once the port is open and it serves an API request.
         if (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null &&
             timeout 30 "$here/run.sh" org.apache.kafka.tools.BrokerApiVersionsCommand \
                 --bootstrap-server "127.0.0.1:$port" >/dev/null 2>&1; then

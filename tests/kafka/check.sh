@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Has Kafka's own dump tool read every file of the partition directories given
-# (or of all NAME-N directories directly below a folder).
+# Runs Kafka's dump tool on every file of the given partition directories, or of
+# all NAME-N directories directly inside a given directory.
 #   check.sh [--gaps] DIR...
-# The tool itself exits 0 on most damage, so what it prints decides here.
-# --gaps accepts missing offsets, as compaction leaves them, and times in an
-# index whose batch has lost its records: Kafka's own cleaner leaves both.
-# Exit 0: nothing to object; 1: what was found is on stdout; 77: no cache.
+# The tool exits 0 on most corruption, so this script inspects its output.
+# --gaps accepts missing offsets, and time index entries whose batch has lost its
+# records. Kafka's log cleaner produces both.
+# Exit 0: no problems; 1: problems are listed on stdout; 77: no cache.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/common.sh"
@@ -45,7 +45,7 @@ for dir in "${dirs[@]}"; do
 done
 
 failed=0
-# Prose of the tool that means damage; record lines (they start with '|') can hold anything.
+# Messages that indicate corruption. Record lines, which start with '|', can contain anything.
 damage='isvalid: false|invalid bytes at the end|^Mismatches in|^  Index (offset|timestamp):'
 damage+='|^Found (timestamp mismatch|out of order)|^The following indexed offsets'
 damage+='|^Indexed offset:|[Cc]orrupt|^Exception in thread|^Caused by:|Exception:|^Index timestamp:'

@@ -1,4 +1,4 @@
-//! Compacts logs that Kafka wrote, with transactions, and computes a second time what has to be left of them.
+//! Compacts transactional logs that Kafka wrote, and compares the result with a model of compaction.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,15 +13,15 @@ use thalweg::{
 
 use super::compare::{Row, is_codec_left_out, read};
 
-/// What the format fixes of a batch that is compacted.
+/// The header fields of a batch that the format determines after compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) base_offset: Offset,
     pub(crate) last_offset: Offset,
     pub(crate) attributes: i16,
-    /// The first record's time, if there is no horizon.
+    /// The first record's timestamp, unless the batch has a delete horizon.
     pub(crate) base_timestamp: Option<i64>,
-    /// From when on tombstones and markers may go.
+    /// The delete horizon: the time from which tombstones and markers may be removed.
     pub(crate) horizon: Option<i64>,
     pub(crate) max_timestamp: i64,
     pub(crate) producer_id: i64,
@@ -57,7 +57,7 @@ impl Header {
         }
     }
 
-    /// What stays as long as anything does.
+    /// Returns the fields that compaction must preserve as long as the batch exists.
     fn identity(&self) -> impl PartialEq + use<> {
         let flags = self.attributes & !(CODEC | HAS_HORIZON);
         let producer = (self.producer_id, self.producer_epoch, self.base_sequence);
@@ -77,7 +77,7 @@ impl Header {
     }
 }
 
-/// The batches of each segment in a partition's directory, by base offset.
+/// Returns the batch headers of each segment in a partition's directory, by the segment's base offset.
 pub(crate) fn segments(dir: &Path) -> BTreeMap<Offset, Vec<Header>> {
     let mut segments = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()) {
@@ -94,13 +94,13 @@ pub(crate) fn segments(dir: &Path) -> BTreeMap<Offset, Vec<Header>> {
     segments
 }
 
-/// A partition at one moment.
+/// The contents of a partition at one moment.
 struct Partition {
     name: TopicPartition,
     uncommitted: Vec<Row>,
     committed: Vec<Row>,
     headers: Vec<Header>,
-    /// Where the segment begins that is never compacted.
+    /// The base offset of the active segment, which is never compacted.
     active: Offset,
 }
 
@@ -118,13 +118,13 @@ impl Partition {
         }
     }
 
-    /// The batch that has the record at `offset`.
+    /// Returns the batch that contains `offset`.
     fn batch(&self, offset: Offset) -> &Header {
         let behind = self.headers.partition_point(|header| header.base_offset <= offset);
         &self.headers[behind - 1]
     }
 
-    /// The records that a compaction at `now` leaves.
+    /// Returns the records that a compaction at `now` must retain.
     fn compacted(&self, now: i64) -> Vec<Row> {
         let counted = self.uncommitted.iter().filter(|(offset, row)| *offset < self.active && outcome(row) == "counts");
         let latest: BTreeMap<_, _> = counted.map(|(offset, row)| (key(row), *offset)).collect();
@@ -139,13 +139,13 @@ impl Partition {
         self.uncommitted.iter().filter(stays).cloned().collect()
     }
 
-    /// The marker that ends the transaction of a batch.
+    /// Returns the marker that ends the transaction of `batch`.
     fn marker_of(&self, batch: &Header) -> Option<&Header> {
         let ends = |other: &&Header| other.is_marker() && other.producer_id == batch.producer_id;
         self.headers.iter().filter(|other| batch.base_offset < other.base_offset).find(ends)
     }
 
-    /// Looks at what a compaction at `now` has made of it.
+    /// Asserts that `after` is a correct result of compacting this partition at `now`.
     fn check(&self, after: &Partition, now: i64) {
         let name = &self.name;
         assert_eq!(after.uncommitted, self.compacted(now), "{name}");
@@ -157,7 +157,7 @@ impl Partition {
             let batch = self.batch(left.base_offset);
             assert!(left.identity() == batch.identity(), "{name}: {left:?} of {batch:?}");
             assert!(left.record_count <= batch.record_count, "{name}: {left:?} of {batch:?}");
-            // No marker is forgotten before what it decides about, nor before its time.
+            // A marker must outlive its transaction's batches and its delete horizon.
             if left.is_in_transaction()
                 && let Some(marker) = self.marker_of(left)
             {
@@ -171,7 +171,7 @@ impl Partition {
         }
     }
 
-    /// Markers that are no longer needed, and are there.
+    /// Returns the number of markers that remain although their transactions have no batches left.
     fn idle_markers(&self) -> usize {
         let ended = self.headers.iter().filter(|batch| batch.is_in_transaction());
         let needed: Vec<_> = ended.filter_map(|batch| self.marker_of(batch)).collect();
@@ -180,8 +180,8 @@ impl Partition {
     }
 }
 
-/// Compacts every topic in a copy of a directory that Kafka wrote, again and again while time goes by and records come
-/// in. Returns how many records that made go.
+/// Compacts every topic in a copy of a Kafka directory repeatedly, while time advances and records are appended.
+/// Returns the number of records removed.
 pub(crate) fn compact(dir: &Path) -> usize {
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(dir, BrokerConfig::new()).unwrap();
@@ -189,8 +189,9 @@ pub(crate) fn compact(dir: &Path) -> usize {
     let look = || names.iter().map(|name| Partition::look(&broker, dir, name)).collect::<Vec<_>>();
     let count = |partitions: &[Partition]| partitions.iter().map(|log| log.uncommitted.len()).sum::<usize>();
     let mut removed = 0;
-    // Tombstones are met, their day is not over, it is. Then also that of those that Kafka had met. Markers go when what
-    // they decide about has gone, which for the last batch of a segment can take until that becomes one with others.
+    // The first round sets the delete horizons, the second is before they expire, and the third is after. The fourth
+    // passes the horizons that Kafka set. Markers are removed after their transactions, which for the last batch of a
+    // segment can take until that segment is merged with others.
     let waits = [Duration::ZERO, DAY - Duration::from_secs(60), DAY, 7000 * DAY].into_iter().chain([DAY; 12]);
     for (round, wait) in waits.enumerate() {
         disk.clock().advance(wait);
@@ -205,18 +206,18 @@ pub(crate) fn compact(dir: &Path) -> usize {
         if round > 3 && after.iter().all(|partition| partition.idle_markers() == 0) {
             broker.close().unwrap();
             let found = verify(dir).unwrap();
-            assert!(found.worst().is_none_or(|worst| worst == Severity::Note), "{found}"); // files that a fixture leaves out
+            assert!(found.worst().is_none_or(|worst| worst == Severity::Note), "{found}"); // the fixture omits some files
             return removed;
         }
     }
-    panic!("markers stay that say nothing");
+    panic!("obsolete markers were never removed");
 }
 
-/// Has all topics compacted that this build can read.
+/// Enables compaction for all topics that this build can decode, and returns their partitions.
 fn to_compact(broker: &Broker) -> Vec<TopicPartition> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
     let config = config.internal_segment_bytes(SEGMENT_BYTES as u64).delete_retention(DAY);
-    let topics = broker.topics().into_iter().filter(|topic| !topic.name().starts_with("__")); // Kafka's own
+    let topics = broker.topics().into_iter().filter(|topic| !topic.name().starts_with("__")); // skips Kafka's internal topics
     let mut names: Vec<_> = topics.map(|topic| TopicPartition::new(topic.name(), 0)).collect();
     names.retain(|name| {
         let start = broker.partition(name).unwrap().log_start().unwrap();
@@ -227,20 +228,20 @@ fn to_compact(broker: &Broker) -> Vec<TopicPartition> {
     names
 }
 
-/// Sends to each partition what supersedes some of its records, and has it roll.
+/// Sends records that supersede earlier ones to each partition, and makes it roll.
 fn send(broker: &Broker, names: &[TopicPartition], round: usize) {
     let producer = broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
     for topic in names.iter().map(TopicPartition::topic) {
         let send = |record: ProducerRecord<'_>| producer.send(record.partition(0)).unwrap().detach();
         send(ProducerRecord::new(topic, &format!("again {round}")).key("key-1"));
         send(ProducerRecord::tombstone(topic, &format!("key-{}", 2 + round % 3)));
-        // Each has a segment to itself: all before may be compacted.
+        // Each filler gets its own segment, so everything before it can be compacted.
         (0..2).for_each(|_| send(ProducerRecord::new(topic, &"x".repeat(SEGMENT_BYTES - 200)).key("filler")));
     }
     producer.close().unwrap();
 }
 
-/// The last committed value of every key.
+/// Returns the last committed value of every key.
 fn values(rows: &[Row]) -> BTreeMap<&str, &str> {
     let counted = rows.iter().filter(|(_, row)| outcome(row) == "counts" && key(row) != NULL);
     let mut values: BTreeMap<_, _> = counted.map(|(_, row)| (key(row), value(row))).collect();
@@ -251,7 +252,7 @@ fn values(rows: &[Row]) -> BTreeMap<&str, &str> {
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const SEGMENT_BYTES: usize = 1500;
 
-/// Null, in a row.
+/// The representation of null in a row.
 const NULL: &str = "\\N";
 
 fn key(row: &str) -> &str {
@@ -262,7 +263,7 @@ fn value(row: &str) -> &str {
     row.split('\t').nth(4).unwrap()
 }
 
-/// What became of the record, as whoever sent it says.
+/// Returns the transaction outcome that the sender recorded in the row: `aborted`, `open`, or otherwise `counts`.
 fn outcome(row: &str) -> &str {
     ["aborted", "open"].into_iter().find(|outcome| row.contains(&format!("outcome={outcome}"))).unwrap_or("counts")
 }

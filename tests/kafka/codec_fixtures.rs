@@ -1,5 +1,5 @@
-//! What Apache Kafka's producer wrote in every codec and at several levels, and where it put keys:
-//! `tests/fixtures/kafka-*-codecs/HOW.md` says how it was made. And the same records, written by thalweg at every level.
+//! Records that Kafka's producer wrote with every codec and several levels, and the partitions that it chose for keys.
+//! `tests/fixtures/kafka-*-codecs/HOW.md` describes the fixture. Thalweg also writes the same records at every level.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1-codecs")
 }
 
-/// The partitions of the fixture.
+/// Returns the names of the fixture's partition directories.
 fn partitions() -> Vec<String> {
     let names = fs::read_dir(fixture()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| name.ends_with("-0")).collect();
@@ -32,7 +32,7 @@ fn copy() -> tempfile::TempDir {
     dir
 }
 
-/// The codec of each batch of a log, as a number.
+/// Returns the codec id of each batch in a segment.
 fn codecs_of(log: &Path) -> Vec<u8> {
     let (bytes, mut codecs) = (fs::read(log).unwrap(), Vec::new());
     let mut rest = &bytes[..];
@@ -49,12 +49,12 @@ fn id(topic: &str) -> u8 {
 }
 
 #[test]
-fn every_codec_and_level_of_kafka_is_read() {
+fn kafka_batches_of_every_codec_and_level_are_readable() {
     let dir = copy();
     let mut topics: Vec<_> = partitions().into_iter().map(|name| name.trim_end_matches("-0").to_owned()).collect();
     topics.retain(|topic| topic != "idempotent");
     assert_eq!(topics.len(), 12, "{topics:?}");
-    for open in ["copied", "closed in order"] {
+    for open in ["copied", "after a clean close"] {
         let broker = Broker::open(dir.path()).unwrap();
         assert!(broker.recovery().failed.is_empty(), "{open}: {}", broker.recovery());
         for topic in &topics {
@@ -70,7 +70,7 @@ fn every_codec_and_level_of_kafka_is_read() {
 }
 
 #[test]
-fn every_level_of_a_topic_is_read() {
+fn every_topic_compression_level_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     write_levels(&broker, dir.path());
@@ -82,7 +82,7 @@ fn every_level_of_a_topic_is_read() {
 }
 
 #[test]
-fn keys_go_where_kafkas_producer_put_them() {
+fn key_partitioning_matches_kafka_fixture() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("keys", 12, TopicConfig::new().durability(Durability::Os)).unwrap();

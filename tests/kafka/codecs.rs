@@ -1,11 +1,12 @@
-//! The records of `Codecs.java`, computed a second time.
+//! A reimplementation of the records that `Codecs.java` generates.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use thalweg::{Acks, Broker, Compression, Durability, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-/// A record, without its place in a log.
+/// The contents of a record, without its partition and offset.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Written {
     pub(crate) timestamp: i64,
@@ -19,7 +20,7 @@ pub(crate) const RECORDS: i64 = 24;
 pub(crate) const PER_BATCH: i64 = 8;
 const LONG_VALUE: usize = 70_000;
 
-/// Record `n`, from 0.
+/// Returns record `n`, counting from 0.
 pub(crate) fn written(n: i64) -> Written {
     let key = match n % 5 {
         0 => None,
@@ -55,7 +56,7 @@ fn value(n: i64) -> Option<String> {
     Some(value)
 }
 
-/// What is in partition 0 of `topic`, offset by offset from 0.
+/// Reads all records of partition 0 of `topic`, and asserts that their offsets are contiguous from 0.
 pub(crate) fn read_all(broker: &Broker, topic: &str) -> thalweg::Result<Vec<Written>> {
     let partition = broker.partition(&TopicPartition::new(topic, 0))?;
     let mut read = Vec::new();
@@ -72,11 +73,11 @@ pub(crate) fn read_all(broker: &Broker, topic: &str) -> thalweg::Result<Vec<Writ
     Ok(read)
 }
 
-/// Sends records `from..to` to partition 0 of `topic`, as one batch.
-pub(crate) fn send(broker: &Broker, topic: &str, compression: Compression, (from, to): (i64, i64)) {
+/// Sends the records with the given `numbers` to partition 0 of `topic`, as one batch.
+pub(crate) fn send(broker: &Broker, topic: &str, compression: Compression, numbers: Range<i64>) {
     let config = ProducerConfig::new().compression_type(compression).batch_size(1 << 20);
     let producer = broker.producer(config.linger(std::time::Duration::from_secs(3600))).unwrap();
-    for written in (from..to).map(written) {
+    for written in numbers.map(written) {
         let mut record = match &written.value {
             Some(value) => ProducerRecord::new(topic, value),
             None => ProducerRecord::tombstone(topic, written.key.as_deref().unwrap_or_default()),
@@ -92,7 +93,7 @@ pub(crate) fn send(broker: &Broker, topic: &str, compression: Compression, (from
     producer.close().unwrap();
 }
 
-/// The codecs and levels that a topic is tried with, with the topic's name.
+/// Returns a topic name and configuration for each codec and level under test.
 pub(crate) fn levels() -> impl Iterator<Item = (String, TopicConfig)> {
     let os = || TopicConfig::new().durability(Durability::Os);
     let gzip = [-1, 1, 9].map(|level| (Compression::Gzip, level, os().compression_gzip_level(level)));
@@ -104,13 +105,14 @@ pub(crate) fn levels() -> impl Iterator<Item = (String, TopicConfig)> {
         .map(|(codec, level, config)| (format!("{codec}.{level}"), config.compression_type(codec)))
 }
 
-/// Writes the records to a topic for each of [`levels`], in batches that were finished without compression.
+/// Writes the records to one topic for each of [`levels`], as uncompressed batches that the topic then compresses.
 pub(crate) fn write_levels(broker: &Broker, dir: &Path) {
     broker.create_topic("plain", 1, TopicConfig::new()).unwrap();
-    let batches = (0..RECORDS / PER_BATCH).map(|number| (number * PER_BATCH, (number + 1) * PER_BATCH));
-    batches.for_each(|batch| send(broker, "plain", Compression::None, batch));
+    for batch in 0..RECORDS / PER_BATCH {
+        send(broker, "plain", Compression::None, batch * PER_BATCH..(batch + 1) * PER_BATCH);
+    }
     let bytes = fs::read(dir.join("plain-0/00000000000000000000.log")).unwrap();
-    // The file of an open log can have room behind its end.
+    // The segment of an open log may have a preallocated tail.
     let size = broker.partition(&TopicPartition::new("plain", 0)).unwrap().size().unwrap() as usize;
     for (topic, config) in levels() {
         broker.create_topic(&topic, 1, config).unwrap();
@@ -119,7 +121,7 @@ pub(crate) fn write_levels(broker: &Broker, dir: &Path) {
         while !rest.is_empty() {
             let size = 12 + u32::from_be_bytes(rest[8..12].try_into().unwrap()) as usize;
             let (batch, tail) = rest.split_at(size);
-            let batch = [&[0; 8], &batch[8..]].concat(); // as its producer sent it
+            let batch = [&[0; 8], &batch[8..]].concat(); // a producer sends base offset 0
             partition.append_batch(&batch, Acks::All).unwrap();
             rest = tail;
         }

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Has a real broker write the same records in every codec and level, and keys
-# that its producer places (Codecs.java), below DATA_DIR/logs, has Kafka's own
-# consumer list them (Reader.java) in OUT_DIR, and stops the broker, on every
-# path.
+# Writes the same records in every codec and level, and keyed records that Kafka's
+# producer partitions, to a Kafka broker in DATA_DIR/logs (Codecs.java). Then lists
+# them in OUT_DIR with Kafka's consumer (Reader.java). Always stops the broker.
 #   codecs.sh DATA_DIR OUT_DIR PORT
 # Exit 77: no cache or no java.
 set -euo pipefail

@@ -1,4 +1,4 @@
-# Sourced by the scripts beside it: the pinned version and where its jars live.
+# Sourced by the other scripts. Sets the pinned Kafka version and the location of its jars.
 KAFKA_VERSION=${THALWEG_KAFKA_VERSION:-4.2.1}
 KAFKA_SCALA=2.13
 

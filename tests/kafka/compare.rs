@@ -1,4 +1,4 @@
-//! What thalweg reads, compared with what Kafka's own consumer printed (`Reader.java`).
+//! Comparison of the records that thalweg reads with the listings that Kafka's consumer printed (`Reader.java`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,22 +8,23 @@ use thalweg::{
     Broker, Compression, Error, ErrorKind, FetchOptions, IsolationLevel, Offset, Partition, Record, TopicPartition,
 };
 
-/// A record, with its offset beside the whole line of the list.
+/// A record's offset, and its whole line in the listing.
 pub(crate) type Row = (Offset, String);
 
-/// What the consumer printed for one partition.
+/// The listing of one partition.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Listed {
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
-    /// Kafka's readers stop there at `read_committed`.
+    /// The offset at which Kafka's `read_committed` consumers stop.
     pub(crate) last_stable: Offset,
     pub(crate) uncommitted: Vec<Row>,
     pub(crate) committed: Vec<Row>,
 }
 
 impl Listed {
-    /// What a reader of thalweg gets: behind Kafka's last stable offset goes on what is known to be committed.
+    /// Returns the records that thalweg must return. Unlike Kafka's listing, these include the committed records past
+    /// Kafka's last stable offset.
     pub(crate) fn expected(&self, level: IsolationLevel) -> Vec<Row> {
         if level == IsolationLevel::ReadUncommitted {
             return self.uncommitted.clone();
@@ -34,7 +35,7 @@ impl Listed {
     }
 }
 
-/// The lists in `dir`, by partition.
+/// Parses the listings in `dir`, by partition.
 pub(crate) fn listed(dir: &Path) -> BTreeMap<TopicPartition, Listed> {
     let mut listed: BTreeMap<_, Listed> = BTreeMap::new();
     for row in rows(&dir.join("ends.tsv")) {
@@ -58,7 +59,7 @@ pub(crate) fn listed(dir: &Path) -> BTreeMap<TopicPartition, Listed> {
     listed
 }
 
-/// Every record from `offset` on, fetched `max_bytes` at a time.
+/// Reads every record from `offset` on, in fetches of `max_bytes`.
 pub(crate) fn read(
     broker: &Broker,
     name: &TopicPartition,
@@ -70,7 +71,7 @@ pub(crate) fn read(
     read_partition(&partition, level, offset, max_bytes)
 }
 
-/// As [`read`], whoever opened the partition.
+/// Like [`read`], for a partition that is already open.
 pub(crate) fn read_partition(
     partition: &Partition,
     level: IsolationLevel,
@@ -90,7 +91,7 @@ pub(crate) fn read_partition(
     Ok(read)
 }
 
-/// Compares every partition of the lists in `dir`. Returns how many records were compared.
+/// Compares every partition in the listings in `dir`. Returns the number of records compared.
 pub(crate) fn compare(broker: &Broker, dir: &Path, max_bytes: usize) -> usize {
     let mut compared = 0;
     for (name, listed) in listed(dir) {
@@ -106,7 +107,7 @@ pub(crate) fn compare(broker: &Broker, dir: &Path, max_bytes: usize) -> usize {
     compared
 }
 
-/// Whether the crate was built without the codec of what cannot be read.
+/// Returns whether `error` is about a codec that this build does not include.
 pub(crate) fn is_codec_left_out(error: &Error) -> bool {
     let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
     let is_left_out = |codec: u8| !codecs[usize::from(codec)].is_supported();
@@ -118,7 +119,7 @@ fn rows(file: &Path) -> Vec<String> {
     text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
 }
 
-/// A record in the notation of `Reader.java`.
+/// Formats a record in the notation of `Reader.java`.
 fn row_of(partition: &TopicPartition, record: Record<'_>) -> String {
     let header = |header: thalweg::Header<'_>| format!("{}={}", text(Some(header.key_bytes())), text(header.value()));
     let headers: Vec<_> = record.headers().map(header).collect();
@@ -128,7 +129,7 @@ fn row_of(partition: &TopicPartition, record: Record<'_>) -> String {
     format!("{topic}\t{number}\t{offset}\t{key}\t{value}\t{timestamp}\t{headers}")
 }
 
-/// `\N` is null, `\xHH` a byte.
+/// Escapes bytes as in the listings: `\N` is null, and `\xHH` is a byte.
 fn text(bytes: Option<&[u8]>) -> String {
     let escape = |byte: &u8| match byte {
         b'\\' => "\\\\".to_owned(),

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Fetches Apache Kafka's jars into a cache folder outside the tree.
+# Downloads Apache Kafka's jars into a cache directory outside the repository.
 #   fetch.sh [CACHE_DIR]
-# The last line printed is the folder. Does nothing when it is already filled.
+# The last line printed is the directory. Does nothing if the cache is already filled.
 # Exit 77: no java, no mvn, or the artifacts cannot be reached.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/common.sh"
@@ -19,7 +19,7 @@ cache=$(cd "$cache" && pwd)
 work=$(mktemp -d "$cache/.fetch.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
-# Connect comes with kafka-tools but nothing here uses it: a third of the jars.
+# Connect is an unused dependency of kafka-tools and makes up a third of the jars.
 cat >"$work/pom.xml" <<POM
 <project>
   <modelVersion>4.0.0</modelVersion>

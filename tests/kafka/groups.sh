@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Has a real broker and Kafka's own consumers run the scripts of groups/, and
-# writes their transcripts to OUT_DIR (Groups.java).
+# Runs the scripts in groups/ with Kafka's broker and consumers, and writes their
+# transcripts to OUT_DIR (Groups.java).
 #   groups.sh DATA_DIR OUT_DIR PORT [SCRIPTS_DIR]
-# groups.sh DATA_DIR groups PORT renews the transcripts that are kept there.
+# groups.sh DATA_DIR groups PORT regenerates the checked-in transcripts.
 # Exit 77: no cache or no java.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -13,8 +13,8 @@ data=$1 out=$2 port=$3 scripts=${4:-$here/groups}
 mkdir -p "$data" "$out"
 trap '"$here/broker.sh" stop "$data" >/dev/null 2>&1 || true' EXIT
 
-# Sessions that end, and heartbeats that come, within the patience of a test.
-# groups/README.md has them as well.
+# Session timeouts and heartbeat intervals short enough for a test.
+# groups/README.md documents these values.
 export THALWEG_KAFKA_TTL=600
 "$here/broker.sh" start "$data" "$port" offsets.topic.num.partitions=5 group.min.session.timeout.ms=500 \
     group.consumer.min.session.timeout.ms=500 group.consumer.session.timeout.ms=3000 \

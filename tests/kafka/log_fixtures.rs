@@ -1,4 +1,4 @@
-//! Logs that Apache Kafka wrote, read by thalweg: `tests/fixtures/kafka-*/HOW.md` says how they were made.
+//! Reading logs that Apache Kafka wrote. `tests/fixtures/kafka-*/HOW.md` describes the fixtures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,20 +11,20 @@ use thalweg::{
     TopicPartition, verify,
 };
 
-/// Partitions of a broker's `__consumer_offsets`; the fixture has those with records.
+/// The partition count of Kafka's `__consumer_offsets`. The fixture contains only the partitions with records.
 const OFFSETS_PARTITIONS: i32 = 50;
 
-/// The one with the records of group `billing`.
+/// The offsets partition of group `billing`.
 const BILLING: i32 = 9;
 
-/// Offset, key, value, timestamp, headers, as the list of what was sent has them.
+/// Offset, key, value, timestamp and headers, as in the listing of the records that were sent.
 type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, i64, String);
 
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1")
 }
 
-/// A copy of the broker's directory.
+/// Copies the fixture into a new data directory.
 fn copy() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("meta.properties"), "version=1\nnode.id=1\n").unwrap();
@@ -43,7 +43,7 @@ fn copy() -> tempfile::TempDir {
     dir
 }
 
-/// The rows of a list, split at tabs, without its headline.
+/// Returns the rows of a listing, split at tabs, without its header line.
 fn rows(file: &str) -> Vec<Vec<String>> {
     let text = fs::read_to_string(fixture().join(file)).unwrap();
     text.lines()
@@ -52,7 +52,7 @@ fn rows(file: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Undoes the list's escapes: `\N` is null, `\xHH` a byte.
+/// Reverses the listing's escapes: `\N` is null, and `\xHH` is a byte.
 fn unescape(text: &str) -> Option<Vec<u8>> {
     if text == "\\N" {
         return None;
@@ -110,9 +110,9 @@ fn row_of(record: Record<'_>) -> Row {
 }
 
 #[test]
-fn every_record_comes_back_and_control_records_do_not() {
+fn kafka_records_are_read_and_control_records_skipped() {
     let dir = copy();
-    for open in ["copied", "closed in order"] {
+    for open in ["copied", "after a clean close"] {
         let broker = Broker::open(dir.path()).unwrap();
         assert!(broker.recovery().failed.is_empty(), "{open}: {}", broker.recovery());
         assert_eq!(broker.recovery().cut_bytes(), 0);
@@ -143,7 +143,7 @@ fn every_record_comes_back_and_control_records_do_not() {
 }
 
 #[test]
-fn groups_go_on_where_kafka_had_them() {
+fn kafka_committed_offsets_are_loaded() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     let rows = rows("committed.tsv");
@@ -161,14 +161,14 @@ fn groups_go_on_where_kafka_had_them() {
 }
 
 #[test]
-fn groups_of_kafka_are_deleted_with_their_metadata() {
+fn deleting_kafka_group_writes_metadata_tombstone() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     let groups: BTreeSet<String> = rows("committed.tsv").into_iter().map(|row| row[0].clone()).collect();
     for group in &groups {
         broker.delete_group(group).unwrap();
     }
-    // What is left of a classic group says that there is none.
+    // The last record of a deleted classic group is a tombstone for its metadata.
     let partition = broker.partition(&TopicPartition::new("__consumer_offsets", BILLING)).unwrap();
     let records = partition.fetch(partition.high_watermark().unwrap() - 1, &Default::default()).unwrap();
     let records = records.decode(true).unwrap();
@@ -182,8 +182,8 @@ fn groups_of_kafka_are_deleted_with_their_metadata() {
     }
 }
 
-/// A copy of the whole directory that a broker has left after a clean stop: with records that were deleted, groups of both
-/// protocols and a share group, and 3 partitions for committed offsets.
+/// Copies the complete directory that a Kafka broker left after a clean shutdown. It has deleted records, groups of
+/// both protocols, a share group, and an offsets topic with three partitions.
 fn directory() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1-directory"), dir.path());
@@ -207,7 +207,7 @@ fn log_starts(broker: &Broker) -> [i64; 2] {
 }
 
 #[test]
-fn a_directory_of_kafka_goes_on_where_the_broker_stopped() {
+fn kafka_directory_opens_with_its_log_starts_and_offsets() {
     for is_clean in [true, false] {
         let dir = directory();
         if !is_clean {
@@ -226,7 +226,7 @@ fn a_directory_of_kafka_goes_on_where_the_broker_stopped() {
                 broker.topics().iter().map(|topic| (topic.name().to_owned(), topic.partitions())).collect();
             let expected = [("__consumer_offsets", 3), ("__share_group_state", 1), ("orders", 2)];
             assert_eq!(names, expected.map(|(name, partitions)| (name.to_owned(), partitions)));
-            // Updates have the key of the one before: compaction would take them.
+            // A state update has the same key as the previous one, so compaction would lose updates.
             let state = broker.topic("__share_group_state").unwrap();
             let settings: BTreeMap<_, _> = state.config().to_properties().into_iter().collect();
             assert_eq!((&*settings["cleanup.policy"], &*settings["retention.ms"]), ("delete", "-1"));
@@ -245,7 +245,7 @@ fn a_directory_of_kafka_goes_on_where_the_broker_stopped() {
 }
 
 #[test]
-fn a_directory_of_kafka_can_be_read_as_it_is() {
+fn kafka_directory_is_readable_without_conversion() {
     let dir = directory();
     let reader = ReadOnlyBroker::open(dir.path()).unwrap();
     let describe = |topics: Vec<TopicDescription>| {
@@ -263,7 +263,7 @@ fn a_directory_of_kafka_can_be_read_as_it_is() {
         assert_eq!(found, [(Some(2), Some(0)), (Some(1), Some(0))], "{group}");
     }
     let shared = reader.share_group("shared").unwrap();
-    assert_eq!(shared.partitions, [], "its member has taken nothing");
+    assert_eq!(shared.partitions, [], "the group's member has acquired no record");
     assert!(fs::read_dir(dir.path()).unwrap().all(|entry| entry.unwrap().path().extension() != Some("topic".as_ref())));
 
     let broker = Broker::open(dir.path()).unwrap();
@@ -272,7 +272,7 @@ fn a_directory_of_kafka_can_be_read_as_it_is() {
 }
 
 #[test]
-fn groups_of_kafka_are_read_without_a_broker() {
+fn read_only_broker_reads_kafka_groups() {
     let dir = copy();
     let reader = ReadOnlyBroker::open(dir.path()).unwrap();
     for row in rows("committed.tsv") {
@@ -284,9 +284,9 @@ fn groups_of_kafka_are_read_without_a_broker() {
     }
 }
 
-/// Its member has taken nothing, so nothing says where the group is.
+/// The group's member acquired no record, so Kafka stored no start offset.
 #[test]
-fn a_share_group_of_kafka_that_has_not_begun_begins_where_its_members_say() {
+fn uninitialized_kafka_share_group_uses_member_reset_policy() {
     for (reset, expected) in [(AutoOffsetReset::Earliest, 7), (AutoOffsetReset::Latest, 0)] {
         let dir = directory();
         let found = verify(dir.path()).unwrap();
@@ -305,9 +305,9 @@ fn a_share_group_of_kafka_that_has_not_begun_begins_where_its_members_say() {
     }
 }
 
-/// What Kafka's checkpoints vouch for is not cut off without a word, and what is wrong with them is told.
+/// Data below Kafka's recovery point is not truncated silently, and a corrupt checkpoint is reported.
 #[test]
-fn kafkas_checkpoints_are_believed_unless_they_are_damaged() {
+fn kafka_checkpoints_are_trusted_unless_corrupt() {
     let dir = directory();
     let log = dir.path().join("orders-0/00000000000000000000.log");
     let content = fs::read(&log).unwrap();

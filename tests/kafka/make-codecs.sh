@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes tests/fixtures/kafka-<version>-codecs/ anew with a real broker:
-# partitions in every codec and level, and where Kafka's producer put keys.
+# Regenerates tests/fixtures/kafka-<version>-codecs/ with a Kafka broker: partitions
+# in every codec and level, and the partition that Kafka's producer chose for each key.
 #   make-codecs.sh [OUT_DIR [PORT]]
 # Exit 77: no cache or no java.
 set -euo pipefail
@@ -17,7 +17,7 @@ for dir in "$work"/data/logs/*-[0-9]*; do
     __* | keys-*) continue ;;
     esac
     mkdir "$work/fixture/${dir##*/}"
-    # What else is there has no part in reading, and the other fixture has it.
+    # The other files are not needed for reading, and the main fixture covers them.
     cp "$dir"/*.log "$dir"/*.index "$dir"/*.timeindex "$work/fixture/${dir##*/}/"
     case ${dir##*/} in
     idempotent-*) cp "$dir"/*.snapshot "$work/fixture/${dir##*/}/" ;;
@@ -29,7 +29,7 @@ done
 } >"$work/fixture/places.tsv"
 mkdir -p "$out"
 if [ -f "$out/HOW.md" ]; then cp "$out/HOW.md" "$work/fixture/"; fi
-# Bytes, not text: no line-end conversion.
+# Binary files: no line ending conversion.
 echo '* -text' >"$work/fixture/.gitattributes"
 rm -rf "${out:?}"
 cp -r "$work/fixture" "$out"

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Makes tests/fixtures/kafka-<version>-consumer-groups/ anew: random stories that
-# Kafka's coordinator of consumer groups lives through (ConsumerGroupStories.java).
+# Regenerates tests/fixtures/kafka-<version>-consumer-groups/ by running random scenarios
+# against Kafka's consumer group coordinator (ConsumerGroupStories.java).
 #   make-consumer-groups.sh [OUT_DIR [FIRST_SEED END_SEED STEPS]]
 # Exit 77: no cache or no java.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-# The first version that records what ours does (KIP-1251, KIP-1263).
+# The first Kafka version that writes the same records as thalweg (KIP-1251, KIP-1263).
 export THALWEG_KAFKA_VERSION=${THALWEG_KAFKA_VERSION:-4.4.0}
 . "$here/common.sh"
 need_cache

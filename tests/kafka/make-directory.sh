@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes tests/fixtures/kafka-<version>-directory/ anew with a real broker: its
-# whole data directory after a clean stop, with deleted records and committed
-# offsets of groups of every protocol.
+# Regenerates tests/fixtures/kafka-<version>-directory/ with a Kafka broker: its whole
+# data directory after a clean shutdown, with deleted records and with committed
+# offsets for groups of every protocol.
 #   make-directory.sh [OUT_DIR [PORT]]
 # Exit 77: no cache or no java.
 set -euo pipefail
@@ -49,6 +49,6 @@ rm -rf "${out:?}"
 cp -r "$work/data/logs" "$out"
 rm -f "$out/.lock"
 if [ -f "$work/HOW.md" ]; then cp "$work/HOW.md" "$out/"; fi
-# Bytes, not text: no line-end conversion.
+# Binary files: no line ending conversion.
 echo '* -text' >"$out/.gitattributes"
 (cd "$out" && pwd)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes tests/fixtures/kafka-<version>/ anew with a real broker.
+# Regenerates tests/fixtures/kafka-<version>/ with a Kafka broker.
 #   make-fixtures.sh [OUT_DIR [PORT]]
 # Exit 77: no cache or no java.
 set -euo pipefail
@@ -33,7 +33,7 @@ consume() { # GROUP COUNT [ARGS...]: auto-commits when it closes
 }
 
 mkdir -p "$work/data"
-# The timestamps are old: keep the retention thread away.
+# The timestamps are old, so retention must not run.
 "$here/broker.sh" start "$work/data" "$port" log.retention.ms=-1
 topic orders 2 index.interval.bytes=1024
 for codec in gzip snappy lz4 zstd; do topic "orders-$codec" 2; done
@@ -50,7 +50,7 @@ consume new-protocol 64 --command-property group.protocol=consumer
 "$run" "$here/Fixture.java" "$server" "$work/out" list
 "$here/broker.sh" stop "$work/data"
 
-# After the clean stop: the index files of the active segments are trimmed.
+# The clean shutdown has trimmed the index files of the active segments.
 for dir in "$work"/data/logs/*-[0-9]*; do
     name=${dir##*/}
     case $name in
@@ -66,7 +66,7 @@ for file in recovery-point-offset-checkpoint replication-offset-checkpoint \
 done
 mkdir -p "$out"
 if [ -f "$out/HOW.md" ]; then cp "$out/HOW.md" "$work/out/"; fi
-# Bytes, not text: no line-end conversion.
+# Binary files: no line ending conversion.
 echo '* -text' >"$work/out/.gitattributes"
 rm -rf "${out:?}"
 cp -r "$work/out" "$out"

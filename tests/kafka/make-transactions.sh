@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes tests/fixtures/kafka-<version>-transactions/ anew with a real broker:
-# partitions with transactions, and what Kafka's own consumer reads in them.
+# Regenerates tests/fixtures/kafka-<version>-transactions/ with a Kafka broker:
+# partitions with transactions, and the records that Kafka's consumer reads from them.
 #   make-transactions.sh [OUT_DIR [PORT]]
 # Exit 77: no cache or no java.
 set -euo pipefail
@@ -17,13 +17,13 @@ for dir in "$work"/data/logs/*-[0-9]*; do
     __*) continue ;;
     esac
     mkdir "$work/out/${dir##*/}"
-    # What else is there has no part in reading, and the other fixture has it.
+    # The other files are not needed for reading, and the main fixture covers them.
     cp "$dir"/*.log "$dir"/*.index "$dir"/*.timeindex "$work/out/${dir##*/}/"
     if compgen -G "$dir/*.txnindex" >/dev/null; then cp "$dir"/*.txnindex "$work/out/${dir##*/}/"; fi
 done
 mkdir -p "$out"
 if [ -f "$out/HOW.md" ]; then cp "$out/HOW.md" "$work/out/"; fi
-# Bytes, not text: no line-end conversion.
+# Binary files: no line ending conversion.
 echo '* -text' >"$work/out/.gitattributes"
 rm -rf "${out:?}"
 cp -r "$work/out" "$out"

@@ -2,7 +2,8 @@
 # Runs one of Kafka's classes (or a .java source file) with the cached jars.
 #   run.sh CLASS [ARGS...]
 # THALWEG_KAFKA_LOG sets the log level (default error), THALWEG_KAFKA_OPTS adds
-# JVM flags, THALWEG_KAFKA_JVM replaces those for a quick start. Exit 77: no cache or no java.
+# JVM flags, and THALWEG_KAFKA_JVM replaces the default flags, which are tuned for a
+# quick start. Exit 77: no cache or no java.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 [ $# -ge 1 ] || { echo "usage: run.sh CLASS [ARGS...]" >&2; exit 2; }

@@ -1,5 +1,5 @@
-//! Logs with transactions that Apache Kafka wrote, compared with what its own consumer read in them:
-//! `tests/fixtures/kafka-*-transactions/HOW.md` says how they were made.
+//! Transactional logs that Apache Kafka wrote, compared with what Kafka's consumer read from them.
+//! `tests/fixtures/kafka-*-transactions/HOW.md` describes the fixture.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,14 +18,14 @@ use thalweg::{
 
 const LEVELS: [IsolationLevel; 2] = [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted];
 
-/// Partitions of a broker's `__consumer_offsets`; the fixture has the one with records.
+/// The partition count of Kafka's `__consumer_offsets`. The fixture contains only the partition with records.
 const OFFSETS_PARTITIONS: i32 = 50;
 
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1-transactions")
 }
 
-/// A copy of the broker's directory.
+/// Copies the fixture into a new data directory.
 fn copy() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("meta.properties"), "version=1\nnode.id=1\n").unwrap();
@@ -45,7 +45,7 @@ fn copy() -> tempfile::TempDir {
 }
 
 #[test]
-fn the_fixture_has_what_it_is_for() {
+fn fixture_contains_committed_aborted_and_open_transactions() {
     let listed = listed(&fixture());
     let count = |topic: &str, outcome: &str| {
         let partition = &listed[&TopicPartition::new(topic, 0)];
@@ -58,7 +58,7 @@ fn the_fixture_has_what_it_is_for() {
     assert!(count("mixed", "open") > 0);
     let mixed = &listed[&TopicPartition::new("mixed", 0)];
     assert!(mixed.committed.len() < mixed.expected(IsolationLevel::ReadCommitted).len());
-    // Kafka's answers are those that whoever wrote the records expected.
+    // Kafka's listings match the outcomes that the fixture's generator recorded.
     for partition in listed.values() {
         let counts = |(_, row): &&Row| row.contains("outcome=committed") || row.contains("outcome=plain");
         let expected: Vec<_> = partition.uncommitted.iter().filter(counts).cloned().collect();
@@ -67,9 +67,9 @@ fn the_fixture_has_what_it_is_for() {
 }
 
 #[test]
-fn both_levels_read_what_kafkas_consumer_does() {
+fn both_isolation_levels_match_kafka_consumer() {
     let dir = copy();
-    for open in ["copied", "closed in order"] {
+    for open in ["copied", "after a clean close"] {
         let broker = Broker::open(dir.path()).unwrap();
         assert!(broker.recovery().failed.is_empty(), "{open}: {}", broker.recovery());
         assert_eq!(broker.recovery().cut_bytes(), 0);
@@ -81,10 +81,10 @@ fn both_levels_read_what_kafkas_consumer_does() {
 }
 
 #[test]
-fn reading_may_begin_anywhere() {
+fn reads_from_every_offset_match_kafka_consumer() {
     let dir = copy();
     let listed: Vec<_> = listed(&fixture()).into_iter().collect();
-    // Opened anew, since the first read makes the list of transactions: it may be one at the beginning or at the end.
+    // Reopen each time, because the first read builds the list of transactions, and it may start anywhere in the log.
     for first in [0, 1, 40, 80] {
         let broker = Broker::open(dir.path()).unwrap();
         for (name, listed) in &listed {
@@ -104,7 +104,7 @@ fn reading_may_begin_anywhere() {
 }
 
 #[test]
-fn a_consumer_passes_over_what_is_not_committed_and_its_position_moves_on() {
+fn consumer_position_advances_past_uncommitted_records() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     for (name, listed) in listed(&fixture()) {
@@ -142,7 +142,7 @@ fn offsets_of_aborted_transactions_are_not_committed() {
 }
 
 #[test]
-fn transactions_stay_what_they_are_when_a_checkpoint_is_written_anew() {
+fn repairing_checkpoint_preserves_transaction_outcomes() {
     let dir = copy();
     let committed = || {
         let broker = Broker::open(dir.path()).unwrap();
@@ -164,7 +164,7 @@ fn transactions_stay_what_they_are_when_a_checkpoint_is_written_anew() {
     assert_eq!(committed(), before);
 }
 
-/// The partitions of the fixture that this build can read, with what Kafka read in them.
+/// Returns the fixture's partitions that this build can decode, with Kafka's listing of each.
 fn readable(broker: &Broker) -> Vec<(TopicPartition, Listed, Arc<Partition>)> {
     let mut readable = Vec::new();
     for (name, listed) in listed(&fixture()) {
@@ -182,20 +182,20 @@ fn offsets(records: &Records) -> Vec<Offset> {
     records.iter().map(|record| record.offset()).collect()
 }
 
-/// The offsets from `from` on that a reader gets.
+/// Returns the offsets that a reader must get, starting at `from`.
 fn expected(listed: &Listed, level: IsolationLevel, from: Offset) -> Vec<Offset> {
     listed.expected(level).into_iter().map(|(offset, _)| offset).filter(|offset| from <= *offset).collect()
 }
 
-/// Segment by segment, as Kafka reads them; transactions span them.
+/// Each fetch stays within one segment, as in Kafka. Transactions span segments.
 #[test]
-fn both_levels_read_what_kafkas_consumer_does_one_segment_at_a_time() {
+fn single_segment_fetches_match_kafka_consumer() {
     let dir = copy();
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().fetch_cross_segments(false)).unwrap();
     for max_bytes in [1, 300, 1 << 20] {
         assert!(compare(&broker, &fixture(), max_bytes) > 250);
     }
-    // From the beginning of every segment, and from both sides of it.
+    // Fetch from the base offset of every segment, and from the offsets on either side.
     for (name, listed, partition) in readable(&broker) {
         let bases = fs::read_dir(dir.path().join(format!("{}-0", name.topic()))).unwrap();
         let bases = bases.filter_map(|file| file.unwrap().file_name().to_str()?.strip_suffix(".log")?.parse().ok());
@@ -214,9 +214,9 @@ fn both_levels_read_what_kafkas_consumer_does_one_segment_at_a_time() {
     }
 }
 
-/// All partitions at once, within limits that cut them anywhere.
+/// Fetches all partitions together, with byte limits that end results at arbitrary batches.
 #[test]
-fn a_fetcher_reads_what_kafkas_consumer_does() {
+fn fetcher_matches_kafka_consumer() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     let partitions = readable(&broker);
@@ -264,9 +264,9 @@ fn block_on<F: Future + Unpin>(future: &mut F) -> F::Output {
     }
 }
 
-/// Also of a fetch that waits (KAFKA-5355, KAFKA-5376), and from inside gaps.
+/// A delayed fetch must still filter aborted records (KAFKA-5355, KAFKA-5376), even if it starts inside a gap.
 #[test]
-fn the_isolation_level_survives_the_wait() {
+fn delayed_fetch_keeps_its_isolation_level() {
     for is_fetcher in [false, true] {
         let dir = copy();
         let broker = Broker::open(dir.path()).unwrap();
@@ -280,7 +280,7 @@ fn the_isolation_level_survives_the_wait() {
                 if is_fetcher {
                     let mut fetcher = Fetcher::new(options);
                     fetcher.add(Arc::clone(&partition), from).unwrap();
-                    // It borrows the fetcher, so it is owned by what is polled.
+                    // The future borrows the fetcher, so an async block owns both.
                     let mut future: Pin<Box<dyn Future<Output = _>>> =
                         Box::pin(async move { fetcher.fetch_async().await.remove(0) });
                     assert!(poll(&mut future).is_pending());
@@ -296,7 +296,7 @@ fn the_isolation_level_survives_the_wait() {
             let sent = producer.send(record).unwrap().wait().unwrap().offset;
             assert_eq!(sent, listed.high_watermark);
             for (level, from, mut future) in waiting {
-                let fetched = block_on(&mut future); // who is woken may be so a moment after the sender
+                let fetched = block_on(&mut future); // the wake-up may come slightly after the acknowledgement
                 let mut rows = expected(&listed, level, from);
                 rows.push(sent);
                 assert_eq!(offsets(&fetched.unwrap().decode(true).unwrap()), rows, "{name} from {from}, {level:?}");
@@ -305,9 +305,8 @@ fn the_isolation_level_survives_the_wait() {
     }
 }
 
-/// A consumer that holds records back.
 #[test]
-fn a_consumer_with_a_minimum_passes_over_what_is_not_committed() {
+fn consumer_with_fetch_min_bytes_skips_uncommitted_records() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     for (name, listed, _) in readable(&broker) {
@@ -327,9 +326,9 @@ fn a_consumer_with_a_minimum_passes_over_what_is_not_committed() {
     }
 }
 
-/// In a gap, at the last offset of a batch that compaction took out of it, and behind it.
+/// Covers offsets inside a gap, the compacted last offset of a batch, and the offset after it.
 #[test]
-fn a_fetch_in_a_gap_goes_on_behind_it() {
+fn fetch_in_compaction_gap_returns_next_batch() {
     let dir = copy();
     let broker = Broker::open(dir.path()).unwrap();
     let partition = broker.partition(&TopicPartition::new("compacted", 0)).unwrap();
@@ -342,23 +341,23 @@ fn a_fetch_in_a_gap_goes_on_behind_it() {
     {
         assert_eq!(base(offset), expected, "{offset}");
     }
-    // A batch without records is passed over, and so is what was taken from the end of one.
+    // Readers skip empty batches, and the compacted offsets at the end of a batch.
     let first = partition.fetch(0, &FetchOptions::new().max_bytes(0)).unwrap();
     assert_eq!((first.len(), first.next_offset(), first.decode(true).unwrap().len()), (61, 1, 0));
     for (_, listed, partition) in readable(&broker).into_iter().filter(|(name, ..)| name.topic() == "compacted") {
         for offset in 0..listed.high_watermark {
             let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(0)).unwrap();
             assert!(offset < fetched.next_offset());
-            // The one knows where the next segment begins, the other only what it has read.
+            // The fetch knows where the next segment starts, while decoding knows only the batches it has read.
             let next = fetched.decode(true).unwrap().next_offset();
             assert!(offset < next && next <= fetched.next_offset());
         }
     }
 }
 
-/// The last batches of a log have no records any more; compaction keeps them for their offsets.
+/// Compaction keeps empty batches at the end of a log, to preserve their offsets.
 #[test]
-fn a_log_may_end_in_batches_without_records() {
+fn log_can_end_in_empty_batches() {
     let dir = copy();
     let topic = dir.path().join("compacted-0");
     for file in fs::read_dir(&topic).unwrap().map(|file| file.unwrap()) {
@@ -368,7 +367,7 @@ fn a_log_may_end_in_batches_without_records() {
     }
     let path = topic.join("00000000000000000000.log");
     let mut bytes = fs::read(&path).unwrap();
-    let mut empty = bytes[..61].to_vec(); // the first batch has no records; its offset is not in the checksum
+    let mut empty = bytes[..61].to_vec(); // the first batch is empty, and the checksum does not cover its base offset
     for base in [45_i64, 49] {
         empty[..8].copy_from_slice(&base.to_be_bytes());
         bytes.extend(&empty);
@@ -384,7 +383,7 @@ fn a_log_may_end_in_batches_without_records() {
         let records = fetched.decode(true).unwrap();
         assert_eq!((records.len(), records.next_offset()), (0, 50));
     }
-    // At the end there is nothing, and it is waited for.
+    // A fetch at the log end is empty, or waits.
     let at_the_end = partition.fetch(50, &FetchOptions::new()).unwrap();
     assert_eq!((at_the_end.len(), at_the_end.next_offset()), (0, 50));
     let options = FetchOptions::new().max_wait(Duration::MAX);
@@ -396,10 +395,9 @@ fn a_log_may_end_in_batches_without_records() {
     assert!(partition.fetch(52, &options).is_err());
 }
 
-/// Records of aborted transactions go, those without an end stay, and markers are there for as long as they
-/// say something.
+/// Compaction removes aborted records, keeps those of open transactions, and keeps markers while they are needed.
 #[test]
-fn compaction_takes_what_does_not_count() {
+fn compaction_of_kafka_transactions_matches_model() {
     let dir = copy();
     assert!(cleaned::compact(dir.path()) > 50);
 }

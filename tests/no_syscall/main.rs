@@ -1,13 +1,16 @@
-//! A fetch that finds enough makes no system call, allocates nothing and asks for no time.
+//! A fetch that finds enough data makes no system call, allocates nothing and reads no clock.
 //!
-//! A child process opens a log, reads in it to have everything ready, and then has the kernel kill the reading thread at
-//! its next system call but `write` and `exit` (seccomp's strict mode, which on x86-64 forbids the processor's clock,
-//! too). What the thread still says after its fetches is the proof. Controls do what they must not and are killed.
+//! A child process opens a log and warms it up. Its reading thread then enters seccomp's strict mode, in which the
+//! kernel kills it at any system call other than `read`, `write` and `exit`. On x86-64, that mode also forbids reading
+//! the processor's clock. The thread passes if it still prints its result after the fetches. Control cases break each
+//! rule, and must be detected.
+//!
+//! This is a separate binary because it installs a global allocator and seccomp filters.
 
 #![cfg(all(target_os = "linux", not(thalweg_portable)))]
-#![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
-#![expect(clippy::print_stdout, reason = "a test that cannot run here says so")]
-#![expect(unsafe_code, reason = "system calls that no crate wraps, and an allocator that counts")]
+#![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
+#![expect(clippy::print_stdout, reason = "reports skipped tests")]
+#![expect(unsafe_code, reason = "raw system calls and a counting allocator")]
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod restricted_host;
@@ -34,22 +37,22 @@ const CASE: &str = "THALWEG_TEST_CASE";
 const DIRECTORY: &str = "THALWEG_TEST_DIRECTORY";
 
 #[test]
-fn a_satisfied_fetch_makes_no_system_call() {
+fn satisfied_fetch_makes_no_system_call() {
     assert_silent("fetch");
 }
 
 #[test]
-fn a_satisfied_future_makes_no_system_call() {
+fn satisfied_fetch_future_makes_no_system_call() {
     assert_silent("future");
 }
 
 #[test]
-fn looking_at_records_makes_no_system_call() {
+fn decoding_records_makes_no_system_call() {
     assert_silent("decode");
 }
 
 #[test]
-fn whoever_makes_a_system_call_is_found() {
+fn harness_detects_system_calls() {
     for case in ["control: gettid", "control: segment", "control: wait"] {
         let Some(said) = said(case) else { return };
         assert!(!said.contains("silent"), "{case}: {said}");
@@ -58,13 +61,13 @@ fn whoever_makes_a_system_call_is_found() {
 
 #[test]
 #[cfg(target_arch = "x86_64")]
-fn whoever_asks_for_the_time_is_found() {
+fn harness_detects_clock_reads() {
     let Some(said) = said("control: clock") else { return };
     assert!(!said.contains("silent"), "{said}");
 }
 
 #[test]
-fn whoever_allocates_is_found() {
+fn harness_detects_allocations() {
     let Some(said) = said("control: allocation") else { return };
     assert!(!said.contains("silent, 0 allocations"), "{said}");
 }
@@ -74,7 +77,7 @@ fn assert_silent(case: &str) {
     assert!(said.contains("silent, 0 allocations"), "{case}: {said}");
 }
 
-/// What a child process says about `case`; `None` where the kernel does not watch.
+/// Runs `case` in a child process and returns its output. Returns `None` if seccomp is unavailable.
 fn said(case: &str) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(std::env::current_exe().unwrap())
@@ -85,14 +88,14 @@ fn said(case: &str) -> Option<String> {
         .unwrap();
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     if said.contains("refused") {
-        println!("skipped: the kernel does not watch system calls here");
+        println!("skipped: seccomp's strict mode is unavailable here");
         return None;
     }
-    assert!(said.contains("watched"), "{case}: the child came to nothing: {output:?}");
+    assert!(said.contains("watched"), "{case}: the child did not enter strict mode: {output:?}");
     Some(said)
 }
 
-/// The child process. Does nothing in a run of the tests.
+/// The entry point of the child process. Does nothing in a normal test run.
 #[test]
 fn child() {
     let (Ok(case), Some(dir)) = (std::env::var(CASE), std::env::var_os(DIRECTORY)) else { return };
@@ -110,12 +113,12 @@ fn child() {
         while Path::new(&thread).exists() {
             thread::yield_now();
         }
-        // SAFETY: ends the process. Whoever was killed may hold locks, so nothing is closed and nobody is joined.
+        // SAFETY: ends the process. A killed thread may still hold locks, so nothing is closed or joined.
         unsafe { libc::_exit(0) }
     });
 }
 
-/// Six segments, opened again.
+/// Writes six segments, and reopens the directory.
 fn open(dir: &Path) -> (Broker, Arc<Partition>) {
     let name = TopicPartition::new("t", 0);
     let broker = Broker::open(dir).unwrap();
@@ -134,9 +137,9 @@ fn open(dir: &Path) -> (Broker, Arc<Partition>) {
     (broker, partition)
 }
 
-/// Runs a case on this thread, which does not come back from it.
+/// Runs `case` on this thread, which then exits or is killed.
 fn watched(case: &str, partition: &Arc<Partition>) {
-    // At most two segments in an answer.
+    // A fetch spans at most two segments.
     let options = FetchOptions::new().min_bytes(200).max_bytes(20_000).max_wait(Duration::from_secs(3600));
     let end = partition.high_watermark().unwrap();
     let last = end - 50;
@@ -152,7 +155,7 @@ fn watched(case: &str, partition: &Arc<Partition>) {
                 let futures = if count == FETCHES { &mut futures } else { &mut warm };
                 for future in futures {
                     let polled = Pin::new(future).poll(&mut Context::from_waker(Waker::noop()));
-                    let Poll::Ready(Ok(fetched)) = polled else { panic!("there is enough") };
+                    let Poll::Ready(Ok(fetched)) = polled else { panic!("the fetch should complete immediately") };
                     assert!(has_records(&fetched));
                 }
             });
@@ -186,10 +189,10 @@ fn watched(case: &str, partition: &Arc<Partition>) {
             let options = options.max_wait(Duration::from_micros(1));
             silently(|_| drop(black_box(partition.fetch(end, &options))));
         }
-        #[expect(clippy::disallowed_methods, reason = "what is not to be done")]
+        #[expect(clippy::disallowed_methods, reason = "the control case reads the clock on purpose")]
         "control: clock" => silently(|_| _ = black_box(std::time::Instant::now())),
         "control: allocation" => silently(|_| drop(black_box(vec![1_u8; 10]))),
-        other => panic!("no case {other}"),
+        other => panic!("unknown case {other}"),
     }
 }
 
@@ -201,7 +204,7 @@ fn is_right(offset: Offset, record: &thalweg::Record<'_>) -> bool {
     record.offset() == offset && record.value().is_some_and(|value| value.iter().all(|byte| *byte == offset as u8))
 }
 
-/// Runs `work`, to open what it needs, and then again while the kernel watches. Says how that went and ends the thread.
+/// Runs `work` once to warm up and once in strict mode. Prints the result and exits the thread.
 fn silently(mut work: impl FnMut(usize)) {
     work(3000);
     let before = ALLOCATIONS.get();
@@ -211,9 +214,9 @@ fn silently(mut work: impl FnMut(usize)) {
     end_with(if is_clean { "silent, 0 allocations\n" } else { "silent, but it allocates\n" });
 }
 
-/// From here on a system call ends the thread.
+/// Enters seccomp's strict mode, in which a forbidden system call kills this thread.
 fn watch() {
-    // SAFETY: changes what this thread may ask of the kernel, and nothing else.
+    // SAFETY: this only restricts the system calls of this thread.
     let outcome = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_STRICT) };
     if outcome != 0 {
         end_with("refused\n");
@@ -221,22 +224,22 @@ fn watch() {
     say("watched\n");
 }
 
-/// Says something with one system call.
+/// Prints `text` with a single `write` call.
 fn say(text: &str) {
-    // SAFETY: the buffer is as long as is said.
+    // SAFETY: the pointer is valid for `text.len()` bytes.
     unsafe { libc::write(1, text.as_ptr().cast(), text.len()) };
 }
 
-/// Says something and ends the thread with another system call, running nothing else on it.
+/// Prints `text`, and exits this thread with a raw `exit` call, which runs no destructors.
 fn end_with(text: &str) -> ! {
     say(text);
-    // SAFETY: the thread is gone after this; what it borrows stays until the process ends.
+    // SAFETY: the thread does not run after this call, and the data that it borrows lives until the process ends.
     unsafe { libc::syscall(libc::SYS_exit, 0) };
-    unreachable!("a thread has ended")
+    unreachable!("the thread has exited")
 }
 
 fn gettid() -> i32 {
-    // SAFETY: answers a number.
+    // SAFETY: `gettid` has no preconditions.
     unsafe { libc::gettid() }
 }
 
@@ -244,22 +247,22 @@ thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts a thread's allocations: most of them cost no system call.
+/// An allocator that counts each thread's allocations, since most of them need no system call.
 struct Counting;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: hands everything to the system's allocator as it is.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(ptr, layout) }
     }
 }

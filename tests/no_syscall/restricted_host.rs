@@ -79,11 +79,11 @@ fn filter_stops_a_call_outside_the_set() {
 }
 
 #[test]
-fn maps_leave_limited_address_space_to_the_allocator() {
+fn maps_leave_half_of_limited_address_space_to_allocator() {
     assert_finished("address space", &command("address space", directory().path()).output().unwrap());
 }
 
-/// A directory on a device, since tmpfs needs no probe of the page cache.
+/// Creates a directory on a real disk, because on tmpfs the library never probes the page cache.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
@@ -105,7 +105,7 @@ fn assert_finished(case: &str, output: &Output) {
 /// Runs a case in a process in which every call outside the allow-list has the effect `action`.
 fn run_filtered(case: &str, dir: &Path, action: u32) -> Option<Output> {
     let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-    let mut steps = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0)]; // the number of the call
+    let mut steps = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0)]; // loads the system call number
     for (_, number) in ALLOWED.iter().chain(ALLOWED_HERE) {
         steps.push(step(libc::BPF_JMP | libc::BPF_JEQ, 1, *number as u32));
         steps.push(step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW));
@@ -126,7 +126,7 @@ fn run_filtered(case: &str, dir: &Path, action: u32) -> Option<Output> {
     command.output().inspect_err(|error| println!("skipped: no seccomp filters here: {error}")).ok()
 }
 
-/// The child process. Does nothing in a run of the tests.
+/// The entry point of the child process. Does nothing in a normal test run.
 #[test]
 fn child() {
     let (Ok(case), Some(dir)) = (std::env::var(CASE), std::env::var_os(DIRECTORY)) else { return };
@@ -243,6 +243,9 @@ fn use_limited_address_space(dir: &Path) {
             held.push(records);
         }
     }
-    assert!(fs::read_to_string("/proc/self/maps").unwrap().contains("medium-0/"), "what fits the budget is mapped");
+    assert!(
+        fs::read_to_string("/proc/self/maps").unwrap().contains("medium-0/"),
+        "segments within the map budget should be mapped"
+    );
     Vec::<u8>::new().try_reserve(LIMIT / 2).unwrap();
 }

@@ -1,9 +1,9 @@
-//! The diagram of the layers is a test: every `crate::` path in `src/` must point down.
+//! Checks of the module layering: every `crate::` path in `src/` must refer to a lower layer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Modules by level. Arrows point to a lower level; neighbours on one level do not know each other.
+/// Modules by layer. A module may use lower layers, but not the other modules of its own layer.
 const LEVELS: &[&[&str]] = &[
     &["client", "clock", "config", "error", "sync", "types"],
     &["primitive", "record", "sys", "wait"],
@@ -19,7 +19,7 @@ const LEVELS: &[&[&str]] = &[
     &["admin", "fetch", "fuzzing", "manual", "simulation", "store", "testing"],
 ];
 
-/// Level 0 has its own order: what the left side may use of it.
+/// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
 const GROUND: &[(&str, &[&str])] = &[
     ("client", &["error", "sync", "types"]),
     ("clock", &["types"]),
@@ -29,7 +29,7 @@ const GROUND: &[(&str, &[&str])] = &[
     ("types", &[]),
 ];
 
-/// Modules that threads may be started in, and those that may ask the system for the time or hold `unsafe`.
+/// The files that may start threads. [`UNSAFE`] lists the files that may contain `unsafe` blocks.
 const THREADS: &[&str] =
     &["broker/background/threads.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync/sync_pool.rs"];
 const UNSAFE: &[&str] = &[
@@ -48,13 +48,13 @@ const UNSAFE: &[&str] = &[
 ];
 
 #[test]
-fn arrows_point_down() {
+fn modules_depend_only_on_lower_layers() {
     let wrong: Vec<_> = sources().iter().flat_map(|(path, text)| wrong_arrows(path, text)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn an_arrow_that_points_up_is_found() {
+fn upward_dependency_is_detected() {
     for (path, line) in [
         ("record/batch.rs", "use crate::log::Log;"),
         ("record/batch.rs", "    let disk = crate::sys::RealDisk;"),
@@ -68,12 +68,12 @@ fn an_arrow_that_points_up_is_found() {
     assert!(wrong_arrows(Path::new("log/read.rs"), "use crate::{error::Result, segment::End};").is_empty());
     assert!(
         wrong_arrows(Path::new("log/read.rs"), "/// See [`crate::Broker`].").is_empty(),
-        "documentation may point up"
+        "documentation may link to higher layers"
     );
 }
 
 #[test]
-fn threads_and_unsafe_are_in_few_files() {
+fn threads_and_unsafe_appear_only_in_listed_files() {
     for (path, text) in sources() {
         let code = without_tests(&text);
         let is_one_of = |files: &[&str]| files.iter().any(|file| path == Path::new(file));
@@ -98,7 +98,7 @@ fn wrong_arrows(path: &Path, text: &str) -> Vec<String> {
     wrong
 }
 
-/// The modules named behind one `crate::`, also in braces.
+/// Returns the modules that follow one `crate::`, including those in braces.
 fn targets(rest: &str) -> Vec<String> {
     let name = |text: &str| text.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned();
     match rest.strip_prefix('{') {
@@ -112,19 +112,20 @@ fn may_use(from: &str, to: &str) -> bool {
     match (level(from), level(to)) {
         (Some(0), Some(0)) => GROUND.iter().any(|(module, below)| *module == from && below.contains(&to)),
         (Some(from), Some(to)) => to < from,
-        // Constants of the crate's root, which stand for a public name of a module below.
+        // A constant at the crate root that re-exports a name from a lower module.
         _ => to == "MAX_PARTITIONS" && from == "error",
     }
 }
 
-/// `log` for `log/read.rs`, `types` for `types.rs`; the root may use everything.
+/// Returns `log` for `log/read.rs` and `types` for `types.rs`. Returns `None` for the crate root, which may use
+/// everything.
 fn module_of(path: &Path) -> Option<String> {
     let first = path.components().next()?.as_os_str().to_str()?;
     let module = first.strip_suffix(".rs").unwrap_or(first);
     (module != "lib").then(|| module.to_owned())
 }
 
-/// Tests may reach for whatever they need.
+/// Removes the test module, which may use any layer.
 fn without_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests").next().unwrap()
 }
@@ -145,7 +146,7 @@ fn sources() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = Vec::new();
     collect(&root, &root, &mut found);
-    assert!(found.len() > 30, "the sources are somewhere else");
+    assert!(found.len() > 30, "too few source files found under src");
     let modules: Vec<_> = found.iter().filter_map(|(path, _)| module_of(path)).collect();
     for module in modules {
         assert!(LEVELS.concat().contains(&module.as_str()), "{module} has no level");

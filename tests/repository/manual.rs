@@ -1,4 +1,5 @@
-//! The links of the README and the manual work on a code host and in rustdoc. `src/manual/mod.rs` says how they are written.
+//! Checks that the links in the README and the manual work both on a code host and in rustdoc. `src/manual/mod.rs`
+//! explains how to write them.
 //!
 //! rustdoc itself checks that the paths in `links.txt` lead to items.
 
@@ -17,7 +18,7 @@ static LINK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"`[^`]*`|\[([^\[\]]+)\](?:\[([^\[\]]+)\]|\(([^)]+)\))?").unwrap());
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_link_resolves() {
     let rustdoc = Page::parse(RUSTDOC_LINKS).definitions;
     let mut wrong = Vec::new();
     let others = ["README.md", "CHANGELOG.md"].map(|name| (root().join(name), None));
@@ -29,7 +30,7 @@ fn every_link_leads_somewhere() {
 }
 
 #[test]
-fn rustdoc_has_each_label_once_and_no_unused_one() {
+fn links_txt_has_no_duplicate_or_unused_label() {
     let used: BTreeSet<_> = pages().iter().flat_map(|path| Page::read(path).labels).collect();
     let defined: BTreeSet<_> = Page::parse(RUSTDOC_LINKS).definitions.into_keys().collect();
     let unused: Vec<_> = defined.difference(&used).collect();
@@ -51,7 +52,7 @@ fn every_page_is_in_both_tables_of_contents() {
 }
 
 #[test]
-fn a_dead_link_is_found() {
+fn dead_links_are_detected() {
     let rustdoc =
         "[groups#listeners]: crate::manual::groups#listeners\n[`Broker`]: crate::Broker\n[kafka]: crate::manual::avro";
     let rustdoc = Page::parse(rustdoc).definitions;
@@ -131,7 +132,7 @@ impl Page {
         page
     }
 
-    /// What is wrong with the links of this page, which lies at `path`. `rustdoc` is `None` if rustdoc does not show the page.
+    /// Returns the link errors of this page, which is at `path`. `rustdoc` is `None` if rustdoc does not show the page.
     fn faults(&self, path: &Path, rustdoc: Option<&BTreeMap<String, String>>) -> Vec<String> {
         let mut faults = Vec::new();
         for target in &self.inline {

@@ -10,7 +10,7 @@
 //! | poll | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
 //! | poll | CorruptRecord | consumer::poll::corrupt_batch_fails_poll_after_preceding_records_until_skipped |
 //! | poll | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
-//! | poll | RecordDeserialization | typed::consumer::a_record_that_cannot_be_read_comes_after_those_before_it_and_again_until_it_is_passed |
+//! | poll | RecordDeserialization | typed::consumer::deserialization_error_follows_preceding_records_and_repeats_until_seek |
 //! | poll | GroupMaxSizeReached | groups::membership::join_beyond_group_max_size_is_rejected |
 //! | poll | InconsistentGroupProtocol | consumer::errors::member_without_common_assignor_is_rejected, groups::consumer_protocol::group_protocol_can_change_only_while_group_is_empty |
 //! | poll | InvalidSessionTimeout | consumer::errors::session_timeout_outside_broker_range_is_rejected |
@@ -38,8 +38,8 @@
 //! | commit_sync | Wakeup | consumer::wakeup::commit_interrupted_by_wakeup_still_takes_effect |
 //! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::calls_on_recreated_topic_fail_until_next_poll |
 //! | commit_sync, commit_async | Closed | consumer::errors::poll_and_commit_fail_after_broker_close |
-//! | subscribe | Closed | admin::after_shutdown::each_call_says_closed_or_goes_on |
-//! | close | Closed | admin::after_shutdown::a_consumer_that_closes_too_late_is_told_what_is_missing |
+//! | subscribe | Closed | admin::after_shutdown::calls_after_shutdown_return_closed_or_work_as_documented |
+//! | close | Closed | admin::after_shutdown::consumer_close_after_broker_close_reports_uncommitted_offsets |
 //! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::commit_rejects_negative_offset_long_metadata_and_unknown_partition |
 //! | commit_async | InvalidGroupId, CommitFailed, FencedInstanceId, RetriableCommitFailed, IllegalArgument, OffsetMetadataTooLarge | consumer::errors::commit_async_reports_errors_through_callback |
 //! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_requires_group_id_and_honors_wakeup |

@@ -72,7 +72,7 @@ impl Table {
     }
 
     /// Fetches and compares every property of the result with `expected`.
-    fn check(&self, row: &str, (offset, cap, is_first): (Offset, usize, bool), expected: &Expected) {
+    fn check(&self, row: &str, offset: Offset, cap: usize, is_first: bool, expected: &Expected) {
         let answer = self.fetch(offset, cap, is_first);
         let log_start = self.partition.log_start().unwrap();
         match (answer, expected) {
@@ -157,7 +157,7 @@ fn fetch_matches_case_table_in_one_and_two_segments() {
         let table = Table::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
         for (offset, cap) in row.offsets.iter().flat_map(|offset| row.caps.iter().map(move |cap| (*offset, *cap))) {
             let name = format!("{segments} segments, {offset} with {cap}, to {}", row.high_watermark);
-            table.check(&name, (offset, cap, row.is_first), &row.expected);
+            table.check(&name, offset, cap, row.is_first, &row.expected);
             if row.waits {
                 let _ = parked(&table.partition, offset, FetchOptions::new().max_partition_bytes(cap));
             }
@@ -166,12 +166,7 @@ fn fetch_matches_case_table_in_one_and_two_segments() {
 }
 
 /// Computes the expected result of a fetch from [`BATCHES`].
-fn model(
-    table: &Table,
-    log_start: Offset,
-    (offset, cap, is_first): (Offset, usize, bool),
-    one_segment: bool,
-) -> Expected {
+fn model(table: &Table, log_start: Offset, offset: Offset, cap: usize, is_first: bool, one_segment: bool) -> Expected {
     if offset < log_start || 30 < offset {
         return OutOfRange;
     }
@@ -203,9 +198,9 @@ fn check_all(segments: usize, crosses_segments: bool) {
                 for cap in [0, 1, 999, 1000, 1001, 1999, 2000, 4999, 5000, 6000, 6999, 7000, usize::MAX] {
                     for is_first in [true, false] {
                         let one_segment = segments == 2 && !crosses_segments;
-                        let expected = model(&table, log_start, (offset, cap, is_first), one_segment);
+                        let expected = model(&table, log_start, offset, cap, is_first, one_segment);
                         let name = format!("{segments} segments, {log_start}..{high_watermark}, {offset} with {cap}");
-                        table.check(&name, (offset, cap, is_first), &expected);
+                        table.check(&name, offset, cap, is_first, &expected);
                     }
                 }
             }
@@ -228,8 +223,8 @@ fn fetch_matches_model_across_two_segments() {
 fn fetch_stops_at_segment_end_when_crossing_is_disabled() {
     check_all(2, false);
     let table = Table::new(2, BrokerConfig::new().fetch_cross_segments(false), 30, 0);
-    table.check("to the end of the segment", (0, usize::MAX, true), &Bytes(0..2000));
-    table.check("then the next one", (20, usize::MAX, true), &Bytes(2000..7000));
+    table.check("to the end of the segment", 0, usize::MAX, true, &Bytes(0..2000));
+    table.check("then the next one", 20, usize::MAX, true, &Bytes(2000..7000));
 }
 
 #[test]

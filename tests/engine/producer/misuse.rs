@@ -89,13 +89,13 @@ fn interceptor_runs_before_callback_for_each_pending_record() {
 }
 
 /// Sends a record whose callback sends the next, `left` times.
-fn send_on(producer: &Arc<Producer>, topic: &'static str, (left, partitions): (i32, i32), calls: &Arc<AtomicUsize>) {
+fn send_on(producer: &Arc<Producer>, topic: &'static str, left: i32, partitions: i32, calls: &Arc<AtomicUsize>) {
     let (next, calls) = (Arc::clone(producer), Arc::clone(calls));
     let ack = producer.send(ProducerRecord::new(topic, "v").partition(left % partitions)).unwrap();
     ack.on_complete(move |_| {
         calls.fetch_add(1, Ordering::SeqCst);
         if left > 1 {
-            send_on(&next, topic, (left - 1, partitions), &calls);
+            send_on(&next, topic, left - 1, partitions, &calls);
         }
     });
 }
@@ -108,7 +108,7 @@ fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
     let config = ProducerConfig::new().max_block(Duration::ZERO).linger(Duration::ZERO);
     let (producer, calls) = (Arc::new(broker.producer(config).unwrap()), Arc::new(AtomicUsize::new(0)));
     let sending = Arc::clone(&calls);
-    let send = move || send_on(&producer, topic, (count, partitions), &sending);
+    let send = move || send_on(&producer, topic, count, partitions, &sending);
     thread::Builder::new().stack_size(1 << 18).spawn(send).unwrap().join().unwrap();
     broker.close().unwrap();
     calls.load(Ordering::SeqCst)

@@ -1,4 +1,4 @@
-//! What counts as an attempt of a job, and what is recorded about it.
+//! Which deliveries count as attempts of a job, and the failure reasons that are recorded.
 
 use std::error::Error;
 use std::sync::mpsc;
@@ -37,13 +37,13 @@ fn crashing_jobs_use_no_attempts_of_other_queues() {
         push(&broker.queue_with("healthy", config(healthy_tries)).unwrap(), &["fails"]);
         let mut failures = 0;
         for round in 0.. {
-            assert!(round < 40, "the crashing jobs are never found");
+            assert!(round < 40, "the crashing jobs were not dead-lettered within 40 rounds");
             let [bad, healthy] = ["bad", "healthy"].map(|name| broker.queue(name).unwrap());
             // The healthy job starts first and takes longer.
             let running = try_take(&healthy);
             match try_take(&bad) {
                 Some(job) => broker = crash(&world, broker, (job, running)),
-                None if running.is_some() => failures += 1, // dropping it fails it
+                None if running.is_some() => failures += 1, // dropping the delivery fails the job
                 None => break,
             }
         }
@@ -69,7 +69,7 @@ fn isolated_job_pauses_other_queues_for_a_limited_time() {
     let _isolated = take(&a);
     assert!(try_take(&b).is_none());
     world.pass(&broker, 11 * SECOND);
-    assert!(try_take(&b).is_none(), "its own suspect waits for the running job");
+    assert!(try_take(&b).is_none(), "the possible poison job of queue b must wait for the running job");
     world.pass(&broker, 11 * SECOND);
     assert_eq!(take(&b).delivery_count(), 3);
 }
@@ -118,7 +118,7 @@ fn hanging_handler_keeps_its_job_and_key_from_other_handlers() {
             push_keyed(&queue, ["b"]);
             assert_eq!(starts.recv_timeout(60 * SECOND), Ok(2));
             release();
-            eventually("all jobs end", || {
+            eventually("completion of all jobs", || {
                 Background::of(&broker).run_timers();
                 queue.is_empty().unwrap()
             });
@@ -156,7 +156,7 @@ fn reasons_survive_snapshots_closes_and_kills() {
         let broker = world.open();
         let queue = broker.queue_with("q", QueueConfig::new().first_retry_after(3600 * SECOND)).unwrap();
         push(&queue, &["job"; 301]);
-        // Long enough to cause several snapshots, each with several records of notes.
+        // Long enough to cause several snapshots, each with several records of failure reasons.
         let reason = |offset: i64| format!("{offset:>1000}");
         take(&queue).fail("busy").detach();
         (1..=300).for_each(|offset| take(&queue).reject(reason(offset)).detach());

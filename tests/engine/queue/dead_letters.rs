@@ -12,7 +12,7 @@ use thalweg::{
 
 use crate::share::delivery::Simulated;
 
-/// Rejects every job that can be taken, and writes the letters.
+/// Rejects every available job, and writes the dead letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
     while let Some(job) = queue.take(Duration::ZERO).unwrap() {
         job.reject("long ".repeat(2000)).detach();
@@ -74,7 +74,7 @@ fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
 }
 
 #[test]
-fn redrive_ends_at_the_letters_that_existed_when_it_began() {
+fn redrive_covers_only_dead_letters_that_existed_at_its_start() {
     let world = Simulated::new();
     let broker = world.open();
     let (queue, seen) = (queue_with_letters(&broker, 600), Cell::new(0));
@@ -86,11 +86,11 @@ fn redrive_ends_at_the_letters_that_existed_when_it_began() {
         seen.get() <= 2000
     };
     assert_eq!((broker.redrive("q", fail_again, None).unwrap().sent, seen.get()), (600, 600));
-    assert!(!offsets(&broker).is_empty(), "jobs failed again during the call");
+    assert!(!offsets(&broker).is_empty(), "some jobs should have failed again during the redrive");
 }
 
 #[test]
-fn overlapping_redrives_send_each_letter_once() {
+fn overlapping_redrives_send_each_dead_letter_once() {
     let world = Simulated::new();
     let broker = world.open();
     let (queue, inner) = (queue_with_letters(&broker, 6), Cell::new(0));
@@ -105,7 +105,7 @@ fn overlapping_redrives_send_each_letter_once() {
 }
 
 #[test]
-fn pages_list_each_unhandled_letter_once() {
+fn pages_list_each_unhandled_dead_letter_once() {
     let world = Simulated::new();
     let broker = world.open();
     drop(queue_with_letters(&broker, 20));
@@ -121,7 +121,7 @@ fn pages_list_each_unhandled_letter_once() {
 }
 
 #[test]
-fn only_handled_letters_are_freed() {
+fn only_redriven_or_discarded_dead_letters_are_deleted() {
     let released = TopicConfig::new().retention(None).errors_deadletterqueue_group_enable(true);
     let own = TopicConfig::new().retention(None);
     for (existing, is_freed) in [(None, true), (Some(released), true), (Some(own), false)] {
@@ -132,7 +132,7 @@ fn only_handled_letters_are_freed() {
         broker.close().unwrap();
         let broker = world.open();
 
-        // Another share group finishes the letters before any is handled.
+        // Another share group consumes the dead letters before any is redriven or discarded.
         let mut alerts = broker.share_consumer(crate::share::delivery::config()).unwrap();
         alerts.subscribe(&["dlq.q"]).unwrap();
         let alerts = alerts.into_deliveries();
@@ -156,7 +156,7 @@ fn recreated_queue_has_no_dead_letters() {
     drop(queue_with_letters(&broker, 3));
     assert!(broker.create_topic("q", 1, TopicConfig::new()).is_err());
     broker.delete_topic("q").unwrap();
-    assert_eq!(offsets(&broker), [0, 1, 2], "they can still be redriven to another topic");
+    assert_eq!(offsets(&broker), [0, 1, 2], "dead letters should outlive their topic, for a redrive to another one");
     drop(queue_with_letters(&broker, 1));
     world.disk.kill_broker(broker);
     assert_eq!(offsets(&world.open()), [0]);
@@ -190,9 +190,10 @@ fn corrupt_redrive_state_is_reported_by_every_call() {
     }
 }
 
-/// Beyond the largest `share.partition.max.record.locks`, which once limited how many letters a call could skip.
+/// The count exceeds the largest `share.partition.max.record.locks`, which must not limit how many dead letters a call
+/// can skip.
 #[test]
-fn discard_reaches_past_100_000_kept_letters() {
+fn discard_reaches_past_100_000_kept_dead_letters() {
     if std::env::var_os("THALWEG_LONG").is_none() {
         return;
     }

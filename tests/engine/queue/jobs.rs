@@ -1,4 +1,4 @@
-//! Queues: jobs, dead letters, order by key, types, and what else works on the same topic and group.
+//! Basics of job queues: jobs, dead letters, ordering by key, typed jobs, and other uses of a queue's topic and group.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -17,7 +17,7 @@ use crate::support::{Store, block_on};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Works until everything is done.
+/// Runs eight workers until the queue is empty.
 fn work_off<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::queue::Delivery) -> E + Sync) {
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -31,7 +31,7 @@ fn work_off<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg
 }
 
 #[test]
-fn jobs_of_before_the_first_worker_are_done_and_their_space_comes_back() {
+fn jobs_pushed_before_first_worker_run_and_free_their_space() {
     let store = Store::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
@@ -58,7 +58,7 @@ fn jobs_of_before_the_first_worker_are_done_and_their_space_comes_back() {
 }
 
 #[test]
-fn dead_letters_are_looked_at_driven_again_and_dropped() {
+fn dead_letters_can_be_listed_redriven_and_discarded() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -68,7 +68,7 @@ fn dead_letters_are_looked_at_driven_again_and_dropped() {
     }
     let end =
         |job: &thalweg::queue::Delivery| End::Reject(if job.offset() % 2 == 0 { "even" } else { "odd" }.to_owned());
-    queue.work_until_empty(1, end).unwrap(); // one after the other: letters stand in the order in which they were written
+    queue.work_until_empty(1, end).unwrap(); // one worker, so that the dead letters are in job order
     let letters = broker.dead_letters("mails").unwrap();
     let found: Vec<_> = letters.iter().map(|letter| (letter.offset, letter.message.as_str())).collect();
     assert_eq!(found, [(0, "even"), (1, "odd"), (2, "even"), (3, "odd"), (4, "even"), (5, "odd")]);
@@ -85,22 +85,27 @@ fn dead_letters_are_looked_at_driven_again_and_dropped() {
     for number in [1, 3, 5] {
         let job = queue.take(SECOND).unwrap().unwrap();
         assert_eq!((job.key(), job.delivery_count()), (Some(&[number][..]), 1));
-        assert_eq!(job.headers().count(), 1, "those of the dead letter are gone");
+        assert_eq!(job.headers().count(), 1, "the dead-letter headers should have been removed");
         job.accept();
     }
     assert_eq!(broker.discard("mails", |letter| letter.offset != 2).unwrap(), 2);
     broker.create_topic("elsewhere", 1, TopicConfig::new()).unwrap();
     broker.close().unwrap();
     let broker = store.open();
-    assert_eq!(broker.redrive("mails", |_| true, Some("elsewhere")).unwrap().sent, 1, "known after a restart");
+    assert_eq!(
+        broker.redrive("mails", |_| true, Some("elsewhere")).unwrap().sent,
+        1,
+        "redrive and discard progress should survive a restart"
+    );
     assert_eq!(broker.partition(&TopicPartition::new("elsewhere", 0)).unwrap().log_end().unwrap(), 1);
     assert_eq!(broker.dead_letters("mails").unwrap(), []);
     assert_eq!(broker.dead_letters("nobody").unwrap(), []);
 }
 
-/// The queue's own topic has its name, and a group that reads it would hold back its space for ever.
+/// The queue's topic has the same name as its group. A redrive group that read that topic would block its retention
+/// forever.
 #[test]
-fn a_look_for_dead_letters_that_are_not_there_is_no_reader_of_the_queue() {
+fn dead_letter_calls_create_no_group_without_dead_letters() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -112,9 +117,9 @@ fn a_look_for_dead_letters_that_are_not_there_is_no_reader_of_the_queue() {
     assert_eq!(groups, ["mails"]);
 }
 
-/// A group and its partitions know each other.
+/// A group and its partitions reference each other, so `Debug` could recurse forever.
 #[test]
-fn everything_can_be_printed() {
+fn queue_types_have_terminating_debug_output() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -127,7 +132,7 @@ fn everything_can_be_printed() {
 }
 
 #[test]
-fn jobs_with_the_same_key_are_done_in_their_order() {
+fn jobs_with_same_key_run_in_order_one_at_a_time() {
     let store = Store::new();
     let broker = store.open();
     let config = QueueConfig::new().one_at_a_time_by_key().first_retry_after(Duration::from_millis(1)).tries(3);
@@ -140,11 +145,11 @@ fn jobs_with_the_same_key_are_done_in_their_order() {
         let (key, number) = (job.key().unwrap().to_vec(), job.text().parse::<u32>().unwrap());
         {
             let mut in_hand = in_hand.lock().unwrap();
-            assert_eq!(in_hand.insert(key.clone(), number), None, "one of a key at a time");
+            assert_eq!(in_hand.insert(key.clone(), number), None, "only one job per key may run at a time");
             most.fetch_max(in_hand.len(), Ordering::Relaxed);
         }
         thread::yield_now();
-        // One in a hundred fails once, and the fourth key always.
+        // One job in a hundred fails once, and the jobs of key 4 always fail.
         let fails = number % 10 == 4 || number % 100 == 17 && job.delivery_count() == 1;
         if !fails {
             done.lock().unwrap().entry(key.clone()).or_insert_with(Vec::new).push(number);
@@ -152,7 +157,7 @@ fn jobs_with_the_same_key_are_done_in_their_order() {
         in_hand.lock().unwrap().remove(&key);
         if fails { Err("busy") } else { Ok(()) }
     });
-    assert!(most.into_inner() > 1, "different keys overlap");
+    assert!(most.into_inner() > 1, "jobs with different keys should overlap");
     let done = done.into_inner().unwrap();
     for key in (0..10).filter(|key| *key != 4) {
         let expected: Vec<_> = (0..100).map(|number| 10 * number + key).collect();
@@ -163,7 +168,7 @@ fn jobs_with_the_same_key_are_done_in_their_order() {
 }
 
 #[test]
-fn the_order_of_keys_is_known_after_a_restart() {
+fn key_order_survives_restart() {
     let store = Store::new();
     let config = || QueueConfig::new().one_at_a_time_by_key();
     let broker = store.open();
@@ -173,7 +178,7 @@ fn the_order_of_keys_is_known_after_a_restart() {
     }
     let first = queue.take(SECOND).unwrap().unwrap();
     queue.take(SECOND).unwrap().unwrap().accept();
-    first.fail("busy").wait().unwrap(); // waits for a second
+    first.fail("busy").wait().unwrap(); // the retry is due in one second
     drop(queue);
     broker.close().unwrap();
     let broker = store.open();
@@ -188,7 +193,7 @@ fn the_order_of_keys_is_known_after_a_restart() {
 }
 
 #[test]
-fn jobs_have_types_and_what_cannot_be_read_is_put_aside() {
+fn typed_queue_dead_letters_jobs_that_fail_to_deserialize() {
     fn number(_: &str, _: Headers<'_>, bytes: &[u8]) -> Result<String, DeserializerError> {
         let text = str::from_utf8(bytes)?;
         if text.is_empty() { Err("it is empty".into()) } else { Ok(text.to_owned()) }
@@ -212,7 +217,7 @@ fn jobs_have_types_and_what_cannot_be_read_is_put_aside() {
     queue.push_with_key("key", &jobs[0]).unwrap().wait().unwrap();
     queue.push_after(Duration::ZERO, &jobs[0]).unwrap().wait().unwrap();
     while queue.len().unwrap() < 4 {
-        thread::yield_now(); // until the last one has come
+        thread::yield_now(); // waits for the scheduled job
     }
     let done = AtomicUsize::new(0);
     let count = |job: String, _: &thalweg::queue::Delivery| {
@@ -224,7 +229,7 @@ fn jobs_have_types_and_what_cannot_be_read_is_put_aside() {
 }
 
 #[test]
-fn a_task_gets_jobs_and_gives_back_what_it_is_cancelled_with() {
+fn job_dropped_by_cancelled_task_is_redelivered() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue_with("mails", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
@@ -234,7 +239,7 @@ fn a_task_gets_jobs_and_gives_back_what_it_is_cancelled_with() {
             queue.push("ann").unwrap().wait().unwrap();
         });
         let job = block_on(queue.take_async()).unwrap().unwrap();
-        drop(job); // as a task does that is cancelled
+        drop(job); // as a cancelled task would
     });
     let job = block_on(queue.take_async()).unwrap().unwrap();
     assert_eq!(job.delivery_count(), 2);
@@ -248,7 +253,7 @@ fn a_task_gets_jobs_and_gives_back_what_it_is_cancelled_with() {
 }
 
 #[test]
-fn a_name_is_that_of_one_kind_of_group() {
+fn group_id_cannot_be_both_share_group_and_consumer_group() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let share = || broker.share_consumer(ShareConsumerConfig::new().group_id("g"));
@@ -270,7 +275,7 @@ fn a_name_is_that_of_one_kind_of_group() {
 }
 
 #[test]
-fn groups_are_reset_and_deleted_while_nobody_is_there() {
+fn share_group_can_be_reset_or_deleted_only_when_empty() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -290,11 +295,15 @@ fn groups_are_reset_and_deleted_while_nobody_is_there() {
     broker.close().unwrap();
     let broker = store.open();
     assert!(broker.groups().is_empty());
-    assert_eq!(broker.queue("mails").unwrap().take(SECOND).unwrap().unwrap().offset(), 0, "it begins anew");
+    assert_eq!(
+        broker.queue("mails").unwrap().take(SECOND).unwrap().unwrap().offset(),
+        0,
+        "the recreated group should start from the beginning"
+    );
 }
 
 #[test]
-fn everything_else_works_on_a_queue() {
+fn queue_topic_can_be_consumed_deleted_and_recreated() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -313,7 +322,7 @@ fn everything_else_works_on_a_queue() {
 }
 
 #[test]
-fn a_worker_that_waits_for_room_goes_on_when_another_one_has_finished() {
+fn worker_blocked_by_record_lock_limit_resumes_after_accept() {
     let store = Store::new();
     let broker = store.open();
     let config = QueueConfig::new().group(ShareConsumerConfig::new().share_partition_max_record_locks(1));
@@ -329,7 +338,7 @@ fn a_worker_that_waits_for_room_goes_on_when_another_one_has_finished() {
 }
 
 #[test]
-fn a_group_whose_dead_letters_could_have_no_topic_is_refused() {
+fn invalid_dead_letter_topic_is_rejected() {
     let store = Store::new();
     let broker = store.open();
     let error = broker.share_consumer(ShareConsumerConfig::new().group_id("größe")).unwrap_err();
@@ -341,7 +350,7 @@ fn a_group_whose_dead_letters_could_have_no_topic_is_refused() {
 }
 
 #[test]
-fn no_setting_of_the_topic_has_undone_jobs_go() {
+fn retention_never_deletes_unfinished_jobs() {
     let store = Store::new();
     let broker = store.open();
     broker.create_topic("there", 1, TopicConfig::new().retention(Some(SECOND))).unwrap();
@@ -357,7 +366,7 @@ fn no_setting_of_the_topic_has_undone_jobs_go() {
 }
 
 #[test]
-fn a_letter_that_cannot_be_sent_again_stays_alone() {
+fn failed_redrive_keeps_only_the_unsendable_dead_letter() {
     let store = Store::new();
     let broker = store.open();
     let config = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(3 << 20));
@@ -380,7 +389,7 @@ fn a_letter_that_cannot_be_sent_again_stays_alone() {
 }
 
 #[test]
-fn a_closed_queue_has_left_its_group_and_a_refused_one_leaves_nothing() {
+fn closed_queue_leaves_group_and_rejected_queue_creates_no_topic() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -399,7 +408,7 @@ fn a_closed_queue_has_left_its_group_and_a_refused_one_leaves_nothing() {
 }
 
 #[test]
-fn a_queue_of_a_closed_broker_says_so() {
+fn queue_calls_fail_after_broker_close() {
     let store = Store::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();

@@ -147,7 +147,7 @@ fn len_counts_overdue_scheduled_jobs_and_added_partitions() {
 }
 
 #[test]
-fn unpolled_take_does_not_hold_the_wake_up_of_other_tasks() {
+fn unpolled_take_future_does_not_swallow_wakeup_of_other_tasks() {
     let world = Simulated::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
@@ -162,7 +162,7 @@ fn unpolled_take_does_not_hold_the_wake_up_of_other_tasks() {
 }
 
 #[test]
-fn task_that_takes_in_a_loop_yields() {
+fn take_async_in_a_loop_yields_to_executor() {
     let world = Simulated::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();

@@ -36,7 +36,7 @@ fn plain_open_uses_the_stored_settings_after_a_power_cut() {
         disk.clock().advance(SECOND / 2);
         Background::of(&broker).run_timers();
     }
-    assert_eq!(fail_all(&queue), 8, "the first attempt has timed out");
+    assert_eq!(fail_all(&queue), 8, "the first attempt should have timed out");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn queue_opens_with_new_settings_on_a_full_disk() {
 }
 
 #[test]
-fn first_open_of_a_queue_keeps_dead_letters_that_were_copied_here() {
+fn first_open_of_a_queue_keeps_imported_dead_letters() {
     let (source, target) = (Simulated::new(), Simulated::new());
     let (from, to) = (source.open(), target.open());
     let queue = from.queue("q").unwrap();

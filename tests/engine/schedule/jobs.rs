@@ -12,7 +12,8 @@ fn backlog(broker: &Broker) -> i64 {
     broker.share_group("t").unwrap().partitions[0].backlog.unwrap()
 }
 
-/// Nothing is finished, so the backlog is the number of due jobs, wherever they are and however far the wheel has come.
+/// No job is finished, so the backlog must equal the number of due jobs, whether or not the timer wheel has sent them
+/// yet.
 #[test]
 fn backlog_counts_each_due_job_once() {
     for seed in 0..4 {
@@ -99,7 +100,7 @@ fn recreated_topic_receives_only_its_own_scheduled_records() {
         (0..4).for_each(|_| world.advance(100 * HOUR));
         assert_eq!(values(world.broker()), ["new"; 3]);
 
-        // The next deletion removes the commit of this one, whose entries are gone.
+        // The next deletion removes the committed offset that marks this deletion, because its entries no longer exist.
         world.advance(HOUR);
         world.broker().delete_topic("t").unwrap();
         let commits = world.broker().group("__schedule").unwrap().offsets;
@@ -108,7 +109,7 @@ fn recreated_topic_receives_only_its_own_scheduled_records() {
 }
 
 #[test]
-fn power_cut_during_a_deletion_passes_no_record_on() {
+fn power_cut_during_topic_deletion_leaks_no_record_to_recreated_topic() {
     use thalweg::simulation::{Cut, Survival};
     let world = World::new(1, fast());
     schedule(world.broker(), "old", now(&world.disk) + HOUR_MS);
@@ -143,7 +144,7 @@ fn longest_delays_saturate_and_survive_restarts() {
 }
 
 #[test]
-fn store_full_of_scheduled_jobs_can_be_worked_off() {
+fn store_full_of_scheduled_jobs_can_be_drained() {
     let (disk, store) = (SimulatedDisk::new(), Store::new());
     let broker = disk.open_broker(store.dir.path(), config().store_max_bytes(Some(50_000))).unwrap();
     let queue = broker.queue("t").unwrap();

@@ -1,4 +1,4 @@
-//! Records for later: when they come, and what keeps them.
+//! Scheduled records: when they are delivered, and how they survive restarts, faults and clock changes.
 
 mod jobs;
 
@@ -21,14 +21,14 @@ const INTERNAL: &str = "__schedule";
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Where the first record of a slot has its value: behind the header of its batch.
+/// The file position of a byte in a slot's first record, after the batch header.
 const FIRST_VALUE: usize = 70;
 
 fn config() -> BrokerConfig {
     BrokerConfig::new().read_mode(read_mode())
 }
 
-/// Does what is due, however many turns that takes.
+/// Runs the timers often enough to finish all work that is due.
 fn turn(broker: &Broker) {
     (0..60).for_each(|_| Background::of(broker).run_timers());
 }
@@ -41,7 +41,7 @@ fn schedule(broker: &Broker, value: &str, at: i64) -> ScheduledId {
     producer(broker).schedule(ProducerRecord::new("t", value), at).unwrap().wait().unwrap()
 }
 
-/// Time and value of every record in partition `t-0`, in their order.
+/// Returns the timestamp and value of every record in partition `t-0`, in order.
 fn records(broker: &Broker) -> Vec<(i64, String)> {
     let partition = broker.partition(&tp(0)).unwrap();
     let (mut offset, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
@@ -61,23 +61,23 @@ fn values(broker: &Broker) -> Vec<String> {
     records(broker).into_iter().map(|(_, value)| value).collect()
 }
 
-/// Entries that were ever written to the schedule, and those that are left.
+/// Returns the number of entries ever written to the schedule, and the number that remain.
 fn entries(broker: &Broker) -> (Offset, Offset) {
     let slots = (0..256).map(|number| broker.partition(&TopicPartition::new(INTERNAL, number)).unwrap());
     let ends = slots.map(|slot| (slot.log_end().unwrap(), slot.log_end().unwrap() - slot.log_start().unwrap()));
     ends.fold((0, 0), |(all, left), (end, here)| (all + end, left + here))
 }
 
-/// A directory in which processes come and go, and time passes when it is told to.
+/// A data directory on a simulated disk and clock, with the broker that currently has it open.
 struct World {
-    /// `None` while nobody has the directory open.
+    /// `None` while the directory is closed.
     broker: Option<Broker>,
     disk: SimulatedDisk,
     store: Store,
 }
 
 impl World {
-    /// With topic `t`.
+    /// Opens a broker and creates topic `t`.
     fn new(partitions: i32, topic: TopicConfig) -> Self {
         let (disk, store) = (SimulatedDisk::new(), Store::new());
         let broker = disk.open_broker(store.dir.path(), config()).unwrap();
@@ -94,13 +94,13 @@ impl World {
         turn(self.broker());
     }
 
-    /// Ends the process, by a crash or in order.
+    /// Kills or closes the broker.
     fn end(&mut self, is_killed: bool) {
         let broker = self.broker.take().unwrap();
         if is_killed { self.disk.kill_broker(broker) } else { broker.close().unwrap() }
     }
 
-    /// Another process opens the directory, after some time.
+    /// Stops the broker, advances the clock by `after`, and opens the directory again.
     fn reopen(&mut self, is_killed: bool, after: Duration) {
         self.end(is_killed);
         self.disk.clock().advance(after);
@@ -114,7 +114,7 @@ impl World {
 }
 
 #[test]
-fn a_record_comes_when_its_time_has_come_and_not_before() {
+fn scheduled_record_is_delivered_exactly_when_due() {
     let world = World::new(1, TopicConfig::new());
     let at = now(&world.disk) + 2000;
     schedule(world.broker(), "v", at);
@@ -130,13 +130,13 @@ fn a_record_comes_when_its_time_has_come_and_not_before() {
 }
 
 #[test]
-fn the_threads_of_a_broker_send_it_by_the_real_clock() {
+fn background_thread_delivers_scheduled_record_on_system_clock() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let at = clock() + 100;
     let later = schedule(&broker, "later", at + 86_400_000);
-    schedule(&broker, "at once", at - 50_000); // first: where syncs are slow, `at` may have passed by now
+    schedule(&broker, "at once", at - 50_000); // scheduled first, because with slow syncs `at` may already have passed
     schedule(&broker, "v", at);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
@@ -154,7 +154,7 @@ fn the_threads_of_a_broker_send_it_by_the_real_clock() {
 }
 
 #[test]
-fn an_acknowledgement_can_be_awaited() {
+fn schedule_ack_can_be_awaited() {
     let store = Store::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     let ack = producer(&broker).schedule(ProducerRecord::new("t", "v"), 4_000_000_000_000).unwrap();
@@ -162,7 +162,7 @@ fn an_acknowledgement_can_be_awaited() {
     assert_eq!(crate::support::block_on(ack).unwrap(), id);
 }
 
-/// Changes a bit of a slot, if it has records.
+/// Flips a bit in a slot's segment, if that exists.
 fn damage(dir: &Path, slot: i64, at: usize) {
     let path = dir.join(format!("{INTERNAL}-{slot}/00000000000000000000.log"));
     let Ok(mut content) = fs::read(&path) else { return };
@@ -170,9 +170,10 @@ fn damage(dir: &Path, slot: i64, at: usize) {
     fs::write(path, content).unwrap();
 }
 
-/// What is damaged shows whether it is read. `THALWEG_SCHEDULED=10000000` runs it with ten million records.
+/// The later slots are corrupted, so that reading one would be counted. `THALWEG_SCHEDULED=10000000` runs the test with
+/// ten million records.
 #[test]
-fn at_open_only_the_hour_at_hand_is_read() {
+fn open_reads_only_current_hour_of_schedule() {
     let asked = std::env::var("THALWEG_SCHEDULED").ok();
     let count: i64 = asked.as_ref().map_or(2000, |count| count.parse().unwrap());
     let store = Store::new();
@@ -196,7 +197,7 @@ fn at_open_only_the_hour_at_hand_is_read() {
     let before = anonymous();
     let broker = store.open();
     schedule(&broker, "v", clock());
-    eventually("a record that is due", || values(&broker) == ["v"]);
+    eventually("delivery of the due record", || values(&broker) == ["v"]);
     let (elapsed, grown) = (broker.recovery().elapsed, anonymous() - before);
     println!("{count} records: {elapsed:?} to open, {grown} KiB more");
     assert_eq!(broker.stats().schedule.unreadable, 0);
@@ -204,8 +205,8 @@ fn at_open_only_the_hour_at_hand_is_read() {
 }
 
 #[test]
-fn damage_in_the_schedule_takes_what_it_hits_and_nothing_else() {
-    // In the first record, and in the checksum of the second.
+fn corrupt_schedule_entry_loses_only_that_record() {
+    // Corrupt the first record, or the checksum of the second.
     for (place, left) in [(FIRST_VALUE, ["second", "third"]), (111, ["first", "third"])] {
         let mut world = World::new(1, fast());
         let at = now(&world.disk) + 2 * HOUR_MS;
@@ -224,7 +225,7 @@ fn damage_in_the_schedule_takes_what_it_hits_and_nothing_else() {
 }
 
 #[test]
-fn what_is_due_in_300_hours_is_written_three_times() {
+fn record_due_in_300_hours_is_written_three_times() {
     let world = World::new(1, fast());
     let at = now(&world.disk) + 300 * HOUR_MS;
     schedule(world.broker(), "v", at);
@@ -236,11 +237,11 @@ fn what_is_due_in_300_hours_is_written_three_times() {
     assert_eq!(records(world.broker()), [(at, "v".to_owned())]);
     assert_eq!(entries(world.broker()).0, 2);
     world.advance(HOUR);
-    assert_eq!(entries(world.broker()), (2, 0), "what is done with is deleted");
+    assert_eq!(entries(world.broker()), (2, 0), "delivered entries should be deleted");
 }
 
 #[test]
-fn what_was_due_while_nobody_was_there_comes_at_open_once() {
+fn records_due_while_closed_are_delivered_once_on_open() {
     for (hours, closed_for) in [(1, 2), (1, 200), (250, 300), (30, 1000), (700, 5000)] {
         let mut world = World::new(1, fast());
         let start = now(&world.disk);
@@ -257,7 +258,7 @@ fn what_was_due_while_nobody_was_there_comes_at_open_once() {
 
 /// Defends D20.
 #[test]
-fn a_record_can_be_cancelled_until_it_is_due() {
+fn scheduled_record_can_be_cancelled_until_due() {
     for (hours, moved_for) in [(0, 0), (0, 1), (3, 0), (3, 2), (300, 0), (300, 290), (600, 299), (600, 599)] {
         let mut world = World::new(1, fast());
         let at = now(&world.disk) + hours * HOUR_MS + 3_000_000;
@@ -270,7 +271,7 @@ fn a_record_can_be_cancelled_until_it_is_due() {
         }
         let id: ScheduledId = id.to_string().parse().unwrap();
         assert!(world.broker().cancel_scheduled(id).unwrap());
-        assert!(world.broker().cancel_scheduled(id).unwrap(), "it stays cancelled");
+        assert!(world.broker().cancel_scheduled(id).unwrap(), "cancelling should be idempotent");
         world.reopen(true, Duration::ZERO);
         while now(&world.disk) < at {
             world.advance(HOUR);
@@ -284,7 +285,7 @@ fn a_record_can_be_cancelled_until_it_is_due() {
 
 /// Defends D20.
 #[test]
-fn what_was_sent_cannot_be_cancelled_when_the_clock_is_set_back() {
+fn delivered_record_cannot_be_cancelled_after_clock_is_set_back() {
     for (hours, back_ms) in [(0, 10_000), (0, 2 * HOUR_MS), (2, 3 * HOUR_MS)] {
         let world = World::new(1, fast());
         let at = now(&world.disk) + 1000;
@@ -302,10 +303,10 @@ fn what_was_sent_cannot_be_cancelled_when_the_clock_is_set_back() {
 }
 
 #[test]
-fn what_was_never_scheduled_cannot_be_cancelled() {
+fn cancel_of_unknown_id_returns_false() {
     let world = World::new(1, fast());
     let cancel = |text: &str| world.broker().cancel_scheduled(text.parse().unwrap()).unwrap();
-    assert!(!cancel("4000000000000-3-5"), "without a schedule");
+    assert!(!cancel("4000000000000-3-5"), "nothing has been scheduled yet");
     let id = schedule(world.broker(), "v", 4_000_000_000_000);
     let [at, slot, offset] = id.to_string().split('-').map(str::to_owned).collect::<Vec<_>>().try_into().unwrap();
     assert_eq!(offset, "0");
@@ -320,20 +321,20 @@ fn what_was_never_scheduled_cannot_be_cancelled() {
     assert!(cancel(&id.to_string()));
 }
 
-/// Every record is there, and at most 1000 are there twice.
+/// Asserts that all `count` records were delivered, none more than twice. Returns the number of duplicates.
 fn assert_all_sent(values: &[String], count: usize) -> usize {
     let mut counts = HashMap::<_, usize>::new();
     values.iter().for_each(|value| *counts.entry(value).or_default() += 1);
-    assert_eq!(counts.len(), count, "some are missing");
+    assert_eq!(counts.len(), count, "some records are missing");
     assert!(counts.values().all(|count| *count <= 2));
     values.len() - count
 }
 
-/// The process ends after each of the steps in which due records are sent.
+/// Kills the process after each of the steps that deliver the due records.
 ///
 /// Defends D20.
 #[test]
-fn a_crash_in_the_middle_of_many_due_records_repeats_at_most_1000() {
+fn crash_during_delivery_duplicates_at_most_1000_records() {
     const COUNT: usize = 3500;
     let mut repeated = BTreeSet::new();
     for steps in 0..9 {
@@ -356,11 +357,11 @@ fn a_crash_in_the_middle_of_many_due_records_repeats_at_most_1000() {
     assert!(repeated.len() > 1 && repeated.contains(&0), "{repeated:?}");
 }
 
-/// The power goes after any operation, whatever else the device had.
+/// Cuts the power at points throughout the delivery, keeping either none or all of the unsynced data.
 ///
 /// Defends D20.
 #[test]
-fn a_power_cut_loses_nothing_that_was_scheduled() {
+fn power_cut_loses_no_scheduled_record() {
     const COUNT: usize = 1500;
     let world = World::new(1, TopicConfig::new());
     let (producer, at) = (producer(world.broker()), now(&world.disk) + HOUR_MS);
@@ -398,7 +399,7 @@ fn a_power_cut_loses_nothing_that_was_scheduled() {
 }
 
 #[test]
-fn the_wall_clock_decides() {
+fn due_time_follows_wall_clock() {
     let world = World::new(1, fast());
     schedule(world.broker(), "v", now(&world.disk) + 10_000);
     world.disk.clock().set_wall_clock(-HOUR_MS);
@@ -413,7 +414,7 @@ fn the_wall_clock_decides() {
 }
 
 #[test]
-fn a_clock_that_was_years_ahead_keeps_nothing_waiting() {
+fn schedule_recovers_after_clock_was_wrong_by_years() {
     for years in [1, -1, 50] {
         let mut world = World::new(1, fast());
         let day = 24 * HOUR_MS;
@@ -439,7 +440,7 @@ fn a_clock_that_was_years_ahead_keeps_nothing_waiting() {
 }
 
 #[test]
-fn everything_that_a_record_has_comes_with_it() {
+fn scheduled_record_keeps_key_value_headers_and_partition() {
     let world = World::new(10, fast());
     let at = now(&world.disk) + 300 * HOUR_MS;
     let producer = producer(world.broker());
@@ -461,7 +462,7 @@ fn everything_that_a_record_has_comes_with_it() {
 }
 
 #[test]
-fn records_without_a_key_are_spread() {
+fn keyless_scheduled_records_spread_over_partitions() {
     let world = World::new(4, fast());
     let start = now(&world.disk);
     for minute in 0..20 {
@@ -473,7 +474,7 @@ fn records_without_a_key_are_spread() {
 }
 
 #[test]
-fn a_partitioner_of_the_application_chooses_when_the_record_is_scheduled() {
+fn custom_partitioner_runs_at_schedule_time() {
     #[derive(Debug)]
     struct Last;
     impl thalweg::producer::Partitioner for Last {
@@ -490,7 +491,7 @@ fn a_partitioner_of_the_application_chooses_when_the_record_is_scheduled() {
 }
 
 #[test]
-fn what_cannot_come_later_is_refused_now() {
+fn undeliverable_record_is_rejected_at_schedule_time() {
     let world = World::new(2, fast().max_message_bytes(1000));
     let broker = world.broker();
     broker.create_topic("compacted", 1, fast().cleanup_policy(CleanupPolicy::Compact)).unwrap();
@@ -527,7 +528,7 @@ fn what_cannot_come_later_is_refused_now() {
         refused(ProducerRecord::new("packed", &noise), 5).kind(),
         ErrorKind::RecordTooLarge { limit: 1000, .. }
     ));
-    assert!(broker.topic(INTERNAL).is_err(), "nothing was made for any of them");
+    assert!(broker.topic(INTERNAL).is_err(), "rejected records must not create the schedule topic");
     producer.schedule(ProducerRecord::new("packed", &zeros), 5).unwrap().detach();
     producer.schedule(ProducerRecord::new("packed", &zeros), 5).unwrap().detach();
     turn(broker);
@@ -535,7 +536,7 @@ fn what_cannot_come_later_is_refused_now() {
 }
 
 #[test]
-fn a_topic_that_has_changed_meanwhile() {
+fn records_that_changed_topic_rejects_are_counted_as_lost() {
     let world = World::new(1, fast());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
     for topic in ["gone", "compacted", "short"] {
@@ -557,7 +558,7 @@ fn a_topic_that_has_changed_meanwhile() {
 }
 
 #[test]
-fn on_a_full_disk_records_wait_in_order_and_no_more_are_taken() {
+fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
     const ENOSPC: i32 = 28;
     let world = World::new(1, TopicConfig::new());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
@@ -578,7 +579,7 @@ fn on_a_full_disk_records_wait_in_order_and_no_more_are_taken() {
 }
 
 #[test]
-fn a_full_store_is_as_for_a_producer() {
+fn store_limit_applies_to_scheduled_records() {
     let (disk, store) = (SimulatedDisk::new(), Store::new());
     let broker = &disk.open_broker(store.dir.path(), config().store_max_bytes(Some(20_000))).unwrap();
     broker.create_topic("t", 1, fast()).unwrap();
@@ -588,12 +589,12 @@ fn a_full_store_is_as_for_a_producer() {
     assert!(matches!(error.kind(), ErrorKind::StoreFull { .. }), "{error}");
     disk.clock().advance(Duration::from_secs(2));
     turn(broker);
-    assert!(all_values(broker).is_empty(), "there is no room for them");
+    assert!(all_values(broker).is_empty(), "the store has no space for the due records");
 }
 
-/// A sync that failed leaves nobody knowing what the partition has.
+/// A failed sync makes the partition read-only until the next open.
 #[test]
-fn records_for_a_partition_that_takes_none_wait_for_it() {
+fn records_for_failed_partition_wait_until_it_recovers() {
     let mut world = World::new(2, TopicConfig::new());
     let at = now(&world.disk) + 1000;
     let producer_of_both = producer(world.broker());
@@ -607,16 +608,17 @@ fn records_for_a_partition_that_takes_none_wait_for_it() {
     drop(producer_of_both);
     world.advance(Duration::from_secs(1));
     let end = |broker: &Broker, number| broker.partition(&tp(number)).unwrap().log_end().unwrap();
-    assert_eq!(end(world.broker(), 1), 1, "the other partition has its record");
+    assert_eq!(end(world.broker(), 1), 1, "the other partition should get its record");
     assert!(world.broker().stats().schedule.put_off > 0);
     world.reopen(true, HOUR);
     assert!(values(world.broker()).contains(&"zero".to_owned()));
     assert_eq!(end(world.broker(), 1), 1);
 }
 
-/// Its hour ends all the same, what was sent does not come again when the slot has its turn again, and what is for later comes.
+/// The failed slot's hour still ends, its delivered records are not repeated when the wheel wraps around, and its later
+/// records are still delivered.
 #[test]
-fn a_slot_that_takes_no_changes_keeps_no_other_waiting() {
+fn failed_schedule_slot_does_not_block_other_slots() {
     for is_reopened in [false, true] {
         let mut world = World::new(1, fast());
         let at = now(&world.disk) + HOUR_MS;
@@ -630,7 +632,7 @@ fn a_slot_that_takes_no_changes_keeps_no_other_waiting() {
         assert!(sent == ["a"] || sent == ["a", "lost"], "{sent:?}");
         world.advance(HOUR);
         assert_eq!(values(world.broker())[sent.len()..], ["b"]);
-        world.advance(Duration::from_secs(2)); // that is noted
+        world.advance(Duration::from_secs(2)); // lets the progress be committed
         if is_reopened {
             world.reopen(true, Duration::ZERO);
         }
@@ -641,9 +643,9 @@ fn a_slot_that_takes_no_changes_keeps_no_other_waiting() {
     }
 }
 
-/// A backup that is made while records are sent has each of them, in the schedule or in its topic.
+/// A backup taken during delivery has each record, either in the schedule or in its topic.
 #[test]
-fn a_backup_has_every_scheduled_record() {
+fn backup_contains_every_scheduled_record() {
     const COUNT: usize = 3000;
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
@@ -659,16 +661,19 @@ fn a_backup_has_every_scheduled_record() {
     for copy in 0..5 {
         broker.checkpoint(copies.dir.path().join(copy.to_string())).unwrap();
     }
-    eventually("all of them", || values(&broker).len() == COUNT);
+    eventually("delivery of all records", || values(&broker).len() == COUNT);
     for copy in 0..5 {
         let broker = open(copies.dir.path().join(copy.to_string())).unwrap();
-        eventually("all that were scheduled", || values(&broker).into_iter().collect::<BTreeSet<_>>().len() == COUNT);
+        eventually("delivery of all records in the backup", || {
+            values(&broker).into_iter().collect::<BTreeSet<_>>().len() == COUNT
+        });
     }
 }
 
-/// Threads schedule and cancel around the time when the records are due: each comes once, or was cancelled in time.
+/// Threads schedule and cancel records around their due time. Each record is either delivered once or reported as
+/// cancelled.
 #[test]
-fn whoever_is_told_that_a_record_is_cancelled_never_sees_it() {
+fn successfully_cancelled_record_is_never_delivered() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
@@ -688,9 +693,9 @@ fn whoever_is_told_that_a_record_is_cancelled_never_sees_it() {
         let workers: Vec<_> = (0..4).map(|worker| scope.spawn(move || work(worker))).collect();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
-    eventually("all that were kept", || values(&broker).len() >= kept.len());
+    eventually("delivery of all records that were not cancelled", || values(&broker).len() >= kept.len());
     let id = schedule(&broker, "last", clock());
-    eventually("the last one", || values(&broker).last().unwrap() == "last");
+    eventually("delivery of the last record", || values(&broker).last().unwrap() == "last");
     assert!(!broker.cancel_scheduled(id).unwrap());
     kept.push("last".to_owned());
     let mut found = values(&broker);
@@ -700,7 +705,7 @@ fn whoever_is_told_that_a_record_is_cancelled_never_sees_it() {
 }
 
 #[test]
-fn without_a_schedule_nothing_is_made_or_read() {
+fn unused_schedule_causes_no_io() {
     let world = World::new(1, fast());
     let operations = world.disk.operations();
     world.advance(300 * HOUR);
@@ -708,9 +713,9 @@ fn without_a_schedule_nothing_is_made_or_read() {
     assert!(world.broker().topic(INTERNAL).is_err() && world.broker().groups().is_empty());
 }
 
-/// Hours end while threads schedule for them, and cancel.
+/// Hours end while threads schedule and cancel records for them.
 #[test]
-fn hours_pass_while_threads_schedule() {
+fn concurrent_scheduling_across_hour_boundaries_delivers_each_record_once() {
     let world = World::new(1, fast());
     let (broker, disk) = (world.broker(), &world.disk);
     let work = |worker: u64| {
@@ -741,7 +746,7 @@ fn hours_pass_while_threads_schedule() {
     assert_eq!(entries(broker).1, 0);
 }
 
-/// Numbers that look random and are the same each time.
+/// A deterministic pseudo-random generator.
 struct Random(u64);
 
 impl Random {
@@ -751,11 +756,11 @@ impl Random {
     }
 }
 
-/// Anything in any order: what is due is there, what is not is not, and what was cancelled never comes.
+/// Runs random operations. Due records must be delivered, and records that are cancelled or not yet due must not.
 ///
 /// Defends D20.
 #[test]
-fn a_random_schedule() {
+fn random_operations_deliver_exactly_the_due_records() {
     for seed in 0..8 {
         random_schedule(seed, false);
         random_schedule(seed, true);
@@ -781,11 +786,14 @@ fn random_schedule(seed: u64, sets_clock: bool) {
                 };
                 let (value, at, is_there) = (value.clone(), *at, values(world.broker()).contains(value));
                 if sets_clock && is_there {
-                    continue; // by a clock that was set back its time may be still to come
+                    continue; // after the clock was set back, its due time may be in the future again
                 }
                 let is_cancelled = world.broker().cancel_scheduled(*id).unwrap();
                 assert!(!(is_cancelled && is_there), "seed {seed}");
-                assert!(is_cancelled || at <= now(&world.disk), "seed {seed}: {value} came later");
+                assert!(
+                    is_cancelled || at <= now(&world.disk),
+                    "seed {seed}: {value} could not be cancelled before it was due"
+                );
                 if is_cancelled {
                     due.remove(&value);
                 }
@@ -796,7 +804,7 @@ fn random_schedule(seed: u64, sets_clock: bool) {
             9 if sets_clock => {
                 let most = [2, 40, 800][random.below(3) as usize] * HOUR_MS;
                 world.disk.clock().set_wall_clock(random.below(2 * most as u64) as i64 - most);
-                world.advance(Duration::from_secs(2)); // until the next look at it
+                world.advance(Duration::from_secs(2)); // lets the scheduler notice the change
             }
             _ => {
                 kills += 1;
@@ -811,7 +819,7 @@ fn random_schedule(seed: u64, sets_clock: bool) {
         assert!(expected.is_subset(&there), "seed {seed}: missing {:?}", expected.difference(&there));
         let is_right = |(at, value): &(i64, String)| *at <= now && due.get(value).is_some_and(|(due, _)| due == at);
         assert!(found[seen..].iter().all(is_right), "seed {seed}: {:?}", &found[seen..]);
-        assert!(kills > 0 || found.len() == there.len(), "seed {seed}: some came twice");
+        assert!(kills > 0 || found.len() == there.len(), "seed {seed}: records were duplicated without a kill");
         seen = found.len();
     }
 }

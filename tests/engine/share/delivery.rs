@@ -1,4 +1,4 @@
-//! Share groups: each record is done once, tried again after a failure, or ends as a dead letter.
+//! Delivery in share groups: each record is accepted once, retried after a failure, or dead-lettered.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -24,7 +24,7 @@ pub(crate) fn config() -> ShareConsumerConfig {
     ShareConsumerConfig::new().group_id("g")
 }
 
-/// Creates topic `t` with records `0`, `1` and so on.
+/// Appends `count` records whose values are their offsets to topic `t`, and creates the topic if necessary.
 pub(crate) fn fill(broker: &Broker, count: usize) {
     if broker.topic("t").is_err() {
         broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -54,10 +54,10 @@ pub(crate) fn state(broker: &Broker) -> SharePartitionDescription {
 }
 
 pub(crate) fn take(jobs: &Deliveries) -> Delivery {
-    jobs.take(SECOND).unwrap().expect("there is a record")
+    jobs.take(SECOND).unwrap().expect("a record should be available")
 }
 
-/// A broker whose clock moves when it is told to.
+/// A data directory on a simulated disk and clock, which brokers can open repeatedly.
 pub(crate) struct Simulated {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) disk: SimulatedDisk,
@@ -76,7 +76,7 @@ impl Simulated {
         self.disk.clock()
     }
 
-    /// Lets time pass as it does, so that timers come in time.
+    /// Advances the clock in steps of 100 ms, so that timers fire on time.
     pub(crate) fn pass(&self, broker: &Broker, time: Duration) {
         let step = Duration::from_millis(100);
         let end = self.clock().timestamp() + time.as_millis() as i64;
@@ -100,7 +100,7 @@ pub(crate) fn dead_letters(broker: &Broker) -> Vec<(BTreeMap<String, String>, Ve
 
 /// Defends D22.
 #[test]
-fn eight_workers_do_each_record_once() {
+fn eight_workers_process_each_record_once() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10_000);
@@ -129,7 +129,7 @@ fn eight_workers_do_each_record_once() {
 }
 
 #[test]
-fn what_is_done_above_the_start_is_known() {
+fn records_accepted_above_start_offset_leave_backlog() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -144,16 +144,16 @@ fn what_is_done_above_the_start_is_known() {
 }
 
 #[test]
-fn a_failure_is_tried_again_after_a_while_also_after_a_restart() {
+fn retry_backoff_grows_and_survives_restart() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config());
     drop(take(&pool));
     world.pass(&broker, Duration::from_millis(890));
-    assert!(pool.try_take().unwrap().is_none(), "not before");
+    assert!(pool.try_take().unwrap().is_none(), "the backoff has not elapsed");
     world.pass(&broker, Duration::from_millis(220));
-    assert_eq!(take(&pool).delivery_count(), 2); // and fails again
+    assert_eq!(take(&pool).delivery_count(), 2); // dropping the delivery fails it again
     let mut wait = 17 * SECOND;
     for count in 3..=4 {
         world.pass(&broker, wait);
@@ -162,7 +162,7 @@ fn a_failure_is_tried_again_after_a_while_also_after_a_restart() {
     }
     drop(pool);
     broker.close().unwrap();
-    // It waits for 256 seconds, give or take a tenth.
+    // The next backoff is 256 seconds, plus or minus 10 %.
     world.clock().advance(100 * SECOND);
     let broker = world.open();
     let pool = jobs(&broker, config());
@@ -173,7 +173,7 @@ fn a_failure_is_tried_again_after_a_while_also_after_a_restart() {
 }
 
 #[test]
-fn what_was_postponed_for_days_waits_on_after_a_restart_whatever_the_clock_says() {
+fn postponement_survives_restart_and_clock_change() {
     let world = Simulated::new();
     let day = 24 * 3600 * SECOND;
     for (clock_set, waits) in [(0, 2 * day), (-400 * 24 * 3600 * 1000, 3 * day)] {
@@ -187,7 +187,7 @@ fn what_was_postponed_for_days_waits_on_after_a_restart_whatever_the_clock_says(
         let pool = jobs(&broker, config());
         world.clock().advance(waits - SECOND);
         Background::of(&broker).run_timers();
-        assert!(pool.try_take().unwrap().is_none(), "not before");
+        assert!(pool.try_take().unwrap().is_none(), "the record is not due yet");
         world.clock().advance(SECOND);
         Background::of(&broker).run_timers();
         take(&pool).accept().wait().unwrap();
@@ -196,7 +196,7 @@ fn what_was_postponed_for_days_waits_on_after_a_restart_whatever_the_clock_says(
 }
 
 #[test]
-fn a_panic_fails_the_record_and_the_worker_goes_on() {
+fn handler_panic_fails_record_and_worker_continues() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -204,7 +204,7 @@ fn a_panic_fails_the_record_and_the_worker_goes_on() {
     let mut seen = Vec::new();
     jobs.work(|job| {
         seen.push((job.offset(), job.delivery_count()));
-        assert!(job.offset() != 0 || job.delivery_count() == 2, "the panic of this test");
+        assert!(job.offset() != 0 || job.delivery_count() == 2, "intentional panic in a test handler");
         if seen.len() == 4 {
             let jobs = jobs.clone();
             thread::spawn(move || jobs.close(60 * SECOND).unwrap());
@@ -216,7 +216,7 @@ fn a_panic_fails_the_record_and_the_worker_goes_on() {
 }
 
 #[test]
-fn a_record_that_always_fails_ends_as_a_dead_letter() {
+fn record_is_dead_lettered_at_delivery_count_limit() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 2);
@@ -241,7 +241,7 @@ fn a_record_that_always_fails_ends_as_a_dead_letter() {
 }
 
 #[test]
-fn what_is_rejected_never_comes_again() {
+fn rejected_record_is_dead_lettered_and_not_redelivered() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 1);
@@ -258,7 +258,7 @@ fn what_is_rejected_never_comes_again() {
 }
 
 #[test]
-fn to_postpone_is_no_try() {
+fn postpone_does_not_increase_delivery_count() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 1);
@@ -274,7 +274,7 @@ fn to_postpone_is_no_try() {
 
 /// Defends D22.
 #[test]
-fn a_late_accept_does_not_count() {
+fn accept_after_lock_expiry_is_rejected() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -291,7 +291,7 @@ fn a_late_accept_does_not_count() {
 }
 
 #[test]
-fn a_renewed_delivery_goes_on() {
+fn renew_extends_acquisition_lock() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -307,7 +307,7 @@ fn a_renewed_delivery_goes_on() {
 }
 
 #[test]
-fn one_slow_record_does_not_stop_the_others() {
+fn slow_record_does_not_block_later_records() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3000);
@@ -319,7 +319,7 @@ fn one_slow_record_does_not_stop_the_others() {
         accepted += 1;
     }
     assert_eq!((accepted, slow.offset(), state(&broker).start), (2999, 0, 0));
-    // The limit is for those in hand.
+    // The limit of 2000 record locks counts only acquired records.
     fill(&broker, 3000);
     let held: Vec<_> = std::iter::from_fn(|| pool.try_take().unwrap()).collect();
     assert_eq!(held.len(), 1999);
@@ -327,7 +327,7 @@ fn one_slow_record_does_not_stop_the_others() {
 
 /// Defends D21.
 #[test]
-fn what_a_killed_process_had_in_hand_comes_again_at_once() {
+fn records_acquired_by_killed_process_are_redelivered_immediately() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 8);
@@ -343,9 +343,9 @@ fn what_a_killed_process_had_in_hand_comes_again_at_once() {
     assert!(again.iter().map(|job| (job.offset(), job.delivery_count())).eq((0..8).map(|offset| (offset, 2))));
 }
 
-/// The kill is simulated here; `process_kill` has a real one.
+/// The kill is simulated here. The `process_kill` tests use a real one.
 #[test]
-fn a_record_that_ends_the_process_is_found_and_its_neighbours_survive() {
+fn poison_record_that_kills_process_is_isolated_and_dead_lettered() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 20);
@@ -356,7 +356,7 @@ fn a_record_that_ends_the_process_is_found_and_its_neighbours_survive() {
         let broker = world.open();
         let pool = jobs(&broker, config());
         Background::of(&broker).run_timers();
-        // Eight workers, whose jobs take equally long.
+        // Simulate eight workers whose jobs take equally long.
         let mut held = Vec::new();
         let has_ended = loop {
             while held.len() < 8
@@ -392,7 +392,7 @@ fn a_record_that_ends_the_process_is_found_and_its_neighbours_survive() {
 }
 
 #[test]
-fn what_makes_batches_fail_is_found() {
+fn record_that_fails_whole_polls_is_isolated_and_dead_lettered() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 500);
@@ -421,7 +421,7 @@ fn what_makes_batches_fail_is_found() {
 }
 
 #[test]
-fn a_close_gives_back_what_is_in_hand() {
+fn broker_close_releases_acquired_records_without_counting_delivery() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -439,7 +439,7 @@ fn a_close_gives_back_what_is_in_hand() {
 }
 
 #[test]
-fn a_graceful_stop_waits_for_the_jobs_at_hand() {
+fn graceful_close_waits_for_running_jobs() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 100);
@@ -461,7 +461,7 @@ fn a_graceful_stop_waits_for_the_jobs_at_hand() {
             thread::yield_now();
         }
         let closing = scope.spawn(|| pool.close(60 * SECOND).unwrap());
-        while pool.try_take().unwrap().is_some() {} // until it has begun to close
+        while pool.try_take().unwrap().is_some() {} // waits until the close has started
         (0..4).for_each(|_| go.send(()).unwrap());
         assert_eq!(closing.join().unwrap(), 0);
     });
@@ -471,7 +471,7 @@ fn a_graceful_stop_waits_for_the_jobs_at_hand() {
 }
 
 #[test]
-fn what_is_not_done_after_the_grace_is_given_back() {
+fn close_releases_jobs_that_outlast_grace_period() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 2);
@@ -485,7 +485,7 @@ fn what_is_not_done_after_the_grace_is_given_back() {
 }
 
 #[test]
-fn the_next_poll_accepts_the_last_one() {
+fn implicit_acknowledgement_accepts_previous_poll() {
     let world = Simulated::new();
     for (polls, expected) in [(1, 0), (2, 2)] {
         let broker = world.open();
@@ -508,7 +508,7 @@ fn the_next_poll_accepts_the_last_one() {
         drop((records, member));
         drop(broker);
         world.disk.restart();
-        let broker = world.open(); // begins anew, for the next round
+        let broker = world.open(); // resets the group for the next round
         Background::of(&broker).run_timers();
         broker.delete_group("g").unwrap();
         broker.close().unwrap();
@@ -516,7 +516,7 @@ fn the_next_poll_accepts_the_last_one() {
 }
 
 #[test]
-fn explicit_acknowledgements_are_for_all_records_and_hold_together() {
+fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -531,7 +531,7 @@ fn explicit_acknowledgements_are_for_all_records_and_hold_together() {
     member.acknowledge_offset(&partition(), 0, AcknowledgeType::Accept).unwrap();
     let unknown = member.acknowledge_offset(&partition(), 10, AcknowledgeType::Accept).unwrap_err();
     assert!(unknown.to_string().contains("did not return the record at offset 10 of t-0"), "{unknown}");
-    // The time of all of them is over: none takes effect.
+    // All locks have expired, so no acknowledgement takes effect.
     world.pass(&broker, 31 * SECOND);
     let outcome = member.commit_sync().unwrap();
     assert!(matches!(outcome[0].1.as_ref().unwrap_err().kind(), ErrorKind::InvalidRecordState { .. }));
@@ -545,7 +545,7 @@ fn explicit_acknowledgements_are_for_all_records_and_hold_together() {
 }
 
 #[test]
-fn a_renewed_record_is_returned_once_more() {
+fn renewed_record_is_returned_by_next_poll() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -566,7 +566,7 @@ fn a_renewed_record_is_returned_once_more() {
 
 /// Defends D21.
 #[test]
-fn records_that_are_deleted_count_as_lost() {
+fn deleted_unfinished_records_count_as_lost() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -580,7 +580,7 @@ fn records_that_are_deleted_count_as_lost() {
 }
 
 #[test]
-fn what_is_not_done_is_kept() {
+fn retention_keeps_records_until_they_are_accepted() {
     let store = Store::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
@@ -591,7 +591,7 @@ fn what_is_not_done_is_kept() {
     thread::sleep(Duration::from_millis(2)); // older than retention.ms
     let log_start = || broker.partition(&partition()).unwrap().log_start().unwrap();
     broker.enforce_retention().unwrap();
-    assert_eq!(log_start(), 0, "nobody has done anything");
+    assert_eq!(log_start(), 0, "no record has been accepted yet");
     let pool = jobs(&broker, config());
     for offset in 0..200 {
         let job = take(&pool);
@@ -606,7 +606,7 @@ fn what_is_not_done_is_kept() {
 }
 
 #[test]
-fn many_that_wait_hold_up_new_ones() {
+fn max_waiting_records_blocks_new_deliveries() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 200);
@@ -620,11 +620,11 @@ fn many_that_wait_hold_up_new_ones() {
     assert_eq!((failed, state.waiting, state.is_held_up), (100, 100, true));
     let records = broker.share_records("g", &partition()).unwrap();
     assert!(records.iter().all(|record| record.state == ShareRecordState::Waiting && record.reason.is_some()));
-    assert_eq!(take(&pool).delivery_count(), 2, "those that are due go on");
+    assert_eq!(take(&pool).delivery_count(), 2, "due retries should still be delivered");
 }
 
 #[test]
-fn members_agree_on_the_settings_of_the_group() {
+fn member_with_different_group_settings_is_rejected() {
     let store = Store::new();
     let broker = store.open();
     let first = broker.share_consumer(config()).unwrap();
@@ -636,7 +636,7 @@ fn members_agree_on_the_settings_of_the_group() {
 }
 
 #[test]
-fn handlers_say_what_becomes_of_a_record() {
+fn handler_result_accepts_postpones_or_rejects_record() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 4);
@@ -661,21 +661,21 @@ fn handlers_say_what_becomes_of_a_record() {
 }
 
 #[test]
-fn a_suspended_process_loses_no_record_that_it_works_on() {
+fn system_suspend_does_not_expire_acquisition_lock() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND));
     let job = take(&pool);
-    world.clock().advance(3600 * SECOND); // the laptop sleeps
+    world.clock().advance(3600 * SECOND); // simulates a system suspend
     Background::of(&broker).run_timers();
     assert_eq!(state(&broker).in_hand, 1);
     world.pass(&broker, 2 * SECOND);
-    assert!(job.accept().wait().is_err(), "but who is stuck does");
+    assert!(job.accept().wait().is_err(), "the lock should still expire after the resume");
 }
 
 #[test]
-fn topics_take_turns_or_the_first_goes_first() {
+fn share_topic_order_rotates_or_follows_subscription() {
     for (order, expected) in [(ShareTopicOrder::Rotate, "abab"), (ShareTopicOrder::Subscription, "aabb")] {
         let store = Store::new();
         let broker = store.open();

@@ -1,5 +1,4 @@
-//! Share groups when something goes wrong around them: disks that are full or fail, records and topics that go, clocks that are
-//! set.
+//! Share groups under faults: full or failing disks, deleted records and topics, and clock changes.
 
 use std::task::Poll;
 use std::thread;
@@ -26,7 +25,7 @@ fn send(broker: &Broker, record: ProducerRecord<'_>) {
 }
 
 #[test]
-fn what_a_full_disk_refuses_can_be_accepted_later() {
+fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -44,7 +43,7 @@ fn what_a_full_disk_refuses_can_be_accepted_later() {
     world.disk.heal();
     assert!(member.commit_sync().unwrap()[0].1.is_ok());
     assert_eq!((state(&broker).start, state(&broker).in_hand), (10, 0));
-    assert!(member.commit_sync().unwrap().is_empty(), "nothing is left to be sent");
+    assert!(member.commit_sync().unwrap().is_empty(), "no acknowledgement should be pending");
     drop(member);
 
     fill(&broker, 10);
@@ -59,7 +58,7 @@ fn what_a_full_disk_refuses_can_be_accepted_later() {
     assert_eq!((state(&broker).start, state(&broker).in_hand), (20, 0));
     drop(member);
 
-    // A job whose end could not be written comes again when its time is over.
+    // A job whose acknowledgement could not be written is redelivered when its lock expires.
     fill(&broker, 1);
     let pool = jobs(&broker, config().max_poll_interval(SECOND).share_retry_backoff(Duration::ZERO));
     let job = take(&pool);
@@ -76,7 +75,7 @@ fn what_a_full_disk_refuses_can_be_accepted_later() {
 }
 
 #[test]
-fn the_timer_rests_while_the_state_cannot_be_written() {
+fn lock_expiry_backs_off_while_state_cannot_be_written() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -87,14 +86,14 @@ fn the_timer_rests_while_the_state_cannot_be_written() {
     Background::of(&broker).run_timers();
     world.disk.heal();
     Background::of(&broker).run_timers();
-    assert_eq!(state(&broker).in_hand, 1, "it tried again at once, and would do so for ever");
+    assert_eq!(state(&broker).in_hand, 1, "the timer must back off instead of retrying immediately");
     world.pass(&broker, Duration::from_millis(200));
     assert_eq!((state(&broker).in_hand, state(&broker).waiting), (0, 1));
 }
 
 /// Defends D24.
 #[test]
-fn a_dead_letter_waits_until_it_can_be_written() {
+fn dead_letter_write_is_retried_until_it_succeeds() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 4);
@@ -103,14 +102,14 @@ fn a_dead_letter_waits_until_it_can_be_written() {
     let rejected = [take(&pool), take(&pool)];
     let [first, second] = rejected;
     first.reject("short").wait().unwrap();
-    second.reject("long ".repeat(500)).wait().unwrap(); // which is too much also without the record
+    second.reject("long ".repeat(500)).wait().unwrap(); // the reason alone exceeds max.message.bytes
     take(&pool).accept().wait().unwrap();
     world.pass(&broker, 60 * SECOND);
     let troubled = state(&broker);
     assert_eq!((troubled.start, troubled.dead_letters_under_way, troubled.waiting), (1, 1, 0));
     assert!(troubled.dead_letter_error.is_some());
-    assert_eq!(dead_letters(&broker).len(), 1, "the one that could be written is there once");
-    take(&pool).accept().wait().unwrap(); // others go on
+    assert_eq!(dead_letters(&broker).len(), 1, "the short dead letter should be written exactly once");
+    take(&pool).accept().wait().unwrap(); // other records are still delivered
     broker.alter_topic("dlq.g", TopicConfig::new()).unwrap();
     world.pass(&broker, SECOND);
     let letters = dead_letters(&broker);
@@ -121,7 +120,7 @@ fn a_dead_letter_waits_until_it_can_be_written() {
 
 /// Defends D24.
 #[test]
-fn a_dead_letter_is_there_once_while_the_state_of_the_group_cannot_be_written() {
+fn dead_letter_is_not_duplicated_while_share_state_is_unwritable() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 2);
@@ -141,7 +140,7 @@ fn a_dead_letter_is_there_once_while_the_state_of_the_group_cannot_be_written() 
     world.pass(&broker, 5 * SECOND);
     assert_eq!((dead_letters(&broker).len(), state(&broker).start), (1, 0));
     fill(&broker, 1);
-    assert!(pool.try_take().is_err(), "nothing can be handed out that nobody writes down");
+    assert!(pool.try_take().is_err(), "no record may be delivered if its delivery cannot be recorded");
     drop(pool);
     world.disk.kill_broker(broker);
     let broker = world.open();
@@ -152,7 +151,7 @@ fn a_dead_letter_is_there_once_while_the_state_of_the_group_cannot_be_written() 
 }
 
 #[test]
-fn no_lock_and_no_retry_goes_by_the_wall_clock() {
+fn locks_and_retries_ignore_wall_clock_jumps() {
     const HOUR_MS: i64 = 3_600_000;
     let world = Simulated::new();
     let broker = world.open();
@@ -163,7 +162,7 @@ fn no_lock_and_no_retry_goes_by_the_wall_clock() {
         take(&pool).fail("busy").wait().unwrap();
         world.clock().set_wall_clock(jump);
         world.pass(&broker, Duration::from_millis(890));
-        assert!(pool.try_take().unwrap().is_none(), "not before its time");
+        assert!(pool.try_take().unwrap().is_none(), "the backoff has not elapsed");
         world.pass(&broker, Duration::from_millis(220));
         let again = take(&pool);
         assert_eq!(again.delivery_count(), 2);
@@ -180,7 +179,7 @@ fn no_lock_and_no_retry_goes_by_the_wall_clock() {
 }
 
 #[test]
-fn workers_outlive_their_topic_and_find_the_next_one_of_its_name() {
+fn workers_survive_topic_deletion_and_read_recreated_topic() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 2);
@@ -208,7 +207,7 @@ fn workers_outlive_their_topic_and_find_the_next_one_of_its_name() {
 }
 
 #[test]
-fn a_record_that_may_end_the_process_and_is_deleted_keeps_no_other_waiting() {
+fn deleting_isolated_poison_record_unblocks_others() {
     let world = Simulated::new();
     let broker = world.open();
     let twice = || config().share_delivery_count_limit(2).share_retry_backoff(Duration::ZERO);
@@ -232,13 +231,13 @@ fn a_record_that_may_end_the_process_and_is_deleted_keeps_no_other_waiting() {
     member.subscribe(&["a", "b"]).unwrap();
     let pool = member.into_deliveries();
     let first = take(&pool);
-    assert!(pool.try_take().unwrap().is_none(), "one of them at a time");
+    assert!(pool.try_take().unwrap().is_none(), "possible poison records must run one at a time");
     broker.delete_topic(first.topic()).unwrap();
     assert_ne!(take(&pool).topic(), first.topic());
 }
 
 #[test]
-fn what_is_sent_to_added_partitions_is_delivered_from_the_first_record_on() {
+fn added_partitions_are_delivered_from_first_record() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -251,7 +250,7 @@ fn what_is_sent_to_added_partitions_is_delivered_from_the_first_record_on() {
         send(broker, ProducerRecord::new("t", "new").partition(count - 1));
         count - 1
     };
-    // While nobody is there, across a restart, and under a member.
+    // Add a partition while the group is empty, followed by a restart, and another while it has a member.
     let added = add(&broker);
     broker.close().unwrap();
     let broker = store.open();
@@ -265,9 +264,9 @@ fn what_is_sent_to_added_partitions_is_delivered_from_the_first_record_on() {
     assert_eq!((job.topic_partition(), job.offset()), (&TopicPartition::new("t", added), 0));
 }
 
-/// A subscription that failed in the middle is none: what was there before it is not delivered.
+/// A subscribe that fails halfway must not make the retry deliver older records.
 #[test]
-fn a_group_that_begins_at_the_end_does_so_whatever_fails_first() {
+fn latest_reset_holds_after_failed_subscribe() {
     let world = Simulated::new();
     let broker = world.open();
     broker.create_topic("t", 3, TopicConfig::new()).unwrap();
@@ -288,7 +287,7 @@ fn a_group_that_begins_at_the_end_does_so_whatever_fails_first() {
 }
 
 #[test]
-fn who_waits_for_one_of_few_locks_is_told() {
+fn task_waiting_for_record_lock_is_woken_by_accept() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -303,7 +302,7 @@ fn who_waits_for_one_of_few_locks_is_told() {
 }
 
 #[test]
-fn a_group_with_an_order_by_key_can_be_joined_when_records_have_gone() {
+fn key_ordered_group_can_be_joined_after_records_are_deleted() {
     let store = Store::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
@@ -315,7 +314,7 @@ fn a_group_with_an_order_by_key_can_be_joined_when_records_have_gone() {
     for _ in 0..2 {
         take(&pool).fail("busy").wait().unwrap();
     }
-    assert!(pool.try_take().unwrap().is_none(), "all wait for these two");
+    assert!(pool.try_take().unwrap().is_none(), "all later records should wait for the two retries");
     drop(pool);
     broker.partition(&partition()).unwrap().delete_records(5).unwrap();
     let pool = jobs(&broker, by_key());
@@ -325,7 +324,7 @@ fn a_group_with_an_order_by_key_can_be_joined_when_records_have_gone() {
 }
 
 #[test]
-fn a_record_that_compaction_has_taken_lets_the_next_one_of_its_key_go() {
+fn compacted_record_unblocks_next_record_of_its_key() {
     let store = Store::new();
     let broker = store.open();
     let topic = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os);
@@ -334,7 +333,7 @@ fn a_record_that_compaction_has_taken_lets_the_next_one_of_its_key_go() {
     send(&broker, ProducerRecord::new("t", "new").key("k"));
     let pool = jobs(&broker, config().share_order(ShareOrder::Key));
     let old = take(&pool);
-    assert!(pool.try_take().unwrap().is_none(), "the other one is behind it");
+    assert!(pool.try_take().unwrap().is_none(), "the second record should wait for the first");
     for number in 0..20_u8 {
         send(&broker, ProducerRecord::new("t", &[0; 200]).key(&[number]));
     }
@@ -343,12 +342,12 @@ fn a_record_that_compaction_has_taken_lets_the_next_one_of_its_key_go() {
     assert_eq!(first.iter().next().unwrap().offset(), 1);
     old.postpone(Duration::ZERO).wait().unwrap();
     let earlier: Vec<_> = (0..20).map(|_| take(&pool)).collect();
-    assert!(earlier.iter().all(|job| job.value().len() == 200), "they were runnable before the postponed one");
+    assert!(earlier.iter().all(|job| job.value().len() == 200), "these jobs became runnable before the postponed one");
     assert_eq!(take(&pool).value(), b"new");
 }
 
 #[test]
-fn nobody_joins_a_group_while_it_is_being_deleted() {
+fn join_racing_with_group_deletion_is_consistent() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -366,7 +365,7 @@ fn nobody_joins_a_group_while_it_is_being_deleted() {
 }
 
 #[test]
-fn a_group_that_is_reset_while_retention_looks_keeps_its_records() {
+fn offset_reset_racing_with_retention_keeps_records() {
     let world = Simulated::new();
     let broker = world.open();
     let topic = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
@@ -395,7 +394,7 @@ fn a_group_that_is_reset_while_retention_looks_keeps_its_records() {
 }
 
 #[test]
-fn a_dead_letter_that_is_being_written_at_the_close_is_there_once() {
+fn dead_letter_in_flight_during_shutdown_is_written_once() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 2);
@@ -408,7 +407,7 @@ fn a_dead_letter_that_is_being_written_at_the_close_is_there_once() {
         scope.spawn(|| Background::of(&broker).run_timers());
         held.wait_for(1);
         let closing = scope.spawn(|| broker.shutdown());
-        // It has nothing to sync before the letter is known to be there.
+        // The shutdown should start no sync of its own until the dead letter is durable.
         for _ in 0..100 {
             thread::sleep(Duration::from_millis(1));
             if held.waiting() > 1 {
@@ -425,9 +424,9 @@ fn a_dead_letter_that_is_being_written_at_the_close_is_there_once() {
     assert_eq!(dead_letters(&broker).len(), 2);
 }
 
-/// And not that the process ended, which nobody would look for elsewhere.
+/// The message must name the real cause, and not claim that the process ended.
 #[test]
-fn dead_letters_say_what_has_become_of_each_record() {
+fn dead_letter_message_distinguishes_release_from_timeout() {
     let world = Simulated::new();
     let broker = world.open();
     fill(&broker, 4);
@@ -449,7 +448,7 @@ fn dead_letters_say_what_has_become_of_each_record() {
 }
 
 #[test]
-fn dead_letters_are_there_once_whoever_runs_the_timer() {
+fn dead_letters_are_written_once_during_concurrent_topic_deletions() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 300);
@@ -470,7 +469,7 @@ fn dead_letters_are_there_once_whoever_runs_the_timer() {
 }
 
 #[test]
-fn a_poll_can_be_accepted_when_its_first_records_have_gone() {
+fn poll_can_be_accepted_after_its_first_records_are_deleted() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -483,7 +482,7 @@ fn a_poll_can_be_accepted_when_its_first_records_have_gone() {
 }
 
 #[test]
-fn whole_batches_bring_no_second_record_of_a_key() {
+fn batch_optimized_acquire_returns_one_record_per_key() {
     let store = Store::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -497,7 +496,7 @@ fn whole_batches_bring_no_second_record_of_a_key() {
 }
 
 #[test]
-fn all_who_close_a_pool_learn_of_its_end() {
+fn concurrent_close_calls_all_return() {
     let store = Store::new();
     let broker = store.open();
     fill(&broker, 1);
@@ -511,7 +510,7 @@ fn all_who_close_a_pool_learn_of_its_end() {
 }
 
 #[test]
-fn a_damaged_record_becomes_a_dead_letter_and_the_others_go_on() {
+fn corrupt_record_is_dead_lettered_and_others_are_delivered() {
     for order in [ShareOrder::None, ShareOrder::Key] {
         let store = Store::new();
         let broker = store.open();
@@ -531,7 +530,7 @@ fn a_damaged_record_becomes_a_dead_letter_and_the_others_go_on() {
         taken.into_iter().for_each(|job| job.accept().wait().unwrap());
         assert!(pool.try_take().unwrap().is_none());
         while state(&broker).start < 5 {
-            thread::sleep(Duration::from_millis(1)); // until the letter is there
+            thread::sleep(Duration::from_millis(1)); // waits for the dead letter
         }
         let letters = broker.dead_letters("g").unwrap();
         assert_eq!((letters.len(), letters[0].offset, letters[0].delivery_count), (1, 2, 0));

@@ -1,4 +1,4 @@
-//! Avro whose schemas change: what records say of them, and who can read what.
+//! Avro schema evolution: how records identify their schemas, and which readers can read them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,30 +17,30 @@ use thalweg::{
 
 use crate::support::{Store, all_values, consumer, fast, open, open_read_only, producer, tp};
 
-/// Fields are in another order than in some of the schemas.
+/// The fields are in a different order than in some of the schemas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Place {
+struct Location {
     lat: f64,
     lon: f64,
 }
 
-/// Not called as its record is.
+/// The type's name differs from the name of its Avro record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct NamedPlace {
+struct NamedLocation {
     name: Option<String>,
     lat: f64,
     lon: f64,
 }
 
-const PLACE: Place = Place { lat: 37.5, lon: 127.0 };
+const LOCATION: Location = Location { lat: 37.5, lon: 127.0 };
 
-fn place(fields: &[&str]) -> String {
+fn location_schema(fields: &[&str]) -> String {
     let field = |name: &&str| match *name {
         "name" => r#"{"name": "name", "type": ["null", "string"], "default": null}"#.to_owned(),
         name => format!(r#"{{"name": "{name}", "type": "double"}}"#),
     };
     let fields: Vec<_> = fields.iter().map(field).collect();
-    format!(r#"{{"type": "record", "name": "Place", "fields": [{}]}}"#, fields.join(", "))
+    format!(r#"{{"type": "record", "name": "Location", "fields": [{}]}}"#, fields.join(", "))
 }
 
 fn avro(schema: &str) -> AvroSerializer {
@@ -52,7 +52,7 @@ fn send<T: Serialize + ?Sized>(broker: &Broker, serializer: impl Serializer<T> +
     typed.send(typed::Record::new("t", value).partition(0)).unwrap().wait().unwrap();
 }
 
-/// Every value of `t-0`, or why the first that cannot be read cannot.
+/// Returns all values of `t-0`, or the deserializer's error if the first record cannot be read.
 fn read_by<T>(broker: &Broker, deserializer: impl Deserializer<T, Kept = T> + 'static) -> Result<Vec<T>, String>
 where
     T: Clone + Send + Sync + 'static,
@@ -74,25 +74,29 @@ fn read<T: DeserializeOwned + Clone + Send + Sync + 'static>(broker: &Broker, sc
 }
 
 #[test]
-fn a_reader_finds_the_schema_that_wrote_a_record() {
+fn reader_resolves_writer_schema_of_each_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
-    send(&broker, avro(&place(&["lat", "lon"])), &PLACE);
-    send(&broker, avro(&place(&["lon", "lat"])), &PLACE);
-    assert_eq!(read::<Place>(&broker, &place(&["lat", "lon"])), Ok(vec![PLACE; 2]));
-    assert_eq!(read::<Place>(&broker, &place(&["lon", "lat"])), Ok(vec![PLACE; 2]));
-    let named = NamedPlace { name: None, lat: PLACE.lat, lon: PLACE.lon };
-    assert_eq!(read::<NamedPlace>(&broker, &place(&["lon", "name", "lat"])), Ok(vec![named; 2]));
+    send(&broker, avro(&location_schema(&["lat", "lon"])), &LOCATION);
+    send(&broker, avro(&location_schema(&["lon", "lat"])), &LOCATION);
+    assert_eq!(read::<Location>(&broker, &location_schema(&["lat", "lon"])), Ok(vec![LOCATION; 2]));
+    assert_eq!(read::<Location>(&broker, &location_schema(&["lon", "lat"])), Ok(vec![LOCATION; 2]));
+    let named = NamedLocation { name: None, lat: LOCATION.lat, lon: LOCATION.lon };
+    assert_eq!(read::<NamedLocation>(&broker, &location_schema(&["lon", "name", "lat"])), Ok(vec![named; 2]));
     let error = read::<i64>(&broker, "\"long\"").unwrap_err();
     assert!(error.contains("Record was written, and Long is expected"), "{error}");
 
     broker.close().unwrap();
     let broker = store.open();
-    assert_eq!(read::<Place>(&broker, &place(&["lon", "lat"])), Ok(vec![PLACE; 2]), "also after a restart");
+    assert_eq!(
+        read::<Location>(&broker, &location_schema(&["lon", "lat"])),
+        Ok(vec![LOCATION; 2]),
+        "schemas should survive a restart"
+    );
 }
 
 #[test]
-fn others_see_plain_avro_and_a_header() {
+fn record_is_plain_avro_with_schema_id_header() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let typed = typed::Producer::<i32, str>::new(producer(&broker), avro("\"int\""), avro(" \"string\" "));
@@ -106,7 +110,8 @@ fn others_see_plain_avro_and_a_header() {
     assert_eq!(headers, [vec!["__key_schema_id", "__value_schema_id"], vec!["__key_schema_id"]]);
     let record = records.iter().next().unwrap();
     assert_eq!((record.key(), record.value()), (Some(&[2][..]), Some(&b"\x08figs"[..])));
-    // md5 of "string" with its quotes, behind a byte that says so: what a registry calls the same schema.
+    // The id is a version byte followed by the MD5 of `"string"`, including the quotes. A schema registry derives the
+    // same id.
     let id = record.headers().get("__value_schema_id").unwrap().value().unwrap();
     assert_eq!((id.len(), id[0]), (17, 1));
 
@@ -120,55 +125,61 @@ fn others_see_plain_avro_and_a_header() {
     assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
 }
 
-/// As the released version wrote them.
+/// Earlier releases wrote no schema id.
 #[test]
-fn records_that_name_no_schema_are_read_by_that_of_the_reader() {
+fn record_without_schema_id_is_read_with_reader_schema() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut bytes = Vec::new();
-    avro(&place(&["lat", "lon"])).serialize("t", &mut AddedHeaders::new(), &PLACE, &mut bytes).unwrap();
+    avro(&location_schema(&["lat", "lon"])).serialize("t", &mut AddedHeaders::new(), &LOCATION, &mut bytes).unwrap();
     producer(&broker).send(ProducerRecord::new("t", &bytes)).unwrap().wait().unwrap();
-    assert_eq!(read::<Place>(&broker, &place(&["lat", "lon"])), Ok(vec![PLACE]));
-    let changed = AvroDeserializer::new(&place(&["lon", "lat"])).unwrap().with_unnamed(&place(&["lat", "lon"]));
-    assert_eq!(read_by::<Place>(&broker, changed.unwrap()), Ok(vec![PLACE]), "who knows better can say so");
+    assert_eq!(read::<Location>(&broker, &location_schema(&["lat", "lon"])), Ok(vec![LOCATION]));
+    let changed = AvroDeserializer::new(&location_schema(&["lon", "lat"]))
+        .unwrap()
+        .with_unnamed(&location_schema(&["lat", "lon"]));
+    assert_eq!(
+        read_by::<Location>(&broker, changed.unwrap()),
+        Ok(vec![LOCATION]),
+        "with_unnamed should supply the writer schema"
+    );
     assert_eq!(read::<f64>(&broker, "\"double\"").unwrap_err(), "8 bytes behind the value");
-    assert!(broker.topic("__thalweg_schemas").is_err(), "who only reads makes no topic");
+    assert!(broker.topic("__thalweg_schemas").is_err(), "reading must not create the schema topic");
 }
 
 #[test]
-fn a_change_that_is_not_allowed_is_refused_before_the_first_record() {
+fn incompatible_schema_is_rejected_before_first_record() {
     use SchemaCompatibility::{Backward, BackwardTransitive, Forward, Full};
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let make = |fields: &[&str], allowed| {
-        let serializer = avro(&place(fields)).compatibility(allowed);
-        typed::Producer::<str, Place>::checked(producer(&broker), StringSerializer, serializer)
+        let serializer = avro(&location_schema(fields)).compatibility(allowed);
+        typed::Producer::<str, Location>::checked(producer(&broker), StringSerializer, serializer)
     };
     make(&["lat", "lon"], Full).unwrap();
-    make(&["lat", "lon"], Full).unwrap(); // the same
-    make(&["lon", "lat", "name"], Full).unwrap(); // with a default
+    make(&["lat", "lon"], Full).unwrap(); // unchanged
+    make(&["lon", "lat", "name"], Full).unwrap(); // the new field has a default
     let error = make(&["lat", "lon", "height"], Backward).unwrap_err();
     let reason = std::error::Error::source(&error).unwrap().to_string();
     assert!(reason.contains("BACKWARD") && reason.contains("no field height"), "{reason}");
     assert!(matches!(error.kind(), ErrorKind::Serialization { .. }), "{error}");
     make(&["lat", "lon", "height"], Forward).unwrap();
     make(&["lat"], Forward).unwrap_err();
-    make(&["lat", "lon", "height", "name"], Backward).unwrap(); // the last one had a height
-    make(&["height"], BackwardTransitive).unwrap_err(); // the first one had not
-    make(&["depth"], SchemaCompatibility::default()).unwrap_err(); // the last one had none
+    make(&["lat", "lon", "height", "name"], Backward).unwrap(); // the previous schema had a height
+    make(&["height"], BackwardTransitive).unwrap_err(); // the first schema had no height
+    make(&["depth"], SchemaCompatibility::default()).unwrap_err(); // the previous schema had no depth
     make(&["height"], SchemaCompatibility::None).unwrap();
 
-    let refused = avro(&place(&["lat", "depth"])).compatibility(Backward);
-    let typed = typed::Producer::<str, Place>::new(producer(&broker), StringSerializer, refused);
+    let refused = avro(&location_schema(&["lat", "depth"])).compatibility(Backward);
+    let typed = typed::Producer::<str, Location>::new(producer(&broker), StringSerializer, refused);
     for _ in 0..2 {
-        let error = typed.send(typed::Record::new("t", &PLACE)).unwrap_err();
+        let error = typed.send(typed::Record::new("t", &LOCATION)).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Serialization { .. }), "{error}");
     }
     assert!(all_values(&broker).is_empty());
 }
 
 #[test]
-fn the_prefix_of_registries_is_written_and_read_where_a_setting_says_so() {
+fn registry_prefix_is_used_only_when_configured() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send(&broker, avro("\"int\"").with_prefix(258), &3);
@@ -176,10 +187,14 @@ fn the_prefix_of_registries_is_written_and_read_where_a_setting_says_so() {
     let prefixed = |schema, known: &[(i32, &str)]| AvroDeserializer::new(schema).unwrap().with_prefix(known);
     assert_eq!(read_by::<i32>(&broker, prefixed("\"int\"", &[]).unwrap()), Ok(vec![3]));
     assert_eq!(read_by::<f64>(&broker, prefixed("\"double\"", &[]).unwrap()), Ok(vec![3.0]));
-    assert!(read::<i32>(&broker, "\"int\"").is_err(), "nobody guesses");
+    assert!(read::<i32>(&broker, "\"int\"").is_err(), "the prefix must not be auto-detected");
 
     producer(&broker).send(ProducerRecord::new("t", &[0, 0, 0, 0, 7, 8])).unwrap().wait().unwrap();
-    assert_eq!(read_by::<i32>(&broker, prefixed("\"int\"", &[]).unwrap()), Ok(vec![3]), "up to the unknown one");
+    assert_eq!(
+        read_by::<i32>(&broker, prefixed("\"int\"", &[]).unwrap()),
+        Ok(vec![3]),
+        "reading should stop at the unknown schema id"
+    );
     assert_eq!(read_by::<i64>(&broker, prefixed("\"long\"", &[(7, "\"int\"")]).unwrap()), Ok(vec![3, 4]));
     prefixed("\"int\"", &[(7, "\"string\"")]).unwrap_err();
     let taken =
@@ -188,7 +203,7 @@ fn the_prefix_of_registries_is_written_and_read_where_a_setting_says_so() {
 }
 
 #[test]
-fn elements_of_lists_are_resolved_too() {
+fn list_elements_are_resolved_with_writer_schema() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send(&broker, ListSerializer::new(avro("\"int\"")), &vec![1, 2]);
@@ -209,25 +224,25 @@ fn read_first<T: DeserializeOwned + Debug + Send + Sync + 'static>(
 }
 
 #[test]
-fn schemas_travel_with_their_records() {
+fn schemas_are_available_to_read_only_brokers_and_backups() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let reader = open_read_only(store.dir.path()).unwrap();
     let schemas = reader.schemas();
     assert_eq!(schemas.find(b"none").unwrap(), None);
-    send(&broker, avro(&place(&["lat", "lon"])), &PLACE);
+    send(&broker, avro(&location_schema(&["lat", "lon"])), &LOCATION);
 
-    let by_name = AvroDeserializer::new(&place(&["lon", "lat"])).unwrap();
+    let by_name = AvroDeserializer::new(&location_schema(&["lon", "lat"])).unwrap();
     let by_name = by_name.with_schemas(RecordPart::Value, &schemas);
-    assert_eq!(read_first::<Place>(&by_name, &reader.partition(&tp(0)).unwrap()), PLACE);
-    assert!(schemas.add(b"id", "\"int\"", &|_| Ok(())).is_err(), "nothing is written");
+    assert_eq!(read_first::<Location>(&by_name, &reader.partition(&tp(0)).unwrap()), LOCATION);
+    assert!(schemas.add(b"id", "\"int\"", &|_| Ok(())).is_err(), "a read-only broker cannot add schemas");
 
     let backup = Store::new();
     broker.checkpoint(backup.dir.path().join("copy")).unwrap();
     let copy = open(backup.dir.path().join("copy")).unwrap();
-    assert_eq!(read::<Place>(&copy, &place(&["lon", "lat"])), Ok(vec![PLACE]));
+    assert_eq!(read::<Location>(&copy, &location_schema(&["lon", "lat"])), Ok(vec![LOCATION]));
 
-    // Into a directory that has not the schema.
+    // Forward a record to a directory that lacks its schema.
     let other = Store::new();
     let elsewhere = other.open_with_topic(1, fast());
     let partition = broker.partition(&tp(0)).unwrap();
@@ -236,17 +251,25 @@ fn schemas_travel_with_their_records() {
     let id = record.headers().next().unwrap();
     let forwarded = ProducerRecord::new("t", record.value().unwrap()).header("__value_schema_id", id.value());
     producer(&elsewhere).send(forwarded).unwrap().wait().unwrap();
-    assert_eq!(read::<Place>(&elsewhere, &place(&["lat", "lon"])), Ok(vec![PLACE]), "the reader has it itself");
-    let error = read::<Place>(&elsewhere, &place(&["lon", "lat"])).unwrap_err();
+    assert_eq!(
+        read::<Location>(&elsewhere, &location_schema(&["lat", "lon"])),
+        Ok(vec![LOCATION]),
+        "the reader's own schema has this id"
+    );
+    let error = read::<Location>(&elsewhere, &location_schema(&["lon", "lat"])).unwrap_err();
     assert!(error.contains("this data directory has not"), "{error}");
-    let by_name = AvroDeserializer::new(&place(&["lon", "lat"])).unwrap();
+    let by_name = AvroDeserializer::new(&location_schema(&["lon", "lat"])).unwrap();
     let by_name = by_name.with_schemas(RecordPart::Value, &broker.schemas());
-    assert_eq!(read_by::<Place>(&elsewhere, by_name), Ok(vec![PLACE]), "with the schemas of the first one");
+    assert_eq!(
+        read_by::<Location>(&elsewhere, by_name),
+        Ok(vec![LOCATION]),
+        "the source directory's schemas should resolve it"
+    );
 }
 
-/// A record never survives the schema that it names.
+/// A record must never outlive the schema that it references.
 #[test]
-fn a_schema_is_durable_before_its_records() {
+fn schema_is_durable_before_its_records() {
     let (disk, store) = (SimulatedDisk::new(), Store::new());
     let (data, after) = (store.dir.path().join("data"), store.dir.path().join("after"));
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();

@@ -1,4 +1,4 @@
-//! Consumers of types, and what they do about records that cannot be read.
+//! Typed consumers, and records that fail to deserialize.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use thalweg::{
 
 use crate::support::{HOUR, Store, all_values, consumer, fast, producer, send_each, tp};
 
-/// Reads text; refuses `bad` and panics at `panic`; counts its calls.
+/// A string deserializer that fails on `bad`, panics on `panic`, and counts its calls.
 #[derive(Clone, Default)]
 struct Picky(Arc<AtomicUsize>);
 
@@ -36,7 +36,7 @@ impl Deserializer<str> for Picky {
     }
 }
 
-/// A consumer of `t`, which is in group `g` and commits by itself only when it is closed.
+/// Creates a consumer of `t` in group `g` that auto-commits only on close.
 fn picky(broker: &Broker) -> typed::Consumer<str, str> {
     let config = ConsumerConfig::new().group_id("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let raw = broker.consumer(config.auto_commit_interval(HOUR)).unwrap();
@@ -45,13 +45,13 @@ fn picky(broker: &Broker) -> typed::Consumer<str, str> {
     consumer
 }
 
-/// The values of one poll that does not wait.
+/// Polls once without waiting, and returns the values.
 fn poll(consumer: &mut typed::Consumer<str, str>) -> Result<Vec<String>, Error> {
     let records = consumer.poll(Duration::ZERO)?;
     Ok(records.iter().map(|record| record.value().unwrap().to_owned()).collect())
 }
 
-/// What a poll said that is to fail at a record: which part, its offset and its value.
+/// Asserts that a poll fails to deserialize a record. Returns the failed part, and the record's offset and value.
 #[track_caller]
 fn refused(consumer: &mut typed::Consumer<str, str>) -> (RecordPart, Offset, Vec<u8>) {
     let error = poll(consumer).unwrap_err();
@@ -61,7 +61,7 @@ fn refused(consumer: &mut typed::Consumer<str, str>) -> (RecordPart, Offset, Vec
 }
 
 #[test]
-fn what_a_producer_of_types_wrote_is_read() {
+fn typed_records_round_trip() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     let lists: typed::Producer<str, Vec<i32>> =
@@ -89,7 +89,7 @@ fn what_a_producer_of_types_wrote_is_read() {
     assert_eq!(first.raw().key(), Some(&b"k"[..]));
     assert!(consumer.poll(Duration::ZERO).unwrap().is_empty());
 
-    // They borrow nothing.
+    // The records borrow nothing from the consumer or the broker.
     consumer.close().unwrap();
     broker.close().unwrap();
     let sum = std::thread::spawn(move || records.iter().filter_map(|record| record.value()).flatten().sum::<i32>());
@@ -97,7 +97,7 @@ fn what_a_producer_of_types_wrote_is_read() {
 }
 
 #[test]
-fn null_is_not_passed_to_a_deserializer() {
+fn null_is_not_passed_to_deserializer() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let producer = producer(&broker);
@@ -121,7 +121,7 @@ fn null_is_not_passed_to_a_deserializer() {
 }
 
 #[test]
-fn a_record_that_cannot_be_read_comes_after_those_before_it_and_again_until_it_is_passed() {
+fn deserialization_error_follows_preceding_records_and_repeats_until_seek() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "b", "bad", "c", "panic", "d"]);
@@ -147,7 +147,7 @@ fn a_record_that_cannot_be_read_comes_after_those_before_it_and_again_until_it_i
 }
 
 #[test]
-fn a_seek_forgets_an_error_that_was_held_back() {
+fn seek_clears_deferred_deserialization_error() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "bad", "c"]);
@@ -158,7 +158,7 @@ fn a_seek_forgets_an_error_that_was_held_back() {
 }
 
 #[test]
-fn a_record_that_cannot_be_read_is_not_committed_automatically() {
+fn undeserializable_record_is_not_auto_committed() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "bad", "c"]);
@@ -172,7 +172,7 @@ fn a_record_that_cannot_be_read_is_not_committed_automatically() {
 }
 
 #[test]
-fn the_error_has_all_that_a_dead_letter_takes() {
+fn deserialization_error_carries_record_for_dead_lettering() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     broker.create_topic("dead", 1, fast()).unwrap();
@@ -200,7 +200,7 @@ fn the_error_has_all_that_a_dead_letter_takes() {
 }
 
 #[test]
-fn a_record_that_cannot_be_read_holds_up_its_own_partition_only() {
+fn undeserializable_record_blocks_only_its_partition() {
     let store = Store::new();
     let broker = store.open_with_topic(3, fast());
     let producer = producer(&broker);
@@ -222,7 +222,7 @@ fn a_record_that_cannot_be_read_holds_up_its_own_partition_only() {
 }
 
 #[test]
-fn a_record_is_read_once_its_deserializer_takes_it() {
+fn failed_record_is_retried_on_next_poll() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["1", "2"]);
@@ -241,7 +241,7 @@ fn a_record_is_read_once_its_deserializer_takes_it() {
 }
 
 #[test]
-fn what_the_consumer_below_polls_is_not_lost() {
+fn into_raw_loses_no_records_after_deserialization_error() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     send_each(&broker, ["a", "bad", "c"]);

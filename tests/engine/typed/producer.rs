@@ -1,4 +1,4 @@
-//! Producers of types, and what their serializers do to records.
+//! Typed producers and their serializers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ use crate::support::{Store, all_values, fast, producer, tp};
 
 type Parts = (Option<Vec<u8>>, Option<Vec<u8>>, Vec<(String, Option<Vec<u8>>)>);
 
-/// Key, value and headers of every record in `t-0`.
+/// Returns the key, value and headers of every record in `t-0`.
 fn all_records(broker: &Broker) -> Vec<Parts> {
     let partition = broker.partition(&tp(0)).unwrap();
     let (mut offset, end) = (partition.log_start().unwrap(), partition.high_watermark().unwrap());
@@ -30,7 +30,7 @@ fn all_records(broker: &Broker) -> Vec<Parts> {
     found
 }
 
-/// Writes text; refuses `"bad"`; counts its calls; adds the number of the call as a header.
+/// A string serializer that fails on `"bad"`, counts its calls, and adds the call number as a header.
 #[derive(Clone, Default)]
 struct Picky(Arc<AtomicUsize>);
 
@@ -51,7 +51,7 @@ impl Serializer<str> for Picky {
 }
 
 #[test]
-fn keys_and_values_are_written_as_kafka_writes_them() {
+fn serializers_match_kafka_encoding() {
     let store = Store::new();
     let broker = store.open_with_topic(12, fast());
     let typed: typed::Producer<str, i64> = typed::Producer::new(producer(&broker), StringSerializer, LongSerializer);
@@ -67,7 +67,7 @@ fn keys_and_values_are_written_as_kafka_writes_them() {
 }
 
 #[test]
-fn null_is_written_without_asking_the_serializer() {
+fn null_is_not_passed_to_serializer() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let (keys, values) = (Picky::default(), Picky::default());
@@ -85,7 +85,7 @@ fn null_is_written_without_asking_the_serializer() {
 }
 
 #[test]
-fn headers_of_serializers_come_behind_those_of_the_record() {
+fn serializer_headers_follow_record_headers() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let typed = typed::Producer::<str, str>::new(producer(&broker), Picky::default(), Picky::default());
@@ -102,7 +102,7 @@ fn headers_of_serializers_come_behind_those_of_the_record() {
 }
 
 #[test]
-fn what_cannot_be_serialized_is_not_sent_and_harms_no_other() {
+fn serialization_error_fails_only_that_record() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let typed = typed::Producer::<str, str>::new(producer(&broker), Picky::default(), Picky::default());
@@ -126,7 +126,7 @@ fn what_cannot_be_serialized_is_not_sent_and_harms_no_other() {
 }
 
 #[test]
-fn producers_of_several_types_share_one_below() {
+fn typed_producers_can_share_one_raw_producer() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let shared = Arc::new(producer(&broker));
@@ -149,7 +149,7 @@ fn producers_of_several_types_share_one_below() {
     assert_eq!(records.iter().filter(|(_, value, _)| value.as_deref() == Some(b"text")).count(), 200);
     let is_list = |(key, value, _): &&Parts| key.as_deref() == Some(&[0, 0, 0, 1]) && value.as_ref() == Some(&list);
     assert_eq!(records.iter().filter(is_list).count(), 200);
-    // Closing one of several only flushes.
+    // Closing a typed producer that shares its raw producer only flushes it.
     texts.send(typed::Record::new("t", "last")).unwrap().detach();
     texts.close().unwrap();
     assert_eq!(all_values(&broker).last().unwrap(), b"last");
@@ -158,8 +158,8 @@ fn producers_of_several_types_share_one_below() {
 }
 
 #[test]
-fn a_serializer_may_itself_send() {
-    /// Sends a note of what it serializes.
+fn serializer_can_send_records() {
+    /// A serializer that sends another record while it serializes.
     struct Noting(Arc<typed::Producer<str, str>>);
     impl Serializer<str> for Noting {
         fn serialize(
@@ -185,7 +185,7 @@ fn a_serializer_may_itself_send() {
 }
 
 #[test]
-fn a_closed_broker_is_reported() {
+fn typed_send_fails_after_broker_close() {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let typed = typed::Producer::<str, str>::new(producer(&broker), StringSerializer, StringSerializer);

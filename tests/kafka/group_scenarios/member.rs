@@ -1,4 +1,4 @@
-//! A consumer of a story.
+//! A consumer in a scenario.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use thalweg::{Broker, Consumer, ConsumerConfig, ConsumerRecords, Offset, OffsetA
 use super::observations::{Seen, list};
 use super::runner::{Patience, offsets, partition};
 
-/// What a script leaves out, as in `Groups.java`.
+/// Defaults for the settings that a script omits, as in `Groups.java`.
 const DEFAULTS: &[(&str, &str)] = &[("auto.offset.reset", "earliest"), ("enable.auto.commit", "false")];
-/// How long one of many polls waits.
+/// The timeout of each poll in a polling loop.
 const POLL: Duration = Duration::from_millis(1);
 
-/// A consumer, and what it has seen in this step.
+/// A consumer, with the events that it has observed in the current step.
 pub(crate) struct Member {
-    /// Not there if it could not be made, and after it was closed.
+    /// `None` if creating the consumer failed, or after it was closed.
     consumer: Option<Consumer>,
     seen: Seen,
 }
@@ -26,7 +26,7 @@ impl Member {
         let mut properties: BTreeMap<_, _> = DEFAULTS.iter().copied().chain([("client.id", name)]).collect();
         properties.extend(settings);
         if !properties.contains_key("group.protocol") {
-            properties.entry("heartbeat.interval.ms").or_insert("50"); // less than every session
+            properties.entry("heartbeat.interval.ms").or_insert("50"); // below every session timeout
         }
         let consumer = ConsumerConfig::from_properties(properties).and_then(|config| broker.consumer(config));
         let seen = Seen::default();
@@ -38,12 +38,12 @@ impl Member {
         self.seen.take()
     }
 
-    /// How many things it has seen.
+    /// Returns the total number of events observed.
     pub(crate) fn events(&self) -> usize {
         self.seen.count()
     }
 
-    /// Whether it is in its group, with so many partitions.
+    /// Returns whether the consumer has joined its group and has `count` partitions.
     pub(crate) fn has(&self, count: usize) -> bool {
         self.seen.has_joined() && self.consumer.as_ref().unwrap().assignment().len() == count
     }
@@ -52,7 +52,7 @@ impl Member {
         self.seen.note(format!("unsettled{}", list(&self.consumer.as_ref().unwrap().assignment())));
     }
 
-    /// A step of the script, or the error that it brings.
+    /// Runs a step of the script, and records its error, if any.
     pub(crate) fn attempt(&mut self, verb: &str, rest: &[&str]) {
         if let Err(error) = self.step(verb, rest) {
             self.seen.note_error(&error);
@@ -73,7 +73,7 @@ impl Member {
         Ok(())
     }
 
-    /// A step that is one call.
+    /// Runs a step that is a single consumer call.
     fn call(&mut self, verb: &str, rest: &[&str]) -> Result<()> {
         let (consumer, seen) = (self.consumer.as_mut().unwrap(), &self.seen);
         let partitions = || rest.iter().map(|name| partition(name)).collect::<Vec<_>>();
@@ -106,12 +106,12 @@ impl Member {
             }
             "committed" => seen.note(format!("finds {}", offsets(consumer.committed(&partitions())?))),
             "wakeup" => consumer.waker().wake(),
-            _ => panic!("a consumer has no step {verb}"),
+            _ => panic!("unknown consumer step {verb}"),
         }
         Ok(())
     }
 
-    /// Polls until `count` records have come; with 0 for a while, in which nothing should come.
+    /// Polls until `count` records have arrived. If `count` is 0, polls for a short time in which none should arrive.
     fn poll(&mut self, count: usize) -> Result<()> {
         let mut read: BTreeMap<TopicPartition, String> = BTreeMap::new();
         let (mut found, mut patience) = (0, Patience::new());
@@ -136,7 +136,7 @@ impl Member {
         outcome
     }
 
-    /// Polls until it has seen such an event.
+    /// Polls until `event` has been observed.
     fn wait_for(&mut self, event: &str) {
         let patience = Patience::new();
         while !self.seen.has(event) && !patience.has_ended() {
@@ -144,7 +144,7 @@ impl Member {
         }
     }
 
-    /// Polls until the group waits for its other members, which it does when a poll has returned.
+    /// Polls for a short time, after which the consumer has joined and the group waits for its other members.
     fn join(&mut self) {
         let mut patience = Patience::new();
         while !patience.is_quiet(0) {
@@ -152,7 +152,7 @@ impl Member {
         }
     }
 
-    /// A poll after which every position is where it was.
+    /// Polls once, and seeks back so that no position changes.
     pub(crate) fn poll_and_give_back(&mut self) {
         let consumer = self.consumer.as_mut().unwrap();
         match consumer.poll(POLL) {
@@ -168,7 +168,7 @@ fn give_back(consumer: &mut Consumer, records: &ConsumerRecords) {
     }
 }
 
-/// `t-0=2 t-1=3:metadata`.
+/// Parses offsets such as `t-0=2 t-1=3:metadata`.
 fn given_offsets(words: &[&str]) -> Vec<(TopicPartition, OffsetAndMetadata)> {
     let offset = |word: &&str| {
         let (name, offset) = word.split_once('=').unwrap();

@@ -1,7 +1,7 @@
-//! Stories of consumer groups, told by thalweg and by Kafka: the scripts of `tests/kafka/groups` are run with thalweg's
-//! consumers, and what these see has to be what Kafka's own saw. `tests/kafka/groups/README.md` has the language.
+//! Consumer group scenarios. Each script in `tests/kafka/groups` runs with thalweg's consumers, which must observe what
+//! Kafka's consumers observed. `tests/kafka/groups/README.md` describes the script language.
 
-#![expect(clippy::disallowed_methods, reason = "how long a story is waited for is no matter of the engine's clock")]
+#![expect(clippy::disallowed_methods, reason = "scenario timeouts use real time, not the engine's clock")]
 
 mod member;
 mod observations;
@@ -12,25 +12,25 @@ use std::path::{Path, PathBuf};
 
 use runner::Story;
 
-/// Where thalweg does it in another way on purpose: the script, and a part of Kafka's transcript with ours beside it.
+/// Intentional differences from Kafka: the script, a part of Kafka's transcript, and thalweg's version of that part.
 const DIFFERENCES: &[(&str, &str, &str)] = &[
-    // Kafka's client hopes for the partition to appear until the time of the call is over.
+    // Kafka's client waits for the partition to appear until the call times out.
     ("commit", "t-7=1\nA error Timeout\n", "t-7=1\nA error UnknownTopicOrPartition\n"),
     ("commit", "u-0=1\nA error Timeout\n", "u-0=1\nA error UnknownTopicOrPartition\n"),
-    // Kafka's client tells a listener that failed once more, of nothing.
+    // Kafka's client calls a failed listener once more, with no partitions.
     ("listener-fails", "A assigned nothing\nA reads t-0", "A reads t-0"),
-    // Kafka's client forgets why it is out of the group when it has said so.
+    // Kafka's client reports that it was fenced only once.
     ("static-fenced", "A commit\nA error CommitFailed\n", "A commit\nA error FencedInstanceId\n"),
-    // Kafka's client hopes for ever for a partition to appear.
+    // Kafka's client waits forever for the partition to appear.
     ("misuse", "t-7\n> B poll\n", "t-7\nB error UnknownTopicOrPartition\n> B poll\nB error IllegalState\n"),
-    // Kafka's client forgets what was paused where partitions are given up for a moment.
+    // Kafka's client forgets the paused state of partitions that are temporarily revoked.
     ("pause", "> A paused\nA paused nothing\n", "> A paused\nA paused t-0\n"),
-    // There is one kind of error for settings.
+    // Thalweg has a single error kind for invalid settings.
     ("misuse", "D error InvalidConfiguration\n", "D error Config\n"),
 ];
 
-/// One test for each script.
-macro_rules! stories {
+/// Defines one test per script.
+macro_rules! scenarios {
     ($($name:ident)*) => {
         $(
             #[test]
@@ -39,11 +39,11 @@ macro_rules! stories {
             }
         )*
 
-        const STORIES: &[&str] = &[$(stringify!($name)),*];
+        const SCENARIOS: &[&str] = &[$(stringify!($name)),*];
     };
 }
 
-stories! {
+scenarios! {
     add_partitions
     assigned_seeks
     auto_commit
@@ -87,11 +87,11 @@ stories! {
 }
 
 #[test]
-fn no_script_is_left_out() {
+fn every_script_has_a_test() {
     let names = fs::read_dir(scripts()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter_map(|name| Some(name.strip_suffix(".txt")?.replace('-', "_"))).collect();
     names.sort();
-    assert_eq!(names, STORIES);
+    assert_eq!(names, SCENARIOS);
 }
 
 fn scripts() -> PathBuf {
@@ -102,14 +102,18 @@ fn compare(name: &str) {
     let read = |ending: &str| fs::read_to_string(scripts().join(format!("{name}.{ending}"))).unwrap();
     let mut expected = read("expected");
     for (_, kafkas, ours) in DIFFERENCES.iter().filter(|(script, ..)| *script == name) {
-        assert_eq!(expected.matches(kafkas).count(), 1, "Kafka's transcript has this no longer, or twice: {kafkas}");
+        assert_eq!(
+            expected.matches(kafkas).count(),
+            1,
+            "this text must occur exactly once in Kafka's transcript: {kafkas}"
+        );
         expected = expected.replace(kafkas, ours);
     }
     let seen = Story::new().run(&read("txt"));
-    assert!(seen == expected, "thalweg (+) is not Kafka (-):\n{}", difference(&expected, &seen));
+    assert!(seen == expected, "thalweg's transcript (+) differs from Kafka's (-):\n{}", difference(&expected, &seen));
 }
 
-/// Both texts by steps, and those that are not the same in both versions.
+/// Returns a step-by-step diff of two transcripts.
 fn difference(expected: &str, seen: &str) -> String {
     let steps = |text: &str| text.split("> ").skip(1).map(str::to_owned).collect::<Vec<_>>();
     let mut shown = String::new();

@@ -1,4 +1,4 @@
-//! What a consumer sees.
+//! The events that a consumer observes in a scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,44 +11,44 @@ use thalweg::{
 
 use super::runner::{offsets, partition};
 
-/// The consumer's listener, and whoever tells what it has seen.
+/// A consumer's event log, which is also its rebalance listener.
 #[derive(Clone, Default)]
 pub(crate) struct Seen(Arc<Mutex<Events>>);
 
 #[derive(Default)]
 struct Events {
-    /// Of this step.
+    /// The events of the current step.
     events: Vec<String>,
     count: usize,
     has_joined: bool,
-    /// What it was assigned by the last event, if that was one of those.
+    /// The partitions of the last listener call, or of the last run of consecutive assignments.
     added: BTreeSet<TopicPartition>,
-    /// What it does when it is told the next time.
+    /// The listener's action on the next call of each kind.
     reactions: BTreeMap<String, Vec<String>>,
 }
 
 impl Seen {
-    /// All of this step.
+    /// Removes and returns the events of the current step.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().events)
     }
 
-    /// Whether such an event is among those of this step.
+    /// Returns whether an event of the current step starts with `event`.
     pub(crate) fn has(&self, event: &str) -> bool {
         self.lock().events.iter().any(|seen| seen.starts_with(event))
     }
 
-    /// How many events there have ever been.
+    /// Returns the total number of events in all steps.
     pub(crate) fn count(&self) -> usize {
         self.lock().count
     }
 
-    /// Whether the consumer has been told of an assignment since it subscribed.
+    /// Returns whether the consumer has received an assignment since it subscribed.
     pub(crate) fn has_joined(&self) -> bool {
         self.lock().has_joined
     }
 
-    /// Has the listener do something the next time that it is told of `event`.
+    /// Makes the listener perform `reaction` on its next `event`.
     pub(crate) fn react(&self, event: &str, reaction: &[&str]) {
         let reaction = reaction.iter().map(|&word| word.to_owned()).collect();
         self.lock().reactions.insert(event.to_owned(), reaction);
@@ -58,7 +58,7 @@ impl Seen {
         self.0.lock().unwrap()
     }
 
-    /// For a subscription that begins now.
+    /// Returns the listener for a new subscription.
     pub(crate) fn listener(&self) -> Seen {
         self.lock().has_joined = false;
         self.clone()
@@ -70,7 +70,7 @@ impl Seen {
         seen.events.push(event);
     }
 
-    /// Some come back at every poll: they are there once.
+    /// Records an error, unless it repeats the previous event. Some errors recur on every poll.
     pub(crate) fn note_error(&self, error: &Error) {
         let event = format!("error {}", name_of(error));
         if self.lock().events.last() != Some(&event) {
@@ -93,11 +93,11 @@ impl Seen {
         self.note(event);
     }
 
-    /// The consumer was told of partitions, and does what the script says.
+    /// Records a listener call, and performs the reaction that the script set for it.
     fn told(&self, event: &str, rebalance: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         let mut seen = self.lock();
         let last = format!("assigned{}", list(&seen.added));
-        // Assignments in a row are one: in how many rounds they come depends on who is faster.
+        // Merge consecutive assignments, because the number of rebalance rounds depends on timing.
         if event == "assigned" && seen.events.last() == Some(&last) {
             seen.events.pop();
         } else {
@@ -125,7 +125,7 @@ impl Seen {
                 thread::sleep(Duration::from_millis(millis.parse().unwrap()));
                 Ok(())
             }
-            _ => panic!("a listener does not {reaction:?}"),
+            _ => panic!("unknown listener reaction {reaction:?}"),
         };
         if let Err(error) = outcome {
             self.note_error(&error);
@@ -156,7 +156,7 @@ impl RebalanceListener for Seen {
     }
 }
 
-/// Kafka's name, and the partitions in question.
+/// Returns Kafka's name for `error`, followed by the partitions involved.
 fn name_of(error: &Error) -> String {
     match error.kind() {
         ErrorKind::InvalidConfig { .. } => "Config".to_owned(),
@@ -167,7 +167,7 @@ fn name_of(error: &Error) -> String {
     }
 }
 
-/// ` t-0 t-1`.
+/// Formats partitions as ` t-0 t-1`.
 pub(crate) fn list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> String {
     let names: String = partitions.into_iter().map(|partition| format!(" {partition}")).collect();
     if names.is_empty() { " nothing".to_owned() } else { names }

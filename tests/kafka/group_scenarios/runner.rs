@@ -1,4 +1,4 @@
-//! Running a script.
+//! The interpreter for scenario scripts.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -11,12 +11,12 @@ use thalweg::{
 
 use super::member::Member;
 
-/// Without news for this long, a group counts as settled.
+/// A group counts as stable after this long without events.
 const QUIET: Duration = Duration::from_millis(30);
-/// A step that takes longer gives up.
+/// The timeout of a step.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// As `groups.sh` has them, but for what only thalweg has.
+/// The broker settings of `groups.sh`, plus those that only thalweg has.
 const BROKER: &[(&str, &str)] = &[
     ("group.min.session.timeout.ms", "500"),
     ("group.consumer.min.session.timeout.ms", "500"),
@@ -28,16 +28,16 @@ const BROKER: &[(&str, &str)] = &[
     ("offsets.topic.durability", "os"),
 ];
 
-/// A broker, its consumers, and what they have seen.
+/// A broker, its consumers, and the transcript of their events.
 pub(crate) struct Story {
-    /// Before the broker, so that they are gone when it closes.
+    /// Declared before the broker, so that the consumers are dropped first.
     members: BTreeMap<String, Member>,
     broker: Broker,
     _dir: tempfile::TempDir,
     transcript: String,
 }
 
-/// A wait that ends when nothing has changed for a while, or too much has.
+/// A timer for waits that end after a quiet period or at a timeout.
 pub(crate) struct Patience {
     begun: Instant,
     since: Instant,
@@ -50,7 +50,7 @@ impl Patience {
         Patience { begun: now, since: now, seen: 0 }
     }
 
-    /// Whether `count`, of whatever happens, has been the same for a while.
+    /// Returns whether the event count `count` has been unchanged for [`QUIET`].
     pub(crate) fn is_quiet(&mut self, count: usize) -> bool {
         if count != self.seen {
             (self.seen, self.since) = (count, Instant::now());
@@ -71,7 +71,7 @@ impl Story {
         Story { members: BTreeMap::new(), broker, _dir: dir, transcript: String::new() }
     }
 
-    /// What the consumers have seen, step by step.
+    /// Runs `script` and returns the transcript.
     pub(crate) fn run(mut self, script: &str) -> String {
         for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             self.transcript += &format!("> {line}\n");
@@ -108,7 +108,7 @@ impl Story {
             "wait" => thread::sleep(Duration::from_millis(rest[0].parse().unwrap())),
             "committed" => self.committed(rest[0], rest[1]),
             "settle" => self.settle(rest),
-            _ => panic!("there is no step {verb}"),
+            _ => panic!("unknown step {verb}"),
         }
     }
 
@@ -128,7 +128,8 @@ impl Story {
         self.transcript.push('\n');
     }
 
-    /// Polls all of `NAME=COUNT` in turn until each has that many partitions and nothing happens any more.
+    /// Polls the consumers in `goals` (`NAME=COUNT`) in turn, until each has that many partitions and no more events
+    /// occur.
     fn settle(&mut self, goals: &[&str]) {
         let goals: Vec<(&str, usize)> = goals
             .iter()
@@ -157,7 +158,7 @@ pub(crate) fn partition(name: &str) -> TopicPartition {
     TopicPartition::new(topic, number.parse().unwrap())
 }
 
-/// `t-0=2:metadata t-1=none`.
+/// Formats offsets as `t-0=2:metadata t-1=none`.
 pub(crate) fn offsets(offsets: impl IntoIterator<Item = (TopicPartition, Option<OffsetAndMetadata>)>) -> String {
     let text = |(partition, offset): (TopicPartition, Option<OffsetAndMetadata>)| match offset {
         None => format!("{partition}=none"),

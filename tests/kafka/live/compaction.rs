@@ -1,4 +1,4 @@
-//! Logs that thalweg has compacted, in the hands of Kafka: its dump tool, its broker, its consumer, its cleaner.
+//! Logs that thalweg has compacted, checked by Kafka's dump tool, broker, consumer and cleaner.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -11,18 +11,18 @@ use crate::cleaned::{Header, segments};
 
 const GROUPS: i64 = 3;
 const ROUNDS: i64 = 3;
-/// Commits of each group in a round: in all they fill a segment of their topic.
+/// Commits per group and round. Together they fill a segment of the offsets topic.
 const COMMITS: i64 = 40;
 
-/// `twice` is left to be compacted by both.
+/// Topic `twice` stays uncompacted until both implementations compact it.
 const TOPICS: [&str; 3] = ["packed", "stamped", "twice"];
 
-/// A broker that compacts when it is told to.
+/// Opens a broker without background compaction.
 fn open(directory: &Path) -> Broker {
     Broker::open_with(directory, BrokerConfig::new().log_cleaner_backoff(Duration::MAX)).unwrap()
 }
 
-/// Compacts again and again what is sent meanwhile.
+/// Sends records and compacts them, in several rounds.
 fn write_compacted(directory: &Path) {
     let broker = open(directory);
     let compacted =
@@ -57,7 +57,7 @@ fn write_compacted(directory: &Path) {
     }
 }
 
-/// The latest time of all is that of a batch which will lose its record.
+/// Sends a record with the largest timestamp in the log, in a batch that compaction will empty.
 fn send_ahead(directory: &Path) {
     let broker = open(directory);
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -68,7 +68,7 @@ fn send_ahead(directory: &Path) {
     broker.close().unwrap();
 }
 
-/// Every group commits.
+/// Commits an offset for every group.
 fn commit(broker: &Broker, offset: i64) {
     for group in 0..GROUPS {
         let mut consumer = broker.consumer(ConsumerConfig::new().group_id(format!("group-{group}"))).unwrap();
@@ -78,7 +78,7 @@ fn commit(broker: &Broker, offset: i64) {
     }
 }
 
-/// What Kafka's coordinator knows of the groups: group, topic, partition, offset.
+/// Returns group, topic, partition and offset of every commit that Kafka's coordinator reports.
 fn committed(kafka: &Kafka) -> BTreeSet<[String; 4]> {
     let tool = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
     let arguments = [tool, "--bootstrap-server", &kafka.server(), "--describe", "--all-groups", "--offsets"];
@@ -87,7 +87,7 @@ fn committed(kafka: &Kafka) -> BTreeSet<[String; 4]> {
     text(&output).lines().filter(|row| row.starts_with("group-")).filter_map(fields).collect()
 }
 
-/// Commits that are left in the log, of all groups.
+/// Returns the number of records that remain in the offsets topic.
 fn commits_left(directory: &Path) -> i32 {
     let names = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let logs = names.filter(|path| path.is_dir() && path.to_str().unwrap().contains("__consumer_offsets-"));
@@ -95,7 +95,7 @@ fn commits_left(directory: &Path) -> i32 {
 }
 
 #[test]
-fn kafka_reads_what_thalweg_compacted_and_compacts_like_it() {
+fn kafka_reads_compacted_logs_and_compacts_identically() {
     let dir = tempfile::tempdir().unwrap();
     write_compacted(dir.path());
     let found = verify(dir.path()).unwrap();
@@ -124,7 +124,8 @@ fn kafka_reads_what_thalweg_compacted_and_compacts_like_it() {
     }
 }
 
-/// Starts Kafka's broker anew, which recovers every segment and then compacts all topics. Has thalweg compact `directory`.
+/// Restarts Kafka's broker so that it recovers every segment and compacts all topics, and compacts `directory` with
+/// thalweg.
 fn compact_by_both(kafka: &Kafka, broker: &Broker, directory: &Path) {
     let (data, port) = (kafka.path("data"), kafka.port.to_string());
     run("broker.sh", &["stop", &data]).unwrap();
@@ -143,7 +144,7 @@ fn compact_by_both(kafka: &Kafka, broker: &Broker, directory: &Path) {
     }
 }
 
-/// Waits until Kafka's cleaner has come to the active segment of a partition, which begins at `active`.
+/// Waits until Kafka's cleaner has reached the active segment of `topic`, whose base offset is `active`.
 fn await_cleaned(logs: &Path, topic: &str, active: Offset) {
     for _ in 0..600 {
         let checkpoint = fs::read_to_string(logs.join("cleaner-offset-checkpoint")).unwrap_or_default();
@@ -152,14 +153,16 @@ fn await_cleaned(logs: &Path, topic: &str, active: Offset) {
         }
         thread::sleep(Duration::from_millis(50));
     }
-    panic!("{topic} is not compacted");
+    panic!("Kafka did not compact {topic} in time");
 }
 
-/// Compares what both have left of a partition, batch by batch. On purpose thalweg alone keeps the header of the last one
-/// of what a segment has replaced, for where that ends. It has no time: Kafka finds nothing in a segment whose latest time
-/// has no record, nor does it look further.
+/// Compares the two compacted copies of a partition, batch by batch.
+///
+/// Only thalweg keeps the header of a segment's last batch when that is emptied, to mark where the segment ends. That
+/// header has no timestamp: if a segment's largest timestamp belongs to no record, Kafka's lookup finds nothing there
+/// and does not search further.
 fn compare_batches(thalweg: &Path, kafka: &Path) {
-    // A horizon depends on the time at which it was set.
+    // A delete horizon depends on when it was set.
     let fixed = |batch: Header| Header { horizon: batch.horizon.map(|_| 0), ..batch };
     let kafka: Vec<_> = segments(kafka).into_values().flatten().map(fixed).collect();
     let is_kafkas = |batch: &Header| kafka.iter().any(|other| other.base_offset == batch.base_offset);

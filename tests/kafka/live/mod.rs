@@ -1,8 +1,8 @@
-//! Apache Kafka itself over directories that thalweg wrote, and the other way round: its dump tool, its broker, its
-//! consumer. Skips where Kafka is not installed; see `tests/kafka/README.md`.
+//! Tests that run Apache Kafka's dump tool, broker and consumer on directories that thalweg wrote, and the reverse.
+//! They skip if Kafka is not installed; see `tests/kafka/README.md`.
 
 #![cfg(unix)] // shell scripts start Kafka
-#![expect(clippy::print_stdout, reason = "a skip is said")]
+#![expect(clippy::print_stdout, reason = "reports skipped tests")]
 
 mod compaction;
 mod share_groups;
@@ -20,13 +20,13 @@ use thalweg::{
 };
 use thalweg::{TimestampType, TopicPartition};
 
-/// Exit code of the scripts where Kafka or Java is missing.
+/// The exit code of the scripts if Kafka or Java is missing.
 const SKIPPED: i32 = 77;
 
-/// Runs a script of `tests/kafka`; `None` where Kafka is missing, which is said.
+/// Runs a script in `tests/kafka`. Prints a notice and returns `None` if Kafka is missing.
 fn script(name: &str, arguments: &[&str]) -> Option<Output> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka").join(name);
-    // A broker that a killed test leaves ends by itself.
+    // The TTL stops a broker that a killed test leaves running.
     let output = Command::new("bash").arg(script).args(arguments).env("THALWEG_KAFKA_TTL", "120").output().unwrap();
     if output.status.code() == Some(SKIPPED) {
         println!("skipped: {}", String::from_utf8_lossy(&output.stderr).trim());
@@ -35,7 +35,7 @@ fn script(name: &str, arguments: &[&str]) -> Option<Output> {
     Some(output)
 }
 
-/// As [`script`], and it has to succeed.
+/// Like [`script`], and asserts that the script succeeds.
 fn run(name: &str, arguments: &[&str]) -> Option<()> {
     let output = script(name, arguments)?;
     assert!(output.status.success(), "{name} {arguments:?}: {}", text(&output));
@@ -46,14 +46,14 @@ fn check(directory: &Path) -> Option<Output> {
     script("check.sh", &[directory.to_str().unwrap()])
 }
 
-/// A place for a real broker, which is stopped at the end, whatever happens.
+/// A directory and ports for a real Kafka broker, which is stopped on drop.
 struct Kafka {
     dir: tempfile::TempDir,
     port: u16,
 }
 
 impl Kafka {
-    /// Two ports in a row that are free: the second is the controller's.
+    /// Finds two consecutive free ports. The second is for the controller.
     fn new() -> Self {
         let pair = |_| {
             let first = TcpListener::bind(("127.0.0.1", 0)).ok()?;
@@ -71,7 +71,7 @@ impl Kafka {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Has Kafka's own consumer list every record, at both isolation levels, into `self.dir`.
+    /// Writes listings of every record into `self.dir`, using Kafka's consumer at both isolation levels.
     fn list(&self) -> Option<()> {
         let reader = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/Reader.java");
         run("run.sh", &[reader.to_str().unwrap(), &self.server(), self.dir.path().to_str().unwrap()])
@@ -98,7 +98,7 @@ fn codecs() -> impl Iterator<Item = Compression> {
     codecs.into_iter().filter(|codec| codec.is_supported())
 }
 
-/// Small segments, several records a batch, headers, nulls, times that go back, commits.
+/// Writes logs with small segments, multi-record batches, headers, nulls, out-of-order timestamps and offset commits.
 fn write(directory: &Path) {
     let broker = Broker::open(directory).unwrap();
     let rolled = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(20_000);
@@ -144,7 +144,7 @@ fn write(directory: &Path) {
 }
 
 #[test]
-fn kafkas_dump_tool_has_no_complaint() {
+fn kafka_dump_tool_accepts_thalweg_logs() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path());
     let Some(output) = check(dir.path()) else { return };
@@ -153,19 +153,19 @@ fn kafkas_dump_tool_has_no_complaint() {
 }
 
 #[test]
-fn kafkas_dump_tool_would_complain() {
+fn kafka_dump_tool_detects_corrupt_index() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path());
     let path = dir.path().join("dense-0/00000000000000000000.index");
     let mut index = fs::read(&path).unwrap();
-    index[3] += 1; // an offset that is not the last one of its batch
+    index[3] += 1; // no longer the last offset of its batch
     fs::write(&path, index).unwrap();
     let Some(output) = check(dir.path()) else { return };
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
 }
 
 #[test]
-fn kafkas_consumer_reads_what_thalweg_wrote() {
+fn kafka_consumer_reads_thalweg_logs() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path());
     let kafka = Kafka::new();
@@ -175,9 +175,9 @@ fn kafkas_consumer_reads_what_thalweg_wrote() {
     assert_eq!(
         compare(&broker, kafka.dir.path(), 1 << 20),
         2 * (1000 * (3 + codecs().count()) + RECORDS as usize * (1 + levels().count())),
-        "both levels have every record"
+        "both isolation levels should list every record"
     );
-    // Which records those are, said once more by whoever wrote them.
+    // Check the listing against what was sent, independently of thalweg's reader.
     let dense = &listed(kafka.dir.path())[&TopicPartition::new("dense", 0)];
     assert!(dense.uncommitted.iter().map(|row| row.0).eq(0..1000));
     let row = "dense\t0\t10\t\tvalue 10value 10value 10\t1699999990100\th=v,h=\\N";
@@ -185,15 +185,15 @@ fn kafkas_consumer_reads_what_thalweg_wrote() {
 }
 
 #[test]
-fn thalweg_reads_what_kafka_wrote_just_now() {
+fn thalweg_reads_freshly_written_kafka_transactions() {
     let kafka = Kafka::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());
-    // What the fixture has, written anew: other producer ids, other times, another cleaner's pass. And all of the
+    // Regenerates the transactions fixture, with new producer ids, timestamps and cleaner passes, and with all of the
     // broker's files.
     let Some(()) = run("transactions.sh", &[&data, &lists, &port]) else { return };
     let copy = tempfile::tempdir().unwrap();
     copy_all(&Path::new(&data).join("logs"), copy.path());
-    for open in ["copied", "closed in order"] {
+    for open in ["copied", "after a clean close"] {
         let broker = Broker::open(copy.path()).unwrap();
         assert!(broker.recovery().failed.is_empty(), "{open}: {}", broker.recovery());
         for max_bytes in [1, 1000, 1 << 20] {
@@ -204,7 +204,7 @@ fn thalweg_reads_what_kafka_wrote_just_now() {
     kafka_reads_on_when_thalweg_has_compacted(&kafka, copy.path());
 }
 
-/// Gives the broker back what it wrote, which is in `copy`, after thalweg has compacted it.
+/// Compacts `copy` with thalweg, returns the logs to Kafka's broker, and compares what both read.
 fn kafka_reads_on_when_thalweg_has_compacted(kafka: &Kafka, copy: &Path) {
     assert!(cleaned::compact(copy) > 50);
     let output = script("check.sh", &["--gaps", copy.to_str().unwrap()]).unwrap();
@@ -222,7 +222,7 @@ fn kafka_reads_on_when_thalweg_has_compacted(kafka: &Kafka, copy: &Path) {
 }
 
 #[test]
-fn kafka_reads_the_transactions_that_thalweg_wrote() {
+fn kafka_reads_thalweg_transactions() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 2, TopicConfig::new().internal_segment_bytes(500)).unwrap();
@@ -241,7 +241,7 @@ fn kafka_reads_the_transactions_that_thalweg_wrote() {
         producer.send_offsets_to_transaction(&offsets, &group).unwrap();
     }
     broker.close().unwrap();
-    let state = dir.path().join("__transaction_state-47/00000000000000000000.log"); // where Kafka looks for "a"
+    let state = dir.path().join("__transaction_state-47/00000000000000000000.log"); // Kafka's partition for transactional id "a"
     let dump = ["kafka.tools.DumpLogSegments", "--transaction-log-decoder", "--files", state.to_str().unwrap()];
     let Some(dumped) = script("run.sh", &dump).as_ref().map(text) else { return };
     let states = (0..6).map(|state| format!(r#""transactionTimeoutMs":60000,"transactionStatus":{state}"#));
@@ -249,7 +249,7 @@ fn kafka_reads_the_transactions_that_thalweg_wrote() {
         assert!(dumped.contains(&part), "{part}: {dumped:.3000}");
     }
     if std::env::var_os("THALWEG_LONG").is_none_or(|long| long.is_empty()) {
-        return println!("with THALWEG_LONG a broker is given the logs, too");
+        return println!("set THALWEG_LONG to also load these logs into a Kafka broker");
     }
     let (kafka, logs) = (Kafka::new(), dir.path().to_str().unwrap());
     run("check.sh", &[logs]).unwrap();
@@ -259,7 +259,7 @@ fn kafka_reads_the_transactions_that_thalweg_wrote() {
 }
 
 #[test]
-fn codecs_and_places_of_keys_are_those_of_kafkas_producer() {
+fn codecs_and_key_partitioning_match_live_kafka_producer() {
     let kafka = Kafka::new();
     let (data, lists, port) = (kafka.path("data"), kafka.path("lists"), kafka.port.to_string());
     let Some(()) = run("codecs.sh", &[&data, &lists, &port]) else { return };
@@ -290,12 +290,12 @@ fn codecs_and_places_of_keys_are_those_of_kafkas_producer() {
     assert_eq!(count, 401);
 }
 
-/// Takes more than a minute, in which Kafka's clients must not be kept waiting for the processor: the transcripts say what they do
-/// in time. `tests/kafka_groups` compares thalweg with them in every run.
+/// Takes over a minute, and needs an otherwise idle machine because the transcripts depend on timing. `group_scenarios`
+/// compares thalweg with the same transcripts in every run.
 #[test]
-fn kafkas_consumers_see_in_groups_what_is_written_down() {
+fn live_kafka_reproduces_recorded_group_transcripts() {
     if std::env::var_os("THALWEG_KAFKA_GROUPS").is_none() {
-        println!("skipped: Kafka's own run of the stories of groups, which THALWEG_KAFKA_GROUPS=1 asks for");
+        println!("skipped: set THALWEG_KAFKA_GROUPS=1 to run the group scenarios on Kafka");
         return;
     }
     let kafka = Kafka::new();

@@ -1,4 +1,4 @@
-//! Share groups that go from Kafka to thalweg and back, and what Kafka reads in their state.
+//! Share group state that moves between Kafka and thalweg, in both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,7 +13,7 @@ use thalweg::{
 
 use super::{Kafka, run, script, text};
 
-/// What a Java program of `tests/kafka` prints.
+/// Runs a Java program in `tests/kafka` and returns its output.
 fn java(program: &str, arguments: &[&str]) -> Option<String> {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka").join(program);
     let output = script("run.sh", &[&[program.to_str().unwrap()], arguments].concat())?;
@@ -42,13 +42,14 @@ fn jobs(broker: &Broker, config: ShareConsumerConfig) -> Deliveries {
     consumer.into_deliveries()
 }
 
-/// Offsets with the number of their deliveries, as `ShareConsumers.java` prints them.
+/// Formats offsets with their delivery count, as `ShareConsumers.java` prints them.
 fn list(offsets: impl IntoIterator<Item = Offset>, count: i16) -> String {
     offsets.into_iter().map(|offset| format!("{offset}:{count}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Has `take` run until a Kafka consumer has been given these records, each first with this number of deliveries. The broker may
-/// give some at first and the others when it is asked again, by when those that were released have one delivery more.
+/// Calls `take` until Kafka's consumer has received the `expected` records, and compares the delivery count at which
+/// each was first seen. The broker may spread them over several calls, by which time released records have a higher
+/// count.
 fn assert_taken(take: impl Fn() -> String, expected: &str) {
     let (mut first, mut found) = (BTreeMap::new(), String::new());
     for _ in 0..5 {
@@ -65,7 +66,7 @@ fn assert_taken(take: impl Fn() -> String, expected: &str) {
 }
 
 #[test]
-fn share_groups_go_from_kafka_to_thalweg_and_back() {
+fn share_groups_migrate_from_kafka_to_thalweg_and_back() {
     let kafka = Kafka::new();
     let (data, port, server) = (kafka.path("data"), kafka.port.to_string(), kafka.server());
     let start = ["start", &data, &port, "log.retention.ms=-1"];
@@ -76,7 +77,7 @@ fn share_groups_go_from_kafka_to_thalweg_and_back() {
     let ends = ["0=accept", "1=accept", "2=accept", "3=accept", "5=reject", "7=accept"];
     assert_taken(|| consumers(&[&["take", "mail"], &ends[..]].concat()), &list(0..20, 1));
     consumers(&["stay", "crew", "earliest"]);
-    consumers(&["stay", "late", "latest"]); // nothing is said of a record
+    consumers(&["stay", "late", "latest"]); // acknowledges no record
     run("broker.sh", &["stop", &data]).unwrap();
 
     let logs = Path::new(&data).join("logs");
@@ -91,7 +92,7 @@ fn share_groups_go_from_kafka_to_thalweg_and_back() {
     let held: Vec<_> = std::iter::from_fn(|| pool.try_take().unwrap()).collect();
     let counts: BTreeMap<_, _> = held.iter().map(|job| (job.offset(), job.delivery_count())).collect();
     assert!(counts.keys().copied().eq([4, 6].into_iter().chain(8..20)), "{counts:?}");
-    assert!(counts.values().all(|count| (2..=5).contains(count)), "{counts:?}"); // more than 2 where Kafka's client was slow
+    assert!(counts.values().all(|count| (2..=5).contains(count)), "{counts:?}"); // above 2 if Kafka's client was slow
     for job in held {
         match job.offset() {
             4 | 6 | 10 => job.accept().wait().unwrap(),
@@ -101,22 +102,22 @@ fn share_groups_go_from_kafka_to_thalweg_and_back() {
     }
     drop(pool);
     let late = jobs(&broker, config("late").share_auto_offset_reset(AutoOffsetReset::Latest));
-    assert!(late.try_take().unwrap().is_none(), "it begins where its members say");
+    assert!(late.try_take().unwrap().is_none(), "the group should start where its member's reset policy says");
     send(&broker, 20..21);
     late.take(Duration::from_secs(1)).unwrap().unwrap().fail("not yet").wait().unwrap();
     drop(late);
-    broker.delete_group("crew").unwrap(); // with a member that has not left
+    broker.delete_group("crew").unwrap(); // one of its members never left
     broker.close().unwrap();
 
     run("broker.sh", &start).unwrap();
     let again: Vec<_> = [9].into_iter().chain(11..20).map(|offset| list([offset], counts[&offset] + 1)).collect();
     assert_taken(|| consumers(&["take", "mail"]), &(again.join(" ") + " 20:1"));
     assert_taken(|| consumers(&["take", "late", "20=accept"]), "20:2");
-    assert_taken(|| consumers(&["take", "crew"]), &list(0..21, 1)); // it is another one
+    assert_taken(|| consumers(&["take", "crew"]), &list(0..21, 1)); // the deleted group starts over
 }
 
 #[test]
-fn kafka_reads_the_state_of_share_groups() {
+fn kafka_decodes_thalweg_share_group_state() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SimulatedDisk::new();
     let settings = BrokerConfig::new().offsets_topic_num_partitions(1).share_coordinator_state_topic_num_partitions(1);
@@ -124,7 +125,7 @@ fn kafka_reads_the_state_of_share_groups() {
     fill(&broker, 10);
     drop(jobs(&broker, config("gone")));
     broker.delete_group("gone").unwrap();
-    broker.create_topic("full", 1, TopicConfig::new().max_message_bytes(10)).unwrap(); // no dead letter fits into it
+    broker.create_topic("full", 1, TopicConfig::new().max_message_bytes(10)).unwrap(); // too small for any dead letter
     let pool = jobs(&broker, config("mail").errors_deadletterqueue_topic_name("full"));
     let mut held: Vec<_> = (0..7).map(|_| pool.try_take().unwrap().unwrap()).collect();
     held.remove(4).reject("no such address").wait().unwrap();
@@ -132,13 +133,13 @@ fn kafka_reads_the_state_of_share_groups() {
     held.drain(1..3).for_each(|job| job.accept().wait().unwrap());
     drop(jobs(&broker, config("again")));
     broker.reset_share_group_offsets("again", &[TopicPartition::new("jobs", 0)], OffsetReset::To(7)).unwrap();
-    disk.kill(); // with 0, 5 and 6 in somebody's hands
+    disk.kill(); // offsets 0, 5 and 6 are still acquired
     let Some(read) = java("ShareState.java", &[dir.path().to_str().unwrap()]) else { return };
 
     let states: BTreeSet<_> = read.lines().filter(|line| line.starts_with("state")).collect();
     let expected = ["state\tagain\t7\t0\t", "state\tmail\t0\t2\t0-0:0:1 1-2:2:1 3-3:0:1 4-4:3:1 5-6:0:1"];
     assert!(states.iter().eq(&expected), "{states:?}");
-    // The broker's clock stands at the beginning of this second.
+    // The simulated clock starts at the beginning of this second.
     let topic = read.split(r#""topicId":""#).nth(1).unwrap().split('"').next().unwrap();
     let read = read.replace(topic, "ID");
     let times: Vec<_> = read.split("Timestamp\":").skip(1).map(|rest| &rest[..13]).collect();
@@ -183,7 +184,7 @@ fn kafka_reads_the_state_of_share_groups() {
 }
 
 #[test]
-fn kafka_reads_a_state_that_takes_several_records() {
+fn kafka_decodes_share_state_that_spans_several_records() {
     const COUNT: Offset = 25_000;
     let dir = tempfile::tempdir().unwrap();
     let broker = SimulatedDisk::new().open_broker(dir.path(), BrokerConfig::new()).unwrap();
@@ -199,10 +200,10 @@ fn kafka_reads_a_state_that_takes_several_records() {
             consumer.acknowledge(&record, AcknowledgeType::Accept).unwrap();
         }
         consumer.commit_sync().unwrap();
-        consumers.push(consumer); // the other half stays in its hands
+        consumers.push(consumer); // keeps the other half acquired
     }
     let Some(read) = java("ShareState.java", &[dir.path().to_str().unwrap()]) else { return };
-    // A snapshot, and behind it what of it did not fit.
+    // A snapshot is followed by updates with the ranges that did not fit into it.
     let part = read.lines().filter(|line| line.contains(r#""startOffset":-1,"stateBatches":[{"#)).count();
     assert!(0 < part);
     let state = read.lines().last().unwrap();
@@ -219,9 +220,9 @@ fn kafka_reads_a_state_that_takes_several_records() {
     assert_eq!((next, done), (COUNT, COUNT / 2));
 }
 
-/// The unit tests of the records read this list.
+/// The unit tests of the share record codecs use this fixture.
 #[test]
-fn kafka_writes_the_records_that_are_kept_as_samples() {
+fn share_record_fixture_matches_live_kafka() {
     let Some(written) = java("ShareRecords.java", &[]) else { return };
     let kept = include_str!("../../fixtures/kafka-4.2.1-share-records.tsv");
     assert!(written.lines().eq(kept.lines()), "{written}");
