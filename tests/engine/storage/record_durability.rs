@@ -13,7 +13,7 @@ use crate::support::{Watchdog, block_on, tp, values_by_offset};
 /// Returns whether a record either fails or survives a power cut, if its file handle is evicted before the sync and
 /// another process then consumes the writeback error.
 ///
-/// The topic is created with durability `made` and optionally changed to `altered`. The record requests `asked`.
+/// The topic is created with durability `initial`, then changed to `altered`, if any. The record asks for `requested`.
 fn survives_eviction(made: Durability, altered: Option<Durability>, asked: Durability) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let (data, after) = (dir.path().join("data"), dir.path().join("after"));
