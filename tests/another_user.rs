@@ -83,7 +83,9 @@ fn is_cached_is_false_when_kernel_hides_residency() {
 fn give(path: &Path) {
     std::os::unix::fs::lchown(path, Some(ANOTHER), Some(ANOTHER)).unwrap();
     if path.is_dir() {
-        fs::read_dir(path).unwrap().for_each(|entry| give(&entry.unwrap().path()));
+        for entry in fs::read_dir(path).unwrap() {
+            give(&entry.unwrap().path());
+        }
     }
 }
 

@@ -61,7 +61,9 @@ fn append_to_all(broker: &Broker, round: usize) {
         producer.send(ProducerRecord::new("t", &value(partition, round)).partition(partition).timestamp(1)).unwrap()
     };
     let sent: Vec<_> = (0..PARTITIONS).map(send).collect();
-    sent.into_iter().for_each(|ack| drop(ack.wait().unwrap()));
+    for ack in sent {
+        drop(ack.wait().unwrap());
+    }
 }
 
 fn fetch(broker: &Broker, partition: i32) -> Fetched {
@@ -77,7 +79,9 @@ fn assert_values(fetched: &Fetched, partition: i32, rounds: usize) {
 }
 
 fn read_all(broker: &Broker, rounds: usize) {
-    (0..PARTITIONS).for_each(|partition| assert_values(&fetch(broker, partition), partition, rounds));
+    for partition in 0..PARTITIONS {
+        assert_values(&fetch(broker, partition), partition, rounds);
+    }
 }
 
 fn config_of_topic() -> TopicConfig {
@@ -124,7 +128,9 @@ fn slices_outlive_evicted_maps() {
     let dir = memory_dir();
     let broker = Broker::open_with(dir.path(), few()).unwrap();
     broker.create_topic("t", PARTITIONS, config_of_topic()).unwrap();
-    (0..3).for_each(|round| append_to_all(&broker, round));
+    for round in 0..3 {
+        append_to_all(&broker, round);
+    }
     broker.close().unwrap();
 
     let broker = Broker::open_with(dir.path(), few()).unwrap();
@@ -176,7 +182,9 @@ fn pread_mode_stays_within_open_file_limit() {
     assert_eq!(maps(dir.path()), 0);
     broker.delete_topic("t").unwrap();
     assert_eq!(handles(dir.path()), 0);
-    (0..).zip(&held).for_each(|(partition, fetched)| assert_values(fetched, partition, 3));
+    for (partition, fetched) in (0..).zip(&held) {
+        assert_values(fetched, partition, 3);
+    }
     broker.close().unwrap();
 }
 

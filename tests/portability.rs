@@ -112,7 +112,9 @@ fn offsets(broker: &Broker) -> Vec<Offset> {
 
 fn checked(fetched: &Fetched) -> Vec<Offset> {
     let records = fetched.decode(true).unwrap();
-    records.iter().for_each(|record| assert_eq!(record.value().unwrap(), record.offset().to_be_bytes()));
+    for record in records.iter() {
+        assert_eq!(record.value().unwrap(), record.offset().to_be_bytes());
+    }
     records.iter().map(|record| record.offset()).collect()
 }
 
@@ -253,7 +255,9 @@ fn finder_and_explorer_metadata_files_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     fs::create_dir(&data).unwrap();
-    [".DS_Store", "desktop.ini"].iter().for_each(|name| fs::write(data.join(name), "settings").unwrap());
+    for name in [".DS_Store", "desktop.ini"] {
+        fs::write(data.join(name), "settings").unwrap();
+    }
     write_one(&data, "t", BrokerConfig::new());
     write_one(&data, "._real", BrokerConfig::new());
     // Add AppleDouble files, as in an archive created on macOS.

@@ -460,7 +460,9 @@ fn send_and_wait_allocates_a_bounded_amount_per_batch() {
     let mut acks = Vec::with_capacity(1000);
     let round = |acks: &mut Vec<thalweg::Ack>| {
         acks.extend((0..1000).map(|_| patient.send(ProducerRecord::new("t", &VALUE)).unwrap()));
-        acks.drain(..).for_each(|ack| drop(ack.wait().unwrap()));
+        for ack in acks.drain(..) {
+            drop(ack.wait().unwrap());
+        }
     };
     round(&mut acks);
     let allocated = allocated_by(|| round(&mut acks));

@@ -256,7 +256,9 @@ fn open_transaction_blocks_compaction_but_not_deletion() {
         write(&producer, 0, value);
         end(&producer, commits);
     }
-    (0..4).for_each(|_| write(&producer, 0, "open"));
+    for _ in 0..4 {
+        write(&producer, 0, "open");
+    }
     Background::of(&broker).run().unwrap();
     assert_eq!(values(&partition, ReadUncommitted), ["kept", "open", "open", "open", "open"]);
     assert_eq!(committed(&broker, 0), ["kept"]);

@@ -34,7 +34,9 @@ impl Device {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let device = Device { _turn: turn, dir: tempfile::tempdir().unwrap(), has_journal };
         let memory = device.dir.path().join("memory");
-        [&memory, &device.root()].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
+        for dir in [&memory, &device.root()] {
+            fs::create_dir(dir).unwrap();
+        }
         run(Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(memory))?;
         File::create(device.image()).unwrap().set_len(LEN).unwrap();
         let journal = if has_journal { "has_journal" } else { "^has_journal" };

@@ -26,7 +26,9 @@ fn failed_device_keeps_synced_records_and_stops_acknowledgements() {
         let broker = open(&device.data(), TopicConfig::new().preallocate(preallocate));
         let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
         let mut consumer = consumer(&broker);
-        (0..200).for_each(|number| assert_eq!(send(&producer, number).unwrap().offset, number));
+        for number in 0..200 {
+            assert_eq!(send(&producer, number).unwrap().offset, number);
+        }
         consumer.commit_sync_offsets(&[(name(), 150.into())]).unwrap();
 
         device.fail();
@@ -70,7 +72,9 @@ fn overcommitted_device_is_detected_by_sync() {
         let Some(device) = mount(true) else { return };
         let broker = open(&device.data(), TopicConfig::new().preallocate(preallocate));
         let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
-        (0..200).for_each(|number| assert_eq!(send(&producer, number).unwrap().offset, number));
+        for number in 0..200 {
+            assert_eq!(send(&producer, number).unwrap().offset, number);
+        }
         device.run_dry();
         let (refused, error) =
             (200..100_000).find_map(|number| Some((number, send(&producer, number).err()?))).unwrap();
@@ -102,7 +106,9 @@ fn failed_background_sync_stops_acknowledgements() {
     let config = TopicConfig::new().durability(Durability::Interval).flush_messages(10);
     let broker = open(&device.data(), config.flush_interval(Duration::from_secs(3600)));
     let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
-    (0..100).for_each(|number| assert_eq!(send(&producer, number).unwrap().offset, number));
+    for number in 0..100 {
+        assert_eq!(send(&producer, number).unwrap().offset, number);
+    }
     device.fail();
     let error = (100..1_000_000).find_map(|number| send(&producer, number).err()).unwrap();
     assert!(error.is_storage() && !error.is_retriable(), "{error}");
@@ -125,7 +131,9 @@ fn failed_sync_during_close_leaves_unclean_shutdown() {
         let Some(device) = mount(has_journal) else { return };
         let broker = open(&device.data(), TopicConfig::new().durability(Durability::Os));
         let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
-        (0..100).for_each(|number| assert_eq!(send(&producer, number).unwrap().offset, number));
+        for number in 0..100 {
+            assert_eq!(send(&producer, number).unwrap().offset, number);
+        }
         device.fail();
         drop(producer);
         let error = broker.close().unwrap_err();

@@ -90,7 +90,9 @@ fn scheduled_records_wait_for_free_space() {
         let value = format!("{number:01000}");
         producer.schedule(ProducerRecord::new("u", &value), at)?.wait()
     };
-    (0..500).for_each(|number| _ = schedule(number).unwrap());
+    for number in 0..500 {
+        _ = schedule(number).unwrap();
+    }
     disk.leave(ROOM);
     assert_eq!(fill(&broker, 1000).kind(), &ErrorKind::StorageFull);
     disk.take_the_rest();

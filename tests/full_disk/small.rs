@@ -80,7 +80,9 @@ impl Small {
 
     /// Fills the remaining space to the last byte, by extending an existing file.
     pub(crate) fn take_the_rest(&self) {
-        [4096, 512, 1].into_iter().for_each(|step| fill(&self.ballast(), step));
+        for step in [4096, 512, 1] {
+            fill(&self.ballast(), step);
+        }
     }
 
     fn ballast(&self) -> PathBuf {

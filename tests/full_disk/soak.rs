@@ -162,7 +162,9 @@ impl History {
             left -= u64::from(self.record(&line) && rejected_before < self.rejected_pushes);
         }
         drop(child);
-        lines.iter().for_each(|line| _ = self.record(&line));
+        for line in lines.iter() {
+            _ = self.record(&line);
+        }
     }
 }
 

@@ -199,7 +199,9 @@ pub(crate) fn compact(dir: &Path) -> usize {
         let before = look();
         let cleaned = broker.compact_now().unwrap();
         let after = look();
-        before.iter().zip(&after).for_each(|(before, after)| before.check(after, disk.clock().timestamp()));
+        for (before, after) in before.iter().zip(&after) {
+            before.check(after, disk.clock().timestamp());
+        }
         let gone = count(&before) - count(&after);
         assert!(gone <= cleaned.records_removed as usize);
         removed += gone;
@@ -224,7 +226,9 @@ fn to_compact(broker: &Broker) -> Vec<TopicPartition> {
         let readable = read(broker, name, IsolationLevel::ReadUncommitted, start, 1 << 20);
         !readable.is_err_and(|error| is_codec_left_out(&error))
     });
-    names.iter().for_each(|name| _ = broker.alter_topic(name.topic(), config.clone()).unwrap());
+    for name in names.iter() {
+        _ = broker.alter_topic(name.topic(), config.clone()).unwrap();
+    }
     names
 }
 
@@ -236,7 +240,9 @@ fn send(broker: &Broker, names: &[TopicPartition], round: usize) {
         send(ProducerRecord::new(topic, &format!("again {round}")).key("key-1"));
         send(ProducerRecord::tombstone(topic, &format!("key-{}", 2 + round % 3)));
         // Each filler gets its own segment, so everything before it can be compacted.
-        (0..2).for_each(|_| send(ProducerRecord::new(topic, &"x".repeat(SEGMENT_BYTES - 200)).key("filler")));
+        for _ in 0..2 {
+            send(ProducerRecord::new(topic, &"x".repeat(SEGMENT_BYTES - 200)).key("filler"));
+        }
     }
     producer.close().unwrap();
 }

@@ -165,7 +165,9 @@ fn watched(case: &str, partition: &Arc<Partition>) {
                 let (fetched, offset) = (fetch(number), offset(number));
                 let records = fetched.decode(true).unwrap();
                 let in_order = (offset..).zip(records.iter());
-                in_order.for_each(|(offset, record)| assert!(is_right(offset, &record)));
+                for (offset, record) in in_order {
+                    assert!(is_right(offset, &record));
+                }
                 assert_eq!(records.next_offset(), fetched.next_offset());
                 let mut batches = fetched.batches(true);
                 let mut offset = offset;

@@ -153,6 +153,8 @@ fn sources() -> BTreeMap<String, String> {
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = BTreeMap::new();
-    ["src", "tests"].into_iter().for_each(|folder| collect(root, root.join(folder), &mut found));
+    for folder in ["src", "tests"] {
+        collect(root, root.join(folder), &mut found);
+    }
     found
 }

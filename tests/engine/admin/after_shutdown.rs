@@ -21,7 +21,9 @@ fn calls_after_shutdown_return_closed_or_work_as_documented() {
     let broker = store.open_with_topic(1, fast());
     let (producer, partition, schemas) = (producer(&broker), broker.partition(&tp(0)).unwrap(), broker.schemas());
     let record = || ProducerRecord::new("t", "v");
-    (0..3).for_each(|_| drop(producer.send(record()).unwrap().wait().unwrap()));
+    for _ in 0..3 {
+        drop(producer.send(record()).unwrap().wait().unwrap());
+    }
     let [mut consumer, mut idle] = ["g", "idle"].map(|group| consumer(&broker, group));
     consumer.subscribe(&["t"]).unwrap();
     let records = consumer.poll(Duration::from_secs(10)).unwrap();

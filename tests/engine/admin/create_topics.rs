@@ -192,6 +192,8 @@ fn portable_topic_names_setting_rejects_non_portable_names() {
     broker.close().unwrap();
     if cfg!(target_os = "linux") {
         let broker = store.open();
-        ["orders", "con", "x."].iter().for_each(|name| drop(broker.create_topic(name, 1, fast()).unwrap()));
+        for name in ["orders", "con", "x."] {
+            drop(broker.create_topic(name, 1, fast()).unwrap());
+        }
     }
 }

@@ -146,7 +146,9 @@ fn work(consumer: &mut typed::Consumer<[u8], usize>, functions: &Functions) -> V
 /// Polls both members until each has one partition.
 fn share(mut members: [&mut Consumer; 2]) {
     eventually("one partition per member", || {
-        members.iter_mut().for_each(|member| _ = member.poll(Duration::ZERO));
+        for member in members.iter_mut() {
+            _ = member.poll(Duration::ZERO);
+        }
         members.iter().all(|member| member.assignment().len() == 1)
     });
 }
@@ -192,7 +194,9 @@ impl World {
         settle(&mut [&mut troubled]);
         let mut neighbour = broker.consumer(of("b", &Functions::new(place, None))).unwrap();
         let mut stranger = broker.consumer(of("c", &Functions::new(place, None)).group_id("h")).unwrap();
-        [&mut neighbour, &mut stranger].into_iter().for_each(|other| other.subscribe(&["t"]).unwrap());
+        for other in [&mut neighbour, &mut stranger] {
+            other.subscribe(&["t"]).unwrap();
+        }
         settle(&mut [&mut stranger]);
         producer(broker).send(ProducerRecord::new("t", "v").partition(0)).unwrap().wait().unwrap();
         if place == Place::Lost {
@@ -245,7 +249,9 @@ fn blocked_callback_evicts_only_its_consumer() {
             let working = scope.spawn(|| work(&mut troubled, &functions));
             eventually("the call of the faulty callback", || functions.0.has_sprung.load(Ordering::SeqCst));
             assert_eq!(poll_values(&mut stranger, 1).len(), 1, "{protocol:?}, {place:?}");
-            (0..10).for_each(|_| _ = neighbour.poll(Duration::ZERO).unwrap());
+            for _ in 0..10 {
+                _ = neighbour.poll(Duration::ZERO).unwrap();
+            }
             assert!(neighbour.assignment().len() < 2 || place == Place::Lost, "{protocol:?}, {place:?}");
             simulated.pass(MAX_POLL_INTERVAL);
             eventually("the assignment of all partitions", || {

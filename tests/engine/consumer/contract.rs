@@ -130,7 +130,9 @@ fn assert_nothing_comes(consumer: &mut Consumer) {
 }
 
 fn add(world: &dyn World, partition: i32, values: &[&str]) {
-    values.iter().for_each(|value| _ = world.add(ProducerRecord::new("t", value).partition(partition)));
+    for value in values.iter() {
+        _ = world.add(ProducerRecord::new("t", value).partition(partition));
+    }
 }
 
 fn committed(consumer: &Consumer) -> [Option<Offset>; 2] {

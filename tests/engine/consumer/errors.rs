@@ -151,7 +151,9 @@ fn session_timeout_outside_broker_range_is_rejected() {
     let Simulated { broker, store: _store, .. } = Simulated::new(config);
     broker.create_topic("t", 1, fast()).unwrap();
     let of = |session| member(&broker, &self::config().session_timeout(session)).poll(Duration::ZERO);
-    [5, 7].into_iter().for_each(|seconds| _ = of(seconds * SECOND).unwrap());
+    for seconds in [5, 7] {
+        _ = of(seconds * SECOND).unwrap();
+    }
     for seconds in [4, 8] {
         let error = of(seconds * SECOND).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidSessionTimeout { group: "g".to_owned() });

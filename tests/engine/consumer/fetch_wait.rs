@@ -130,7 +130,9 @@ fn assert_idle(min_bytes: usize, max_wait: Duration, batches: usize) {
     let store = Store::new();
     let broker = store.open_with_topic(1, fast());
     let mut consumer = assigned(&broker, 1, min_bytes, max_wait);
-    (0..batches).for_each(|_| send_batch(&broker, 0, 1000));
+    for _ in 0..batches {
+        send_batch(&broker, 0, 1000);
+    }
     let before = ticks();
     assert!(consumer.poll(Duration::from_millis(500)).unwrap().is_empty());
     let took = ticks() - before;

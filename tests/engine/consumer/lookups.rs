@@ -104,5 +104,7 @@ fn lookups_fail_after_broker_close() {
         consumer.partitions_for("t").unwrap_err(),
         consumer.list_topics().unwrap_err(),
     ];
-    errors.iter().for_each(|error| assert_eq!(error.kind(), &ErrorKind::Closed));
+    for error in errors.iter() {
+        assert_eq!(error.kind(), &ErrorKind::Closed);
+    }
 }

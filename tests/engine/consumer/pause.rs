@@ -38,7 +38,9 @@ fn paused_partition_keeps_buffered_records_until_resumed() {
 fn pause_does_not_affect_other_partitions() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
-    (0..2).for_each(|partition| send_batch(&broker, partition, 1000));
+    for partition in 0..2 {
+        send_batch(&broker, partition, 1000);
+    }
     let mut consumer = assigned(&broker, ConsumerConfig::new().max_poll_records(4));
     consumer.pause(&[tp(1)]).unwrap();
     let seen: Vec<_> = (0..5).flat_map(|_| poll(&mut consumer)).collect();
@@ -68,7 +70,9 @@ fn buffered_records_of_paused_partition_count_against_fetch_max_bytes() {
     let store = Store::new();
     let broker = store.open_with_topic(2, fast());
     for _ in 0..5 {
-        (0..2).for_each(|partition| send_batch(&broker, partition, 1000));
+        for partition in 0..2 {
+            send_batch(&broker, partition, 1000);
+        }
     }
     let mut consumer = assigned(&broker, ConsumerConfig::new().fetch_max_bytes(5000).max_poll_records(1));
     assert_eq!(poll(&mut consumer), [(0, 0)]);
@@ -77,7 +81,9 @@ fn buffered_records_of_paused_partition_count_against_fetch_max_bytes() {
     let before = consumer.metrics();
     assert_eq!((before.fetch_total, before.bytes_consumed_total), (2, 6000), "a fetch returns at least one batch");
     consumer.seek(&tp(0), 1).unwrap();
-    (1..10).for_each(|offset| assert_eq!(poll(&mut consumer), [(1, offset)]));
+    for offset in 1..10 {
+        assert_eq!(poll(&mut consumer), [(1, offset)]);
+    }
     assert_eq!(poll(&mut consumer), [(1, 10)]);
     assert_eq!(consumer.metrics().bytes_consumed_total, 10_000, "the seek should have freed the paused buffer");
 }

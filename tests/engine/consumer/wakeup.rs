@@ -36,7 +36,9 @@ fn pending_wakeup_interrupts_next_poll_without_losing_records() {
     send_each(&broker, ["a", "b"]);
     let mut consumer = consumer(&broker, "g");
     consumer.subscribe(&["t"]).unwrap();
-    (0..2).for_each(|_| consumer.waker().wake());
+    for _ in 0..2 {
+        consumer.waker().wake();
+    }
     assert_woken(consumer.poll(HOUR));
     assert_eq!(poll_values(&mut consumer, 2).len(), 2);
 }

@@ -66,7 +66,9 @@ fn fetch_completes_on_first_poll_unless_it_must_wait() {
 fn waiting_fetch_fails_when_topic_is_deleted() {
     for found in [0, 1] {
         let (simulated, partition) = with_segments(false);
-        (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+        for _ in 0..found {
+            send_batch(&simulated.broker, 0, 1000);
+        }
         let (mut future, wakes) = parked(&partition, 0, at_least(5000));
         simulated.broker.delete_topic("t").unwrap();
         assert_eq!(wakes.count(), 1);
@@ -79,7 +81,9 @@ fn waiting_fetch_fails_when_topic_is_deleted() {
 fn waiting_fetch_completes_when_broker_closes() {
     for found in [0, 1] {
         let (simulated, partition) = with_segments(false);
-        (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+        for _ in 0..found {
+            send_batch(&simulated.broker, 0, 1000);
+        }
         let (mut future, wakes) = parked(&partition, 0, at_least(5000));
         simulated.broker.close().unwrap();
         assert_eq!(wakes.count(), 1);
@@ -100,7 +104,9 @@ fn waiting_fetch_completes_when_broker_closes() {
 fn waiting_fetch_completes_when_log_fails() {
     for found in [0, 1] {
         let (simulated, partition) = with(TopicConfig::new());
-        (0..found).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+        for _ in 0..found {
+            send_batch(&simulated.broker, 0, 1000);
+        }
         simulated.show();
         let (mut future, wakes) = parked(&partition, 0, at_least(5000));
         send_batch(&simulated.broker, 0, 1000);
@@ -203,7 +209,9 @@ fn bytes_beyond_partition_limit_do_not_count_toward_min_bytes() {
         send_batch(&simulated.broker, 0, 1000);
     }
     let before = wakes.count();
-    (0..20).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..20 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     assert_eq!(wakes.count(), before, "appends beyond the limit must not wake the task");
     simulated.pass(Duration::from_secs(1));
     assert_eq!(wakes.count(), before + 1);
@@ -249,7 +257,9 @@ fn segment_roll_alone_wakes_no_fetch() {
 fn waiting_fetch_fails_when_log_start_passes_its_offset() {
     for many_segments in [false, true] {
         let (simulated, partition) = with_segments(many_segments);
-        (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+        for _ in 0..3 {
+            send_batch(&simulated.broker, 0, 1000);
+        }
         let (mut below, wakes_below) = parked(&partition, 19, at_least(5000));
         let (mut inside, wakes_inside) = parked(&partition, 25, at_least(2000));
         let (mut at_the_end, wakes_at_the_end) = parked(&partition, 30, at_least(2000));
@@ -276,7 +286,9 @@ fn waiting_fetch_fails_when_log_start_passes_its_offset() {
 #[test]
 fn waiting_fetch_fails_when_retention_deletes_its_offset() {
     let (simulated, partition) = with_segments(true);
-    (0..5).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..5 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let (mut future, wakes) = parked(&partition, 0, at_least(50_000));
     let topic = fast().internal_segment_bytes(1500).retention(None).retention_bytes(Some(2000));
     simulated.broker.alter_topic("t", topic).unwrap();
@@ -294,7 +306,9 @@ fn fetch_returns_available_data_exactly_at_max_wait() {
         let (mut future, wakes) = (partition.fetch_async(0, &options), Wakes::new());
         simulated.pass(Duration::from_secs(60)); // max_wait starts at the first poll
         assert!(wakes.poll(&mut future).is_pending());
-        (0..batches).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+        for _ in 0..batches {
+            send_batch(&simulated.broker, 0, 1000);
+        }
         simulated.pass(Duration::from_millis(480));
         assert_eq!(wakes.count(), 0);
         assert!(wakes.poll(&mut future).is_pending());
@@ -481,7 +495,9 @@ fn end_of_sealed_segment_completes_fetch_when_crossing_is_disabled() {
     let simulated = Simulated::new(BrokerConfig::new().fetch_cross_segments(false));
     simulated.broker.create_topic("t", 1, fast().internal_segment_bytes(2500)).unwrap();
     let partition = simulated.broker.partition(&tp(0)).unwrap();
-    (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..3 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let options = at_least(3000).max_wait(FOR_EVER);
     assert_bytes(Wakes::new().poll(&mut partition.fetch_async(0, &options)), 2000);
     // In the active segment the fetch waits, whether the next batch goes into that segment or a new one.

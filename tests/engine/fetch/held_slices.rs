@@ -78,7 +78,9 @@ fn logs(store: &Store) -> usize {
 /// Writes ten batches in five segments, and fetches all of them.
 fn held(store: &Store) -> (Broker, Arc<Partition>, Held) {
     let broker = store.open_with_topic(1, small());
-    (0..10).for_each(|_| send_batch(&broker, 0, 1000));
+    for _ in 0..10 {
+        send_batch(&broker, 0, 1000);
+    }
     let partition = broker.partition(&tp(0)).unwrap();
     assert_eq!(logs(store), 5);
     let held = Held::new(&partition);
@@ -100,7 +102,9 @@ fn deleted_segments_are_unmapped_without_readers() {
 fn slices_outlive_segment_roll() {
     let store = Store::new();
     let (broker, _, held) = held(&store);
-    (0..20).for_each(|_| send_batch(&broker, 0, 1000));
+    for _ in 0..20 {
+        send_batch(&broker, 0, 1000);
+    }
     assert_eq!(logs(&store), 15);
     held.check();
 }
@@ -110,7 +114,9 @@ fn slices_outlive_retention() {
     let store = Store::new();
     let (broker, _, held) = held(&store);
     broker.alter_topic("t", small().retention_bytes(Some(0))).unwrap();
-    (0..2).for_each(|_| send_batch(&broker, 0, 1000));
+    for _ in 0..2 {
+        send_batch(&broker, 0, 1000);
+    }
     broker.enforce_retention().unwrap();
     assert!(logs(&store) <= 1);
     held.release(&store, Some(&broker));
@@ -133,7 +139,9 @@ fn slices_outlive_topic_recreation() {
     drop(partition);
     assert_eq!(logs(&store), 0);
     broker.create_topic("t", 1, small()).unwrap();
-    (0..4).for_each(|_| send_batch(&broker, 0, 1200));
+    for _ in 0..4 {
+        send_batch(&broker, 0, 1200);
+    }
     held.release(&store, Some(&broker));
     assert_eq!(broker.partition(&tp(0)).unwrap().fetch(0, &FetchOptions::new()).unwrap().len(), 4800);
 }
@@ -174,7 +182,9 @@ fn holds_segments() -> bool {
 #[test]
 fn stats_report_age_of_oldest_pin() {
     let simulated = crate::support::Simulated::with_topic(1, small());
-    (0..4).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..4 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     let fetched = partition.fetch(0, &FetchOptions::new()).unwrap();
     partition.delete_records(20).unwrap();

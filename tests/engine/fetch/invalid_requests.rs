@@ -14,7 +14,9 @@ const SIZES: [usize; 6] = [0, 1, 1000, i32::MAX as usize, i64::MAX as usize, usi
 #[test]
 fn every_combination_of_extreme_fetch_options_has_defined_result() {
     let simulated = Simulated::with_topic(1, fast());
-    (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..3 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     partition.delete_records(5).unwrap();
     let broker_max = 57_671_680;
@@ -86,7 +88,9 @@ fn partition_handle_stays_invalid_after_topic_is_recreated() {
 #[test]
 fn fetcher_position_below_new_log_start_is_out_of_range() {
     let simulated = Simulated::with_topic(1, fast());
-    (0..2).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..2 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let partition = simulated.broker.partition(&tp(0)).unwrap();
     let mut fetcher = Fetcher::new(FetchOptions::new().max_wait(Duration::MAX));
     fetcher.add(Arc::clone(&partition), 3).unwrap();

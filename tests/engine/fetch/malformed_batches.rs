@@ -415,11 +415,15 @@ fn decompression_bomb_fails_with_bounded_memory() {
     let size = 80_usize << 20; // 64 MiB is the limit
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     let zeros = vec![0_u8; 1 << 20];
-    (0..size >> 20).for_each(|_| gzip.write_all(&zeros).unwrap());
+    for _ in 0..size >> 20 {
+        gzip.write_all(&zeros).unwrap();
+    }
     let gzip = gzip.finish().unwrap();
     let info = lz4_flex::frame::FrameInfo::new().block_mode(lz4_flex::frame::BlockMode::Independent);
     let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
-    (0..size >> 20).for_each(|_| lz4.write_all(&zeros).unwrap());
+    for _ in 0..size >> 20 {
+        lz4.write_all(&zeros).unwrap();
+    }
     let lz4 = lz4.finish().unwrap();
     let mut snappy = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
     let block = snap::raw::Encoder::new().compress_vec(&zeros).unwrap();

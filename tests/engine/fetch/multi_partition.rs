@@ -47,7 +47,9 @@ fn go_on(fetcher: &mut Fetcher, answers: &Answers) {
 #[test]
 fn first_partition_with_data_gets_one_batch_despite_limits() {
     let simulated = Simulated::with_topic(4, fast());
-    [1, 2, 2].into_iter().for_each(|partition| send_batch(&simulated.broker, partition, 1000));
+    for partition in [1, 2, 2] {
+        send_batch(&simulated.broker, partition, 1000);
+    }
     // Partition 0 is empty, 1 and 2 have data, and 3 is out of range. Neither 0 nor 3 uses up the guarantee.
     for (order, expected) in [
         ([(0, 0), (1, 0), (2, 0)], [Some(0), Some(1000), Some(0)]),
@@ -103,7 +105,9 @@ fn later_partitions_share_remaining_byte_budget() {
 #[test]
 fn served_partitions_move_to_end_of_fetch_order() {
     let simulated = Simulated::with_topic(5, fast());
-    [1, 3, 4].into_iter().for_each(|partition| send_batch(&simulated.broker, partition, 1000));
+    for partition in [1, 3, 4] {
+        send_batch(&simulated.broker, partition, 1000);
+    }
     let places = [(0, 0), (1, 0), (2, 99), (3, 0), (4, 0)];
     let mut all = fetcher(&simulated.broker, FetchOptions::new().max_bytes(2000), &places);
     let answers = all.fetch();
@@ -128,12 +132,16 @@ fn fetcher_serves_every_partition_within_one_rotation() {
         let trickling: Vec<_> = (0..PARTITIONS).filter(|partition| *partition != hot).collect();
         let order: Vec<_> = (0..PARTITIONS).map(|number| ((number + first) % PARTITIONS, 0)).collect();
         let mut fetcher = fetcher(&simulated.broker, FetchOptions::new().max_bytes(1000), &order);
-        (0..200).for_each(|_| send_batch(&simulated.broker, hot, 1000));
+        for _ in 0..200 {
+            send_batch(&simulated.broker, hot, 1000);
+        }
         let mut hot_bytes = 0;
         for round in 0..8 {
             // Alternately write to all quiet partitions and to one of them.
             let sent: Vec<_> = if round % 2 == 0 { trickling.clone() } else { vec![trickling[round / 2]] };
-            sent.iter().for_each(|partition| send_batch(&simulated.broker, *partition, 1000));
+            for partition in sent.iter() {
+                send_batch(&simulated.broker, *partition, 1000);
+            }
             let mut served = Vec::new();
             for _ in 0..PARTITIONS {
                 let answers = fetcher.fetch();
@@ -156,11 +164,15 @@ fn consumer_serves_every_partition_within_one_rotation() {
         let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest).fetch_max_bytes(1000);
         let mut consumer = simulated.broker.consumer(config).unwrap();
         consumer.assign(&(0..PARTITIONS).map(tp).collect::<Vec<_>>()).unwrap();
-        (0..100).for_each(|_| send_batch(&simulated.broker, hot, 1000));
+        for _ in 0..100 {
+            send_batch(&simulated.broker, hot, 1000);
+        }
         for round in 0..5 {
             let sent: Vec<_> =
                 (0..PARTITIONS).filter(|partition| *partition != hot && (round + partition) % 2 == 0).collect();
-            sent.iter().for_each(|partition| send_batch(&simulated.broker, *partition, 1000));
+            for partition in sent.iter() {
+                send_batch(&simulated.broker, *partition, 1000);
+            }
             let mut served = Vec::new();
             for _ in 0..PARTITIONS {
                 served.extend(consumer.poll(Duration::ZERO).unwrap().iter().map(|record| record.partition()));
@@ -215,11 +227,15 @@ fn min_bytes_counts_all_partitions_and_wakes_once() {
 #[test]
 fn partition_counts_toward_min_bytes_only_up_to_its_limit() {
     let simulated = Simulated::with_topic(2, fast());
-    (0..3).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..3 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     let mut fetcher = fetcher(&simulated.broker, waiting(3500).max_partition_bytes(2000), &[(0, 0), (1, 0)]);
     let (mut future, wakes) = (fetcher.fetch_async(), Wakes::new());
     assert!(wakes.poll(&mut future).is_pending());
-    (0..5).for_each(|_| send_batch(&simulated.broker, 0, 1000));
+    for _ in 0..5 {
+        send_batch(&simulated.broker, 0, 1000);
+    }
     assert_eq!(wakes.count(), 0, "bytes beyond the partition's limit must not count");
     send_batch(&simulated.broker, 1, 1000);
     assert_eq!(wakes.count(), 0);
@@ -244,7 +260,9 @@ fn partition_failure_completes_waiting_fetch_with_its_error() {
     for (number, way) in ways.into_iter().enumerate() {
         let simulated = Simulated::with_topic(2, TopicConfig::new());
         simulated.broker.create_topic("other", 1, fast()).unwrap();
-        [0, 1].into_iter().for_each(|partition| send_batch(&simulated.broker, partition, 1000));
+        for partition in [0, 1] {
+            send_batch(&simulated.broker, partition, 1000);
+        }
         simulated.show();
         let mut fetcher = fetcher(&simulated.broker, waiting(5000), &[(0, 0), (1, if number == 2 { 10 } else { 5 })]);
         let other = thalweg::TopicPartition::new("other", 0);

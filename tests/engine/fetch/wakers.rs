@@ -414,7 +414,9 @@ fn dropping_futures_during_wakeups_leaves_partition_usable() {
             let (partitions, ended) = (&partitions, &ended);
             scope.spawn(move || {
                 let mut fetcher = Fetcher::new(wait(1 + thread).min_bytes(200));
-                partitions.iter().for_each(|partition| fetcher.add(Arc::clone(partition), 0).unwrap());
+                for partition in partitions.iter() {
+                    fetcher.add(Arc::clone(partition), 0).unwrap();
+                }
                 let mut round = 0_u64;
                 while !ended.load(std::sync::atomic::Ordering::Relaxed) {
                     round += 1;

@@ -19,7 +19,9 @@ const ENOMEM: i32 = 12;
 fn send_to_each(broker: &Broker, partitions: i32) {
     let producer = producer(broker);
     let send = |partition| producer.send(ProducerRecord::new("t", "a").partition(partition)).unwrap().wait().unwrap();
-    (0..partitions).for_each(|partition| _ = send(partition));
+    for partition in 0..partitions {
+        _ = send(partition);
+    }
 }
 
 fn committed(broker: &Broker, partitions: &[TopicPartition]) -> Vec<Option<Offset>> {
@@ -240,7 +242,9 @@ fn commit_retry_from_callback_does_not_block_poll() {
     let mut consumer = reader(&simulated, config());
     simulated.disk.fail(Fault::of(OperationKind::Write).errno(ENOMEM).for_ever());
     let tries = [(); 3].map(|()| Arc::<AtomicUsize>::default());
-    tries.iter().for_each(|tries| commit(&mut consumer, Arc::clone(tries)));
+    for tries in tries.iter() {
+        commit(&mut consumer, Arc::clone(tries));
+    }
     for _ in 0..5 {
         assert_eq!(polled(&mut consumer), 0);
     }

@@ -49,7 +49,9 @@ fn partitions_of_departed_member_are_reassigned_immediately() {
         for (end, leave) in ENDS.into_iter().enumerate() {
             let mut leaving = member(&broker, &config);
             while leaving.assignment().len() != 1 || left.assignment().len() != 1 {
-                [&mut left, &mut leaving].into_iter().for_each(|member| _ = member.poll(Duration::ZERO).unwrap());
+                for member in [&mut left, &mut leaving] {
+                    _ = member.poll(Duration::ZERO).unwrap();
+                }
             }
             let began = Instant::now();
             leave(leaving);

@@ -172,7 +172,9 @@ fn groups_keep_their_partition_when_offsets_topic_file_is_lost() {
         let broker = store.open_with_topic(1, fast());
         send_each(&broker, ["a"]);
         let groups = ["g", "orders", "billing"];
-        groups.iter().for_each(|group| commit(&broker, group));
+        for group in groups.iter() {
+            commit(&broker, group);
+        }
         broker.close().unwrap();
         fs::remove_file(store.dir.path().join("__consumer_offsets.topic")).unwrap();
         if !keeps_copy {

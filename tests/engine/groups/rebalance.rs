@@ -83,7 +83,9 @@ pub(crate) fn settle(members: &mut [&mut Consumer]) {
     let mut quiet = 0;
     while quiet < 3 {
         let before = assignments(members);
-        members.iter_mut().for_each(|member| assert!(member.poll(Duration::ZERO).unwrap().is_empty()));
+        for member in members.iter_mut() {
+            assert!(member.poll(Duration::ZERO).unwrap().is_empty());
+        }
         quiet = if assignments(members) == before { quiet + 1 } else { 0 };
     }
 }
@@ -369,7 +371,9 @@ fn deleted_topic_does_not_block_commit_of_other_topics() {
     broker.create_topic("u", 2, fast()).unwrap();
     let producer = broker.producer(ProducerConfig::new()).unwrap();
     let [mut leader, mut other] = ["a", "b"].map(|name| member(broker, name, &config(), &Told::default()));
-    [&mut leader, &mut other].into_iter().for_each(|member| member.subscribe(&["t", "u"]).unwrap());
+    for member in [&mut leader, &mut other] {
+        member.subscribe(&["t", "u"]).unwrap();
+    }
     settle(&mut [&mut leader, &mut other]);
     for topic in ["t", "u"] {
         producer.send(ProducerRecord::new(topic, "v").partition(1)).unwrap().wait().unwrap();

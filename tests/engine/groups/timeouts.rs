@@ -66,7 +66,9 @@ fn poll_until(members: &mut [&mut Consumer], shares: &[usize]) {
     let began = Instant::now();
     while !members.iter().map(|member| member.assignment().len()).eq(shares.iter().copied()) {
         assert!(began.elapsed() < PATIENCE, "timed out waiting for assignments of sizes {shares:?}");
-        members.iter_mut().for_each(|member| _ = member.poll(Duration::from_millis(1)));
+        for member in members.iter_mut() {
+            _ = member.poll(Duration::from_millis(1));
+        }
     }
 }
 

@@ -164,7 +164,9 @@ fn ack_waker_can_drop_the_broker() {
                 waker.wake_by_ref();
             }
         }
-        (2..8).for_each(|_| end.recv().unwrap());
+        for _ in 2..8 {
+            end.recv().unwrap();
+        }
     }
 }
 

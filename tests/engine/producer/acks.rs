@@ -295,7 +295,9 @@ fn failed_batch_fails_only_its_own_records() {
         for (offset, ack) in (1..).zip(other) {
             assert_eq!(ack.wait().unwrap().offset, offset);
         }
-        before.into_iter().for_each(|ack| assert_eq!(ack.wait().unwrap().offset, 0));
+        for ack in before {
+            assert_eq!(ack.wait().unwrap().offset, 0);
+        }
         let stats = producer.stats();
         assert_eq!((stats.record_send_total, stats.record_error_total), (5, 3));
         assert_memory_is_back(&producer);
@@ -375,7 +377,9 @@ fn drop_during_concurrent_write_loses_no_record_silently() {
             drop(producer);
         });
         eventually("the start of the drop", || is_dropping.load(Ordering::SeqCst));
-        (0..1000).for_each(|_| thread::yield_now());
+        for _ in 0..1000 {
+            thread::yield_now();
+        }
         drop(held);
         dropper.join().unwrap();
         assert_eq!(writer.join().unwrap().unwrap().offset, 0);

@@ -105,7 +105,9 @@ fn round(seed: u64, counts: &Arc<Counts>) {
                 let _ = producer.close_timeout(timeout);
             }
         });
-        senders.into_iter().for_each(|sender| sender.join().unwrap());
+        for sender in senders {
+            sender.join().unwrap();
+        }
         is_over.store(true, Ordering::Release);
     });
     let _ = producer.close();
@@ -146,7 +148,9 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
                 let records = [record.clone(), record.clone(), record];
                 match producer.send_all(records) {
                     Ok(all) => {
-                        all.wait_each().into_iter().for_each(|outcome| counts.note(outcome.map(drop)));
+                        for outcome in all.wait_each() {
+                            counts.note(outcome.map(drop));
+                        }
                         continue;
                     }
                     Err(error) => Err(error),
@@ -171,10 +175,14 @@ fn send(producer: &Producer, mut random: Random, counts: &Arc<Counts>) {
             }
         }
         if random.below(20) == 0 {
-            acks.drain(..).for_each(|ack| counts.note(block_on(ack).map(drop)));
+            for ack in acks.drain(..) {
+                counts.note(block_on(ack).map(drop));
+            }
         }
     }
-    acks.into_iter().for_each(|ack| counts.note(ack.wait().map(drop)));
+    for ack in acks {
+        counts.note(ack.wait().map(drop));
+    }
 }
 
 impl Counts {

@@ -88,7 +88,9 @@ fn callback_runs_without_flush_or_wait() {
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Fsync));
         let producer = broker.producer(ProducerConfig::new().acks(acks)).unwrap();
         let told = Told::default();
-        (0..3).for_each(|number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number)));
+        for number in 0..3 {
+            producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+        }
         eventually("callbacks from the background threads", || told.len() == 3);
         let offset = |number| if acks == Acks::None { -1 } else { number };
         assert_eq!(told.all(), [(0, offset(0)), (1, offset(1)), (2, offset(2))], "{acks:?}");
@@ -429,7 +431,9 @@ fn failed_sync_fails_callbacks_of_all_covered_records() {
     let producer = simulated.broker.producer(patient()).unwrap();
     let told = Told::default();
     producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
-    (0..3).for_each(|number| producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number)));
+    for number in 0..3 {
+        producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(told.of(number));
+    }
     simulated.pass(HOUR);
     assert_eq!(told.len(), 0);
     simulated.disk.fail(Fault::of(OperationKind::Sync));

@@ -74,7 +74,9 @@ fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
         producer.send(ProducerRecord::new("t", "awaited")).unwrap().wait().unwrap();
         producer.send(ProducerRecord::new("t", value)).unwrap()
     };
-    (0..30).for_each(|_| _ = alone("first").wait().unwrap());
+    for _ in 0..30 {
+        alone("first").wait().unwrap();
+    }
     for _ in 0..10 {
         let [x, y] = ["x", "y"].map(alone);
         let tell = |ack: thalweg::Ack, name| {
@@ -223,7 +225,9 @@ fn partition_writer_rejects_invalid_records() {
     ));
     assert!(broker.partition_writer(&TopicPartition::new("nowhere", 0)).is_err());
     let mut writer = broker.partition_writer(&tp(1)).unwrap();
-    (0..30).for_each(|_| _ = writer.append(ProducerRecord::new("t", "v")).unwrap());
+    for _ in 0..30 {
+        _ = writer.append(ProducerRecord::new("t", "v")).unwrap();
+    }
     for wrong in [ProducerRecord::new("other", "v"), ProducerRecord::new("t", "v").partition(0)] {
         let error = writer.append(wrong).unwrap_err();
         assert!(

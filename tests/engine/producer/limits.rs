@@ -286,7 +286,9 @@ fn waiting_send_resumes_when_topic_or_partition_is_created() {
             let looker = (topic == "new").then(|| scope.spawn(|| producer.partitions_for(topic).unwrap().len()));
             broker.create_topic(&format!("not-{topic}"), 1, fast()).unwrap();
             assert!(wakes.poll(&mut future).is_pending(), "creating another topic must not complete the send");
-            (0..1000).for_each(|_| thread::yield_now());
+            for _ in 0..1000 {
+                thread::yield_now();
+            }
             assert!(!sender.is_finished());
             let before = wakes.count();
             create();
@@ -310,7 +312,9 @@ fn close_fails_send_waiting_for_topic() {
             let producer = Arc::clone(&producer);
             thread::spawn(move || producer.send(ProducerRecord::new("none", "v")).map(drop))
         };
-        (0..1000).for_each(|_| thread::yield_now());
+        for _ in 0..1000 {
+            thread::yield_now();
+        }
         if ends_broker {
             Broker::close(simulated.broker).unwrap();
         } else {

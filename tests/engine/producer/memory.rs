@@ -407,7 +407,9 @@ fn memory_is_released_when_producer_or_broker_closes() {
         } else {
             producer.close().unwrap();
         }
-        acks.into_iter().for_each(|ack| assert_eq!(ack.wait().unwrap().offset, 0));
+        for ack in acks {
+            assert_eq!(ack.wait().unwrap().offset, 0);
+        }
         assert_memory_is_back(&producer);
     }
 }

@@ -167,7 +167,9 @@ fn batch_size_is_capped_at_segment_size() {
     let broker = store.open_with_topic(1, fast().internal_segment_bytes(2000));
     let producer = broker.producer(ProducerConfig::new().batch_size(100_000)).unwrap();
     let acks: Vec<_> = (0..50).map(|_| producer.send(ProducerRecord::new("t", &[7; 500])).unwrap()).collect();
-    acks.into_iter().for_each(|ack| drop(ack.wait().unwrap()));
+    for ack in acks {
+        drop(ack.wait().unwrap());
+    }
     assert_eq!(all_values(&broker).len(), 50);
 }
 

@@ -59,7 +59,9 @@ fn isolated_job_pauses_other_queues_for_a_limited_time() {
     let world = Simulated::new();
     let mut broker = world.open();
     let queues = |broker: &Broker| ["a", "b"].map(|name| broker.queue(name).unwrap());
-    queues(&broker).iter().for_each(|queue| push(queue, &["long"]));
+    for queue in queues(&broker).iter() {
+        push(queue, &["long"]);
+    }
     for count in 1..=2 {
         let running = queues(&broker).each_ref().map(take);
         assert!(running.iter().all(|job| job.delivery_count() == count));
@@ -159,7 +161,9 @@ fn reasons_survive_snapshots_closes_and_kills() {
         // Long enough to cause several snapshots, each with several records of failure reasons.
         let reason = |offset: i64| format!("{offset:>1000}");
         take(&queue).fail("busy").detach();
-        (1..=300).for_each(|offset| take(&queue).reject(reason(offset)).detach());
+        for offset in 1..=300 {
+            take(&queue).reject(reason(offset)).detach();
+        }
         let broker = if is_killed {
             crash(&world, broker, queue)
         } else {

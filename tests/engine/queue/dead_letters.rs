@@ -50,7 +50,9 @@ fn every_accepted_job_survives_its_dead_letter_and_a_redrive() {
     for existing in [None, Some(TopicConfig::new().segment_bytes(1 << 20))] {
         let world = Simulated::new();
         let broker = world.open();
-        existing.into_iter().for_each(|config| drop(broker.create_topic("dlq.q", 1, config).unwrap()));
+        if let Some(config) = existing {
+            drop(broker.create_topic("dlq.q", 1, config).unwrap());
+        }
         let queue = broker.queue("q").unwrap();
         let config = ProducerConfig::new().compression_type(Compression::Lz4).max_request_size(8 << 20);
         let producer = broker.producer(config).unwrap();
@@ -127,7 +129,9 @@ fn only_redriven_or_discarded_dead_letters_are_deleted() {
     for (existing, is_freed) in [(None, true), (Some(released), true), (Some(own), false)] {
         let world = Simulated::new();
         let broker = world.open();
-        existing.into_iter().for_each(|config| drop(broker.create_topic("dlq.q", 1, config).unwrap()));
+        if let Some(config) = existing {
+            drop(broker.create_topic("dlq.q", 1, config).unwrap());
+        }
         drop(queue_with_letters(&broker, 4));
         broker.close().unwrap();
         let broker = world.open();
@@ -136,7 +140,9 @@ fn only_redriven_or_discarded_dead_letters_are_deleted() {
         let mut alerts = broker.share_consumer(crate::share::delivery::config()).unwrap();
         alerts.subscribe(&["dlq.q"]).unwrap();
         let alerts = alerts.into_deliveries();
-        (0..4).for_each(|_| crate::share::delivery::take(&alerts).accept().wait().unwrap());
+        for _ in 0..4 {
+            crate::share::delivery::take(&alerts).accept().wait().unwrap();
+        }
         free_space(&world, &broker);
         assert_eq!(offsets(&broker), [0, 1, 2, 3]);
 

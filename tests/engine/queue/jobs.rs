@@ -213,7 +213,9 @@ fn typed_queue_dead_letters_jobs_that_fail_to_deserialize() {
     assert_eq!(broker.dead_letters("mails").unwrap()[0].message, "the job cannot be read: it is empty");
 
     let jobs = ["bob".to_owned(), String::new()];
-    queue.push_all(&jobs).unwrap().into_iter().for_each(|ack| _ = ack.wait().unwrap());
+    for ack in queue.push_all(&jobs).unwrap() {
+        ack.wait().unwrap();
+    }
     queue.push_with_key("key", &jobs[0]).unwrap().wait().unwrap();
     queue.push_after(Duration::ZERO, &jobs[0]).unwrap().wait().unwrap();
     while queue.len().unwrap() < 4 {

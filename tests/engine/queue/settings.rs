@@ -60,7 +60,9 @@ fn push_to_a_queue_without_stored_settings_changes_no_other_job() {
     crate::share::delivery::fill(&broker, 1);
     let config = ShareConsumerConfig::new().group_id("t").share_delivery_count_limit(20);
     let jobs = crate::share::delivery::jobs(&broker, config.share_retry_backoff(Duration::ZERO));
-    (0..6).for_each(|_| jobs.try_take().unwrap().unwrap().fail("busy").detach());
+    for _ in 0..6 {
+        jobs.try_take().unwrap().unwrap().fail("busy").detach();
+    }
     let _held = jobs.try_take().unwrap().unwrap();
     broker.close().unwrap();
 

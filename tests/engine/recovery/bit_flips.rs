@@ -30,7 +30,9 @@ fn read_everything(partition: &Partition, end: i64) -> Result<usize> {
                             records.iter().map(|record| record.offset()).eq(offset..records.next_offset()),
                             "offsets should be contiguous"
                         );
-                        records.iter().for_each(|record| assert_eq!(record.value().unwrap(), value(record.offset())));
+                        for record in records.iter() {
+                            assert_eq!(record.value().unwrap(), value(record.offset()));
+                        }
                         offset = records.next_offset();
                     }
                     Err(error) => {

@@ -300,7 +300,9 @@ fn short_segment_truncates_log_instead_of_leaving_gap() {
 fn corrupt_batch_length_is_quarantined_not_discarded_as_torn() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
-    logs[1..].iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in logs[1..].iter() {
+        fs::remove_file(path).unwrap();
+    }
     let mut content = fs::read(&logs[0]).unwrap();
     content[8] ^= 0x40; // the first batch now seems to extend past the end of the file
     fs::write(&logs[0], &content).unwrap();

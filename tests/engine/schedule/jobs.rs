@@ -90,14 +90,20 @@ fn recreated_topic_receives_only_its_own_scheduled_records() {
     for is_reopened in [false, true] {
         let mut world = World::new(1, fast());
         let times = [1000, 2 * HOUR_MS, 300 * HOUR_MS].map(|delay| now(&world.disk) + delay);
-        times.iter().for_each(|at| _ = schedule(world.broker(), "old", *at));
+        for at in times.iter() {
+            _ = schedule(world.broker(), "old", *at);
+        }
         world.broker().delete_topic("t").unwrap();
         world.broker().create_topic("t", 1, fast()).unwrap();
-        times.iter().for_each(|at| _ = schedule(world.broker(), "new", *at));
+        for at in times.iter() {
+            _ = schedule(world.broker(), "new", *at);
+        }
         if is_reopened {
             world.reopen(true, Duration::ZERO);
         }
-        (0..4).for_each(|_| world.advance(100 * HOUR));
+        for _ in 0..4 {
+            world.advance(100 * HOUR);
+        }
         assert_eq!(values(world.broker()), ["new"; 3]);
 
         // The next deletion removes the committed offset that marks this deletion, because its entries no longer exist.

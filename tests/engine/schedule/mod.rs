@@ -30,7 +30,9 @@ fn config() -> BrokerConfig {
 
 /// Runs the timers often enough to finish all work that is due.
 fn turn(broker: &Broker) {
-    (0..60).for_each(|_| Background::of(broker).run_timers());
+    for _ in 0..60 {
+        Background::of(broker).run_timers();
+    }
 }
 
 fn now(disk: &SimulatedDisk) -> i64 {
@@ -187,7 +189,9 @@ fn open_reads_only_current_hour_of_schedule() {
     drop(all);
     broker.close().unwrap();
     let now = clock() / HOUR_MS;
-    (now + 2..now + 256).for_each(|hour| damage(store.dir.path(), hour % 256, FIRST_VALUE));
+    for hour in now + 2..now + 256 {
+        damage(store.dir.path(), hour % 256, FIRST_VALUE);
+    }
 
     let anonymous = || {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -264,7 +268,9 @@ fn scheduled_record_can_be_cancelled_until_due() {
         let at = now(&world.disk) + hours * HOUR_MS + 3_000_000;
         let id = schedule(world.broker(), "cancelled", at);
         let other = schedule(world.broker(), "v", at);
-        (0..moved_for).for_each(|_| world.advance(HOUR));
+        for _ in 0..moved_for {
+            world.advance(HOUR);
+        }
         if at <= now(&world.disk) {
             assert!(!world.broker().cancel_scheduled(id).unwrap());
             continue;
@@ -324,7 +330,9 @@ fn cancel_of_unknown_id_returns_false() {
 /// Asserts that all `count` records were delivered, none more than twice. Returns the number of duplicates.
 fn assert_all_sent(values: &[String], count: usize) -> usize {
     let mut counts = HashMap::<_, usize>::new();
-    values.iter().for_each(|value| *counts.entry(value).or_default() += 1);
+    for value in values.iter() {
+        *counts.entry(value).or_default() += 1;
+    }
     assert_eq!(counts.len(), count, "some records are missing");
     assert!(counts.values().all(|count| *count <= 2));
     values.len() - count
@@ -347,7 +355,9 @@ fn crash_during_delivery_duplicates_at_most_1000_records() {
         drop(producer);
         turn(world.broker());
         world.disk.clock().advance(Duration::from_secs(2));
-        (0..steps).for_each(|_| Background::of(world.broker()).run_timers());
+        for _ in 0..steps {
+            Background::of(world.broker()).run_timers();
+        }
         let sent = values(world.broker()).len();
         world.reopen(true, Duration::ZERO);
         let twice = assert_all_sent(&values(world.broker()), COUNT);
@@ -447,7 +457,9 @@ fn scheduled_record_keeps_key_value_headers_and_partition() {
     let full = ProducerRecord::new("t", "v").key("user-1").header("a", Some("1")).header("a", None::<&str>);
     producer.schedule(full.timestamp(5), at).unwrap().detach();
     producer.schedule(ProducerRecord::tombstone("t", "user-1").partition(3), at).unwrap().detach();
-    (0..301).for_each(|_| world.advance(HOUR));
+    for _ in 0..301 {
+        world.advance(HOUR);
+    }
     let read = |number| {
         let fetched = world.broker().partition(&tp(number)).unwrap().fetch(0, &Default::default()).unwrap();
         let records = fetched.decode(true).unwrap();
@@ -569,7 +581,9 @@ fn full_disk_delays_due_records_in_order_and_rejects_new_ones() {
     world.disk.fail(Fault::of(OperationKind::Write).errno(ENOSPC).for_ever());
     let error = producer(broker).schedule(ProducerRecord::new("t", "more"), at).map(|ack| ack.wait()).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::StorageFull);
-    (0..5).for_each(|_| world.advance(Duration::from_secs(1)));
+    for _ in 0..5 {
+        world.advance(Duration::from_secs(1));
+    }
     assert_eq!(values(broker), [""; 0]);
     world.disk.heal();
     schedule(broker, "more", at + 100);
@@ -636,7 +650,9 @@ fn failed_schedule_slot_does_not_block_other_slots() {
         if is_reopened {
             world.reopen(true, Duration::ZERO);
         }
-        (0..260).for_each(|_| world.advance(HOUR));
+        for _ in 0..260 {
+            world.advance(HOUR);
+        }
         let found = values(world.broker());
         let count = |value| found.iter().filter(|found| *found == value).count();
         assert_eq!(["a", "b", "later", "c"].map(count), [1; 4], "{found:?}");
@@ -656,7 +672,9 @@ fn backup_contains_every_scheduled_record() {
         producer.schedule(ProducerRecord::new("t", &value), start + number as i64 / 4).unwrap()
     });
     let scheduled: Vec<_> = scheduled.collect();
-    scheduled.into_iter().for_each(|ack| _ = ack.wait().unwrap());
+    for ack in scheduled {
+        ack.wait().unwrap();
+    }
     let copies = Store::new();
     for copy in 0..5 {
         broker.checkpoint(copies.dir.path().join(copy.to_string())).unwrap();
@@ -734,11 +752,15 @@ fn concurrent_scheduling_across_hour_boundaries_delivers_each_record_once() {
         let workers: Vec<_> = (0..3).map(|worker| scope.spawn(move || work(worker))).collect();
         while workers.iter().any(|worker| !worker.is_finished()) {
             disk.clock().advance(Duration::from_secs(200));
-            (0..5).for_each(|_| Background::of(broker).run_timers());
+            for _ in 0..5 {
+                Background::of(broker).run_timers();
+            }
         }
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
-    (0..4).for_each(|_| world.advance(HOUR));
+    for _ in 0..4 {
+        world.advance(HOUR);
+    }
     let mut found = values(broker);
     kept.sort();
     found.sort();
@@ -811,7 +833,9 @@ fn random_schedule(seed: u64, sets_clock: bool) {
                 world.reopen(true, Duration::from_millis(random.below(3 * HOUR_MS as u64)));
             }
         }
-        (0..10).for_each(|_| turn(world.broker()));
+        for _ in 0..10 {
+            turn(world.broker());
+        }
         let (found, now) = (records(world.broker()), now(&world.disk));
         let is_due = |(_, (at, _)): &(&String, &(i64, ScheduledId))| *at <= now - 1000;
         let expected: BTreeSet<_> = due.iter().filter(is_due).map(|(value, _)| value.clone()).collect();

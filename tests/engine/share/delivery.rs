@@ -136,7 +136,9 @@ fn records_accepted_above_start_offset_leave_backlog() {
     let pool = jobs(&broker, config());
     let mut taken: Vec<_> = (0..10).map(|_| take(&pool)).collect();
     let first = taken.remove(0);
-    taken.into_iter().for_each(|job| job.accept().wait().unwrap());
+    for job in taken {
+        job.accept().wait().unwrap();
+    }
     let held = state(&broker);
     assert_eq!((held.start, held.end, held.backlog, held.in_hand), (0, 10, Some(1), 1));
     first.accept().wait().unwrap();
@@ -539,7 +541,9 @@ fn explicit_acknowledgement_is_required_for_all_records_and_atomic() {
     world.pass(&broker, 2 * SECOND);
     let records = member.poll(SECOND).unwrap();
     assert!(records.iter().all(|record| record.delivery_count() == Some(2)) && records.len() == 10);
-    records.iter().for_each(|record| member.acknowledge(&record, AcknowledgeType::Accept).unwrap());
+    for record in records.iter() {
+        member.acknowledge(&record, AcknowledgeType::Accept).unwrap();
+    }
     assert!(member.poll(Duration::ZERO).unwrap().is_empty());
     assert_eq!(state(&broker).start, 10);
 }
@@ -682,7 +686,9 @@ fn share_topic_order_rotates_or_follows_subscription() {
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         for topic in ["b", "a"] {
             broker.create_topic(topic, 1, TopicConfig::new().durability(Durability::Os)).unwrap();
-            (0..2).for_each(|_| _ = producer.send(ProducerRecord::new(topic, "v")).unwrap().wait().unwrap());
+            for _ in 0..2 {
+                producer.send(ProducerRecord::new(topic, "v")).unwrap().wait().unwrap();
+            }
         }
         let mut consumer = broker.share_consumer(config().share_topic_order(order)).unwrap();
         consumer.subscribe(&["a", "b"]).unwrap();

@@ -33,9 +33,13 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
     let mut member = consumer(&broker, explicit);
     let records = member.poll(SECOND).unwrap();
     let (first, others) = (records.iter().take(3), records.iter().skip(3));
-    first.for_each(|record| member.acknowledge(&record, AcknowledgeType::Accept).unwrap());
+    for record in first {
+        member.acknowledge(&record, AcknowledgeType::Accept).unwrap();
+    }
     assert!(member.commit_sync().unwrap()[0].1.is_ok());
-    others.for_each(|record| member.acknowledge(&record, AcknowledgeType::Accept).unwrap());
+    for record in others {
+        member.acknowledge(&record, AcknowledgeType::Accept).unwrap();
+    }
     world.disk.fail(full());
     let outcome = member.commit_sync().unwrap();
     assert_eq!(outcome[0].1.as_ref().unwrap_err().kind(), &ErrorKind::StorageFull);
@@ -477,7 +481,9 @@ fn poll_can_be_accepted_after_its_first_records_are_deleted() {
     assert_eq!(member.poll(SECOND).unwrap().len(), 10);
     broker.partition(&partition()).unwrap().delete_records(5).unwrap();
     assert_eq!((state(&broker).lost, state(&broker).in_hand), (5, 5));
-    member.commit_sync().unwrap().into_iter().for_each(|(_, outcome)| outcome.unwrap());
+    for (_, outcome) in member.commit_sync().unwrap() {
+        outcome.unwrap();
+    }
     assert_eq!((state(&broker).start, state(&broker).backlog), (10, Some(0)));
 }
 
@@ -527,7 +533,9 @@ fn corrupt_record_is_dead_lettered_and_others_are_delivered() {
         let pool = jobs(&broker, config().share_order(order));
         let taken: Vec<_> = (0..4).map(|_| take(&pool)).collect();
         assert_eq!(taken.iter().map(|job| job.offset()).collect::<Vec<_>>(), [0, 1, 3, 4]);
-        taken.into_iter().for_each(|job| job.accept().wait().unwrap());
+        for job in taken {
+            job.accept().wait().unwrap();
+        }
         assert!(pool.try_take().unwrap().is_none());
         while state(&broker).start < 5 {
             thread::sleep(Duration::from_millis(1)); // waits for the dead letter

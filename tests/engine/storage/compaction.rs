@@ -269,7 +269,9 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
                 let Some((found, _)) = latest_unless_deleted(&partition, from) else { continue };
                 assert!(found.len() <= 10);
                 held.push(fetched);
-                held.drain(..held.len().saturating_sub(20)).for_each(|fetched| drop(fetched.decode(true).unwrap()));
+                for fetched in held.drain(..held.len().saturating_sub(20)) {
+                    drop(fetched.decode(true).unwrap());
+                }
                 reads += 1;
             }
             reads

@@ -79,7 +79,9 @@ fn interval_mode_syncs_after_flush_interval_or_flush_messages() {
         let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
         broker.create_topic("t", 1, config).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
-        (0..10).for_each(|_| assert_eq!(send(&producer, wanted).unwrap().durability, Durability::Interval));
+        for _ in 0..10 {
+            assert_eq!(send(&producer, wanted).unwrap().durability, Durability::Interval);
+        }
         assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 0);
         Background::of(&broker).flush();
         assert_eq!(log_end(&after_a_power_cut(&disk, &data)), 10);
@@ -256,7 +258,9 @@ fn page_cache_is_trusted_only_within_same_boot() {
         let broker = first.open_broker(&data, BrokerConfig::new()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
-        (0..20).for_each(|_| drop(producer.send(ProducerRecord::new("t", &[7; 2000])).unwrap().wait().unwrap()));
+        for _ in 0..20 {
+            drop(producer.send(ProducerRecord::new("t", &[7; 2000])).unwrap().wait().unwrap());
+        }
         let can_all_be_read = |seed: u64| {
             let after = dir.path().join(seed.to_string());
             first.cut(&Cut { at: first.operations(), survival: Survival::Some, seed }).write(&data, &after).unwrap();
@@ -294,7 +298,9 @@ fn io_error_removes_running_marker() {
         send().unwrap();
         let mark = data.join("thalweg.running");
         assert!(mark.exists());
-        fault.into_iter().for_each(|fault| disk.fail(fault));
+        if let Some(fault) = fault {
+            disk.fail(fault);
+        }
         assert_eq!(send().is_err(), fault.is_some(), "{fault:?}");
         assert_eq!(mark.exists(), stays, "{fault:?}");
         drop(producer);

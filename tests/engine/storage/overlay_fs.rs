@@ -21,7 +21,9 @@ impl Overlay {
 
     /// Mounts the overlay, or returns the reason why that is not possible here.
     fn mount(&self) -> Result<(), String> {
-        ["upper", "work", "merged"].into_iter().for_each(|name| fs::create_dir(self.path(name)).unwrap());
+        for name in ["upper", "work", "merged"] {
+            fs::create_dir(self.path(name)).unwrap();
+        }
         let [lower, upper, work] = ["lower", "upper", "work"].map(|name| self.path(name).display().to_string());
         let layers = format!("lowerdir={lower},upperdir={upper},workdir={work}");
         let mut mount = Command::new("mount");

@@ -141,7 +141,9 @@ fn record_durability_holds_after_topic_durability_is_lowered() {
             producer.flush().unwrap();
         } else {
             disk.clock().advance(Duration::from_secs(100));
-            (0..3).for_each(|_| Background::of(&broker).run().unwrap());
+            for _ in 0..3 {
+                Background::of(&broker).run().unwrap();
+            }
         }
         let looked = Pin::new(&mut ack).poll(&mut context);
         assert!(looked.is_ready(), "the record was not synced; by_flush: {by_flush}");

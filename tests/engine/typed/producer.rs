@@ -139,7 +139,9 @@ fn typed_producers_can_share_one_raw_producer() {
                 (0..100).for_each(|_| texts.send(typed::Record::new("t", "text").key("k")).unwrap().detach())
             });
             scope.spawn(|| {
-                (0..100).for_each(|_| lists.send(typed::Record::new("t", &vec![7]).key(&1)).unwrap().detach());
+                for _ in 0..100 {
+                    lists.send(typed::Record::new("t", &vec![7]).key(&1)).unwrap().detach();
+                }
             });
         }
     });

@@ -122,10 +122,16 @@ fn difference(expected: &str, seen: &str) -> String {
         let seen = seen.split_once('\n').unwrap().1;
         shown += &format!("  > {step}\n");
         let same = if expected == seen { expected } else { "" };
-        same.lines().for_each(|line| shown += &format!("  {line}\n"));
+        for line in same.lines() {
+            shown += &format!("  {line}\n");
+        }
         if expected != seen {
-            expected.lines().for_each(|line| shown += &format!("- {line}\n"));
-            seen.lines().for_each(|line| shown += &format!("+ {line}\n"));
+            for line in expected.lines() {
+                shown += &format!("- {line}\n");
+            }
+            for line in seen.lines() {
+                shown += &format!("+ {line}\n");
+            }
         }
     }
     shown

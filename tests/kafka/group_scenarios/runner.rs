@@ -78,7 +78,9 @@ impl Story {
             let words: Vec<_> = line.split(' ').collect();
             self.step(words[0], &words[1..]);
             for (name, member) in &self.members {
-                member.take_events().iter().for_each(|event| self.transcript += &format!("{name} {event}\n"));
+                for event in member.take_events().iter() {
+                    self.transcript += &format!("{name} {event}\n");
+                }
             }
         }
         self.transcript

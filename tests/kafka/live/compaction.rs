@@ -51,7 +51,9 @@ fn write_compacted(directory: &Path) {
             }
             producer.close().unwrap();
         }
-        (0..COMMITS).for_each(|time| commit(&broker, 10 * round + time));
+        for time in 0..COMMITS {
+            commit(&broker, 10 * round + time);
+        }
         assert!(broker.compact_now().unwrap().records_removed > 300);
         broker.close().unwrap();
     }

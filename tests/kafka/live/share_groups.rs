@@ -130,7 +130,9 @@ fn kafka_decodes_thalweg_share_group_state() {
     let mut held: Vec<_> = (0..7).map(|_| pool.try_take().unwrap().unwrap()).collect();
     held.remove(4).reject("no such address").wait().unwrap();
     held.remove(3).fail("the server is away").wait().unwrap();
-    held.drain(1..3).for_each(|job| job.accept().wait().unwrap());
+    for job in held.drain(1..3) {
+        job.accept().wait().unwrap();
+    }
     drop(jobs(&broker, config("again")));
     broker.reset_share_group_offsets("again", &[TopicPartition::new("jobs", 0)], OffsetReset::To(7)).unwrap();
     disk.kill(); // offsets 0, 5 and 6 are still acquired

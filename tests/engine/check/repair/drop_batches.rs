@@ -100,9 +100,13 @@ fn zeroed_pages_drop_only_overlapping_batches() {
     for has_index in [true, false] {
         let store = store_of(&values);
         let (batches, pages) = (batches(&store), [0..4096, 12_288..16_384, 20_480..24_576]);
-        pages.iter().for_each(|page| overwrite(&batches[0].0, page.start, &[0; 4096]));
+        for page in pages.iter() {
+            overwrite(&batches[0].0, page.start, &[0; 4096]);
+        }
         if !has_index {
-            files(&store, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+            for index in files(&store, "index").iter() {
+                fs::remove_file(index).unwrap();
+            }
         }
         let is_hit = |bytes: &Range<usize>| pages.iter().any(|page| page.start < bytes.end && bytes.start < page.end);
         let damaged: Vec<_> =
@@ -180,7 +184,9 @@ fn lost_marker_never_commits_an_aborted_transaction() {
         let (log, bytes) = batches(&store).swap_remove(1);
         overwrite(&log, bytes.start + wiped.start, &vec![0x55; wiped.len()]);
         if !has_index {
-            files(&store, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
+            for index in files(&store, "index").iter() {
+                fs::remove_file(index).unwrap();
+            }
         }
         let report = run(&store, &dropping());
         let is_in_doubt = wiped.len() == 78 && (commits || !has_index);
@@ -198,7 +204,9 @@ fn queue_drains_after_repair_drops_jobs_and_state() {
     let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
     let broker = open();
     let queue = broker.queue("t").unwrap();
-    (0..10).for_each(|job| _ = queue.push(value(job)).unwrap().wait().unwrap());
+    for job in 0..10 {
+        queue.push(value(job)).unwrap().wait().unwrap();
+    }
     drop(queue);
     broker.close().unwrap();
     let batches = batches(&store);
