@@ -73,7 +73,7 @@
 //! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
 //! | `simulation` | off | a disk with simulated power cuts and faults, and a `MockConsumer`, for tests |
 
-// Each module uses only the layers below it, which `tests/layering.rs` checks. CONTRIBUTING.md has the map.
+// Each module uses only the layers below it, which `tests/repository/layering.rs` checks. CONTRIBUTING.md has the map.
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("thalweg requires a 64-bit target: it maps log segments of up to 2 GiB each into the address space");

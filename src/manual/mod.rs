@@ -53,7 +53,7 @@
 
 // Pages are read on a code host and in rustdoc, so they link by label: [`Broker::open`], or [text][groups#listeners]. The foot of
 // a page defines its labels for the code host, as relative paths. `links.txt` defines them for rustdoc. It comes first here,
-// and the first definition of a label wins. `tests/manual.rs` checks both.
+// and the first definition of a label wins. `tests/repository/manual.rs` checks both.
 macro_rules! pages {
     ($($(#[$summary:meta])* $page:ident,)*) => {$(
         $(#[$summary])*

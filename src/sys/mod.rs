@@ -13,7 +13,7 @@
 //! - [`HeldDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
 //!
 //! This layer has no notion of records. It contains most of the crate's `unsafe` code; the rest is in `record/crc.rs`,
-//! `kafka/flush.rs` and `kafka/headers.rs`. `tests/layering.rs` checks the full list of files.
+//! `kafka/flush.rs` and `kafka/headers.rs`. `tests/repository/layering.rs` checks the full list of files.
 
 mod desktop_files;
 mod disk;
