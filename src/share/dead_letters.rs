@@ -1,8 +1,9 @@
-//! Records that a group has given up go to its dead-letter topic.
+//! Writing of rejected and exhausted records to the group's dead-letter topic.
 //!
-//! Each is there and durable before it counts as done. As long as one cannot be written the group keeps it, tries again, and
-//! goes on with others. Only a crash in between can write it twice: what is there is not written again because the next one, or
-//! the state of the group, cannot be.
+//! A record is archived only after its dead letter is durable. If a dead letter cannot be written, the group keeps the
+//! record, retries later, and continues to deliver other records. Only a crash between the two steps can duplicate a
+//! dead letter: a failure to write the next dead letter, or the group's state, does not cause an earlier one to be
+//! written again.
 
 use std::thread;
 use std::time::Duration;
@@ -18,19 +19,20 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
-/// What the headers of dead letters begin with (Kafka's `ShareGroupDLQRecordHelper`).
+/// Prefix of the header names that a dead letter adds (Kafka's `ShareGroupDLQRecordHelper`).
 pub(crate) const PREFIX: &str = "__dlq.";
 
-/// The header of a letter whose record has neither key nor value. Without it, such a letter has no copy of its record.
+/// Header that marks the copy of a record with neither key nor value. An empty dead letter without it holds no copy.
 pub(crate) const EMPTY_COPY_HEADER: &str = "__dlq.errors.empty";
 
-/// Dead letters that share a sync.
+/// Maximum number of dead letters that are written with one sync.
 const LETTERS_AT_A_TIME: i64 = 100;
 
-/// Time until one is tried again, and the longest.
+/// Delay before a failed dead-letter write is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Held by the one thread that moves the dead letters of a partition. After it is dropped, the timer writes those that are left.
+/// Held by the one thread that is writing or redriving the dead letters of a partition. Dropping it schedules the timer
+/// for the remaining dead letters.
 pub(super) struct DeadLetterGuard<'a>(pub(super) &'a SharePartition);
 
 impl Drop for DeadLetterGuard<'_> {
@@ -44,17 +46,17 @@ impl Drop for DeadLetterGuard<'_> {
 }
 
 impl SharePartition {
-    /// Writes the dead letters that are due. What cannot be written is kept, and tried again later.
+    /// Writes the pending dead letters. A dead letter that cannot be written stays pending and is retried later.
     ///
     /// # Errors
     ///
-    /// Why it cannot be written that they are there: they will be written once more.
+    /// Fails if the state change that archives the records cannot be written. It is then attempted again.
     pub(super) fn write_dead_letters(&self) -> Result<()> {
         let Some(rules) = self.group.rules() else { return Ok(()) };
         {
             let mut state = self.usable()?;
             if state.buried_by.is_some() {
-                return Ok(()); // who deletes a topic runs the timer as well
+                return Ok(()); // a thread that deletes a topic also runs the timer's tasks
             }
             state.buried_by = Some(thread::current().id());
         }
@@ -82,7 +84,7 @@ impl SharePartition {
                     let mut state = self.state.lock();
                     if state.dead_letters.is_none() {
                         let (group, partition) = (&*self.group.name, self.partition.name());
-                        tracing::warn!(group, %partition, "a dead letter cannot be written, and is tried again: {error}");
+                        tracing::warn!(group, %partition, "cannot write a dead letter; it will be retried: {error}");
                     }
                     state.dead_letters = Some((error, self.now() + micros(RETRY_AFTER)));
                     return Ok(());
@@ -91,7 +93,8 @@ impl SharePartition {
         }
     }
 
-    /// Has no more of them written, and waits until it is recorded which are there: else the next open would write them again.
+    /// Stops writing dead letters, and waits until a write in progress is recorded in the state log. Otherwise the next
+    /// open would write those dead letters again.
     pub(super) fn end_dead_letters(&self) {
         let (mut state, this) = (self.state.lock(), thread::current().id());
         state.is_closing = true;
@@ -100,7 +103,8 @@ impl SharePartition {
         }
     }
 
-    /// Writes letters, and why one could not be written. All before the returned offset are there and durable.
+    /// Appends and syncs dead letters. Returns the source offset below which all of them are durable, and the first
+    /// error.
     fn send(&self, rules: &Rules, letters: &[(Offset, i16, Option<String>)]) -> (Offset, Result<()>) {
         let first = letters.first().map_or(0, |(offset, ..)| *offset);
         let topic = rules.dead_letters.as_ref().map(|name| get_or_create(&self.group.shared.topics, name)).transpose();
@@ -112,7 +116,7 @@ impl SharePartition {
         });
         let target = match target {
             Ok(Some(target)) => target,
-            Ok(None) => return (first + Offset::try_from(letters.len()).unwrap_or(0), Ok(())), // nobody wants them any more
+            Ok(None) => return (first + Offset::try_from(letters.len()).unwrap_or(0), Ok(())), // dead letters were disabled
             Err(error) => return (first, Err(error)),
         };
         let (mut end, mut outcome, mut reader) = (first, Ok(()), Reader::default());
@@ -137,10 +141,10 @@ impl SharePartition {
         (offset, count, reason): (Offset, i16, Option<&str>),
     ) -> Result<()> {
         let topics = &self.group.shared.topics;
-        // At any isolation level: the record was delivered, perhaps under other settings.
+        // Ignore the group's isolation level: the record may have been delivered under other settings.
         let options = FetchOptions::new().max_bytes(1);
         let records = match reader.read(&self.partition, &InFlight::look_at(offset, offset), 1, false, &options) {
-            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // it is gone
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
             Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
                 let mut letter = self.letter((offset, NO_TIMESTAMP), count, reason, None);
                 return append_moved(topics, target, &mut letter, false, false).map(drop);
@@ -149,7 +153,8 @@ impl SharePartition {
         };
         for record in &records {
             let letter = |copied| self.letter((record.offset(), record.timestamp()), count, reason, copied);
-            // The limit of the dead-letter topic applies to what a letter adds. The record has passed that of its own topic.
+            // The size limit of the dead-letter topic applies only to the added headers. The record itself has already
+            // passed the limit of its own topic.
             let is_accepted = letter(None).len() <= target.log()?.config().get_max_message_bytes();
             let copied = rules.copies_dead.then_some(&record);
             append_moved(topics, target, &mut letter(copied), copied.and_then(Record::key).is_some(), is_accepted)?;
@@ -157,7 +162,8 @@ impl SharePartition {
         Ok(())
     }
 
-    /// The batch with the dead letter for a record, and what is to be copied of it.
+    /// Builds the batch that holds the dead letter for one record. `copied` is the record, if its content is to be
+    /// included.
     fn letter(
         &self,
         (offset, timestamp): (Offset, Timestamp),

@@ -1,4 +1,4 @@
-//! What an administrator sees of a share group.
+//! Descriptions of share groups, their partitions and their records, for administrators.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,15 +12,16 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
-/// A share group as it was when it was asked for: see [`Broker::share_group`](crate::Broker::share_group). It can be printed.
+/// A snapshot of a share group, returned by [`Broker::share_group`](crate::Broker::share_group). It implements
+/// `Display`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareGroupDescription {
-    /// Its id, and whether it has members.
+    /// The group's id and state.
     pub listing: GroupListing,
-    /// In the order in which they came.
+    /// The members, in the order in which they joined.
     pub members: Vec<ShareMemberDescription>,
-    /// What it shares, sorted.
+    /// The partitions for which the group has state, sorted by topic and partition.
     pub partitions: Vec<SharePartitionDescription>,
 }
 
@@ -28,90 +29,93 @@ pub struct ShareGroupDescription {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareMemberDescription {
-    /// `client.id`.
+    /// The member's `client.id`.
     pub client_id: String,
-    /// What it has subscribed to.
+    /// The topics to which the member is subscribed.
     pub topics: Vec<String>,
 }
 
-/// How far a share group has come in a partition.
+/// The progress of a share group in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SharePartitionDescription {
-    /// The partition.
+    /// The topic and partition.
     pub partition: TopicPartition,
-    /// Everything below this offset is done.
+    /// The share-partition start offset: every record below it is finished.
     pub start: Offset,
-    /// The first offset that nobody has been given yet.
+    /// The share-partition end offset: no record at or above it has been acquired yet.
     pub end: Offset,
-    /// Records that are not done, whether somebody has had them or not; holes that compaction has left count. `None` if the
+    /// The number of unfinished records, delivered or not. Gaps left by compaction are counted too. `None` if the
     /// partition is not open.
     pub backlog: Option<i64>,
-    /// Records in the hands of members.
+    /// Same as [`locked_records`](Self::locked_records).
     pub in_hand: i64,
-    /// Records below [`end`](Self::end) that wait for a delivery: for a retry, for their key, or for a free worker.
+    /// The number of records below [`end`](Self::end) that wait for a retry, for an earlier record with their key, or
+    /// for a free worker.
     pub waiting: i64,
-    /// Whether so many are in hand or wait that no new ones are taken.
+    /// Same as [`is_at_capacity`](Self::is_at_capacity).
     pub is_held_up: bool,
-    /// Records on their way to the dead-letter topic.
+    /// Same as [`pending_dead_letters`](Self::pending_dead_letters).
     pub dead_letters_under_way: i64,
-    /// Why the last dead letter could not be written, while that is so.
+    /// The error of the last attempt to write a dead letter, or `None` if that attempt succeeded.
     pub dead_letter_error: Option<String>,
     /// Time until the next retry is due. It is zero if one is due already.
     pub next_due: Option<Duration>,
-    /// The time of the oldest record that is not done.
+    /// The timestamp of the oldest unfinished record.
     pub oldest: Option<Timestamp>,
-    /// Records that were deleted before they were done, since the broker was opened.
+    /// The number of records that were deleted before they were finished, since the broker was opened.
     pub lost: u64,
-    /// Deliveries since the broker was opened.
+    /// The number of deliveries since the broker was opened.
     pub acquired: u64,
-    /// Records that were accepted since then.
+    /// The number of records accepted since the broker was opened.
     pub accepted: u64,
-    /// Deliveries that ended without a result, or with a failure.
+    /// The number of deliveries that were released, postponed, failed or expired since the broker was opened.
     pub released: u64,
-    /// Records that were rejected.
+    /// The number of records rejected since the broker was opened.
     pub rejected: u64,
-    /// Records whose time was over.
+    /// The number of acquisition locks that expired since the broker was opened.
     pub expired: u64,
-    /// Dead letters that were written.
+    /// The number of dead letters written since the broker was opened.
     pub dead_letters: u64,
-    /// How long a record was in somebody's hands, on average; `None` before the first delivery has ended.
+    /// Same as [`mean_processing_time`](Self::mean_processing_time).
     pub mean_time_in_hand: Option<Duration>,
 }
 
-/// A record that is not done and that somebody has had: see [`Broker::share_records`](crate::Broker::share_records).
+/// An unfinished record below the share-partition end offset, or a run of such records. See
+/// [`Broker::share_records`](crate::Broker::share_records).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareRecordDescription {
-    /// Its offset, or the first of several that follow each other.
+    /// The offset of the first record of the run.
     pub first: Offset,
-    /// The last of them, inclusive.
+    /// The offset of the last record of the run, inclusive.
     pub last: Offset,
-    /// Where it is.
+    /// The delivery state.
     pub state: ShareRecordState,
-    /// Deliveries that have begun.
+    /// The number of deliveries so far, including one in progress.
     pub delivery_count: i16,
-    /// For how long somebody has had it.
+    /// The time since the record was acquired, or `None` if it is not acquired.
     pub since: Option<Duration>,
-    /// When its time is over, or it is free again; `None` if it waits for another one with the same key.
+    /// The time until the acquisition lock expires or the record becomes available. `None` if the record waits for an
+    /// earlier record with the same key, or for its dead letter.
     pub until: Option<Duration>,
-    /// Why the last delivery failed, as far as it is known.
+    /// The reason why the last delivery failed, if one was recorded.
     pub reason: Option<String>,
 }
 
-/// Where a record is that is not done.
+/// The delivery state of an unfinished record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ShareRecordState {
-    /// In the hands of a member.
+    /// Acquired by a member. Same as [`ACQUIRED`](Self::ACQUIRED).
     InHand,
-    /// On its way back to the members.
+    /// Waiting for a retry, for an earlier record with the same key, or for a free worker.
     Waiting,
     /// Rejected or out of attempts. Its dead letter is not stored yet.
     DeadLettering,
 }
 
-/// As Kafka's tool for share groups prints it: a line for each partition.
+/// Prints one line for each partition, like Kafka's `kafka-share-groups` tool.
 impl fmt::Display for ShareGroupDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let GroupListing { group, state, .. } = &self.listing;
@@ -166,12 +170,12 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
         mean_time_in_hand: in_hand.checked_div(ended).map(Duration::from_micros),
         ..describe_state(&share.partition, &state.in_flight, now)
     };
-    drop(state); // the record may have to come from the disk
+    drop(state); // the record may have to be read from disk
     description.oldest = oldest(&share.partition, description.start);
     description
 }
 
-/// What a group has of a partition, but for what has happened since the open.
+/// Describes the state of a partition. The counters of events since the broker was opened are left at zero.
 pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: Micros) -> SharePartitionDescription {
     let (start, end) = (in_flight.start(), in_flight.end());
     let log_end = partition.high_watermark().ok();
@@ -199,7 +203,7 @@ pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: M
     }
 }
 
-/// The time of the first record from `start` on.
+/// Returns the timestamp of the first record at or after `start`.
 pub(super) fn oldest(partition: &Partition, start: Offset) -> Option<Timestamp> {
     if partition.high_watermark().ok()? <= start {
         return None;

@@ -1,4 +1,4 @@
-//! A share group: its rules, its members, and the partitions that it shares.
+//! One share group: its settings, its members and its share-partitions.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -23,16 +23,16 @@ use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
 use crate::wait::{Timer, Waiters};
 
-/// What the share groups of a broker use.
+/// Services and state that all share groups of a broker use.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) topics: Arc<Topics>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) clock: Arc<dyn Clock>,
-    /// For work that may take as long as the disk likes.
+    /// The timer for tasks that may block on disk I/O.
     pub(super) timer: Arc<Timer>,
     pub(super) log: StateLog,
-    /// What [`Micros`] count from.
+    /// The instant from which [`Micros`] values are measured.
     pub(super) opened: Instant,
     pub(super) last_number: Mutex<u32>,
     pub(super) settings: StoredSettings,
@@ -40,7 +40,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// A number for somebody who takes records. 0 is nobody's.
+    /// Allocates a number that identifies a member or share session as the owner of acquisition locks. It is never 0.
     pub(super) fn next_number(&self) -> u32 {
         let mut last = self.last_number.lock();
         *last = last.checked_add(1).unwrap_or(1);
@@ -56,47 +56,48 @@ impl Shared {
     }
 }
 
-/// A group whose members share records.
+/// A share group (KIP-932), whose members consume the same partitions concurrently.
 #[derive(Debug)]
 pub(crate) struct ShareGroup {
     pub(super) name: Arc<str>,
     pub(super) shared: Arc<Shared>,
-    /// Tells keys from each other.
+    /// Hashes record keys for `share.order=key`.
     pub(super) hasher: RandomState,
-    /// Those of the members; `None` until the first one has come.
+    /// The settings that apply to all members, or `None` until the first member has joined.
     rules: ArcSwapOption<Rules>,
     pub(super) members: Mutex<Members>,
-    /// Written by who changes the rules, behind `members`; read by members while they take records.
+    /// Write-locked, after `members`, while the settings change. Read-locked by members while they acquire records.
     adopting: RwLock<()>,
-    /// The time limit of a job in the queue's settings. Written under `members`; a stale value affects one delivery.
+    /// The queue's job timeout in microseconds. Written under `members`; a stale value affects one delivery.
     job_time_limit: AtomicU64,
-    /// By topic and number. Whoever adds some holds `adding`.
+    /// The share-partitions by topic id and partition number. A thread that adds entries holds `add_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
     adding: Mutex<()>,
-    /// Whether a record is in somebody's hands that may end the process: there is one at a time.
+    /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
+    /// time.
     has_suspect: AtomicBool,
-    /// Raised when records have become free; those who wait for that.
+    /// Incremented whenever records become available. `waiters` holds the members that wait for the next increment.
     freed: AtomicI64,
     waiters: Waiters,
 }
 
-/// Who is in the group.
+/// The current members of a group, and the settings that they joined with.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     pub(super) by_number: BTreeMap<u32, MemberInfo>,
-    /// Those that local members had last.
+    /// The most recent settings of the group's local members.
     local_rules: Option<Arc<Rules>>,
-    /// The settings that the queue's handles have had last.
+    /// The most recent settings of the queue's handles.
     queue_config: Option<ShareConsumerConfig>,
-    /// Whether nobody is let in, since somebody changes what members must not see change.
+    /// Whether joins are rejected because the group is being reset or deleted.
     is_kept_empty: bool,
 }
 
-/// A group that nobody is in, and that nobody can join before this is dropped.
+/// Guard of an empty group. No member can join the group until the guard is dropped.
 #[derive(Debug)]
 pub(super) struct Empty {
     pub(super) group: Arc<ShareGroup>,
-    /// Whether the group is gone, so that nobody can join it afterwards either.
+    /// Whether the group was deleted, in which case joins stay blocked after the drop.
     pub(super) is_deleted: bool,
 }
 
@@ -106,7 +107,7 @@ impl Drop for Empty {
     }
 }
 
-/// A member, for descriptions.
+/// The details of a member that group descriptions show.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberInfo {
     pub(super) client_id: String,
@@ -114,7 +115,7 @@ pub(super) struct MemberInfo {
     kind: MemberKind,
 }
 
-/// Where the settings of a member come from.
+/// The kind of a member, which determines where its settings come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum MemberKind {
     /// A local share consumer. Its settings must equal those of all other local members.
@@ -122,7 +123,8 @@ pub(super) enum MemberKind {
     Consumer,
     /// The handle of a queue. It follows the queue's settings when another handle changes them.
     Queue,
-    /// The handle of a queue whose settings are unknown. It applies none until it takes a job, so that pushing changes no other job.
+    /// The handle of a queue whose settings are unknown. It applies no settings until it takes a job, so that pushing a
+    /// job does not affect other jobs.
     UnconfiguredQueue,
     /// A member that joined through the server. The settings of local members apply to it.
     #[cfg(feature = "server")]
@@ -140,7 +142,9 @@ impl Members {
 
     fn check_not_kept_empty(&self, group: &str) -> Result<()> {
         if self.is_kept_empty {
-            return Err(Error::illegal_state(format!("group {group} is being reset or deleted: try again")));
+            return Err(Error::illegal_state(format!(
+                "cannot use group {group} while it is being reset or deleted: try again"
+            )));
         }
         Ok(())
     }
@@ -164,12 +168,13 @@ impl ShareGroup {
         })
     }
 
-    /// Takes a member in. Returns its number. The rules of local members hold for remote ones, whoever came first.
+    /// Adds a member and returns its number. The settings of local members apply to remote members, regardless of which
+    /// joined first.
     ///
     /// # Errors
     ///
-    /// `IllegalState` if a local member has other rules than those that are there, or the group is being reset or deleted, and with
-    /// `share.order=key` why keys could not be read.
+    /// `IllegalState` if a local member's settings differ from those of the current members, or if the group is being
+    /// reset or deleted. With `share.order=key`, also any error from reading the keys of unfinished records.
     pub(super) fn join(&self, config: &ShareConsumerConfig, kind: MemberKind) -> Result<u32> {
         let (number, begun) = {
             let mut members = self.members.lock();
@@ -225,18 +230,19 @@ impl ShareGroup {
         members.queue_config.clone().filter(|_| members.has(MemberKind::Queue))
     }
 
-    /// Returns the time limit of a job in the queue's settings.
+    /// Returns the job timeout in the queue's settings.
     pub(crate) fn job_time_limit(&self) -> Duration {
         Duration::from_micros(self.job_time_limit.load(Ordering::Relaxed))
     }
 
-    /// Keeps the rules from changing until the guard is dropped. A thread may hold several guards.
+    /// Prevents changes to the group's settings until the guard is dropped. A thread may hold several guards.
     pub(super) fn keep_rules(&self) -> impl Sized + '_ {
         self.adopting.read_recursive()
     }
 
-    /// Works by these rules from now on. No member acquires records meanwhile, because a record may turn out to be blocked by
-    /// its key, or to be a suspect.
+    /// Applies new settings to the group, and returns the state changes that the caller must write. Acquisition is
+    /// blocked meanwhile, because an available record may become blocked by its key or become a suspected poison
+    /// record.
     fn adopt(&self, members: &Members, rules: Rules) -> Result<Vec<Begun>> {
         if !members.by_number.is_empty() && self.rules().is_some_and(|former| former.settings == rules.settings) {
             return Ok(Vec::new());
@@ -247,7 +253,7 @@ impl ShareGroup {
         Ok(shares.into_iter().filter_map(|share| Some((share.begin(&rules)?, share))).collect())
     }
 
-    /// Keeps members out, if there are none.
+    /// Blocks joins until the guard is dropped. Fails with `NonEmptyGroup` if the group has members.
     pub(super) fn keep_empty(self: &Arc<Self>) -> Result<Empty> {
         let mut members = self.members.lock();
         if !members.by_number.is_empty() {
@@ -274,7 +280,7 @@ impl ShareGroup {
         self.partitions.read().values().cloned().collect()
     }
 
-    /// The same, with those that are just being added.
+    /// Returns all share-partitions, after waiting for those that another thread is adding.
     pub(super) fn settled_shares(&self) -> Vec<Arc<SharePartition>> {
         let _adding = self.adding.lock();
         self.shares()
@@ -289,16 +295,19 @@ impl ShareGroup {
         self.partitions.write().insert(key, share);
     }
 
-    /// Takes out what `goes` says.
+    /// Removes and returns the share-partitions that match the predicate.
     pub(super) fn remove(&self, goes: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
         let mut partitions = self.partitions.write();
         let gone: Vec<_> = partitions.iter().filter(|(_, share)| goes(share)).map(|(key, _)| *key).collect();
         gone.iter().filter_map(|key| partitions.remove(key)).collect()
     }
 
-    /// The partitions of a topic as the group shares them. Those that it has never had begin where its rules say; what came after
-    /// `since`, a version of the broker's topics, and what was added to a topic that it has, at the first record. Durable when it
-    /// returns.
+    /// Returns the group's share-partitions for `topic`, and creates the missing ones. Their start offsets are durable
+    /// on return.
+    ///
+    /// A new share-partition starts where `share.auto.offset.reset` says. It starts at the first record instead if the
+    /// partition was created after `since` (a version of the broker's topic list), or was added to a topic that the
+    /// group already consumes.
     pub(super) fn share(self: &Arc<Self>, topic: &Topic, since: u64) -> Result<Vec<Arc<SharePartition>>> {
         let partitions = topic.partitions();
         let mut shares: Vec<_> = partitions.iter().filter_map(|partition| self.find(partition)).collect();
@@ -314,11 +323,11 @@ impl ShareGroup {
         Ok(shares)
     }
 
-    /// Adds those of a topic's partitions that the group has not.
+    /// Returns the share-partitions for `partitions`, and creates the missing ones without syncing their state.
     pub(super) fn add(self: &Arc<Self>, partitions: &[Arc<Partition>], since: u64) -> Result<Vec<Arc<SharePartition>>> {
         let _adding = self.adding.lock();
         let begins = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.begins);
-        // Those of a subscription that failed do not count.
+        // Share-partitions left over from a failed subscription do not count.
         let has_some = partitions.iter().any(|partition| self.find(partition).is_some_and(|share| share.is_begun()));
         let mut shares = Vec::new();
         for partition in partitions {
@@ -336,7 +345,7 @@ impl ShareGroup {
             let share = SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
             let log = partition.log()?;
             self.insert(Arc::clone(&share));
-            log.note_share_begins(start); // behind that: see `ShareGroups::note_done`
+            log.note_share_begins(start); // after the insert, so that retention cannot miss this group
             shares.push(share);
         }
         Ok(shares)
@@ -347,7 +356,7 @@ impl ShareGroup {
         StateKey { group, topic_id, partition: partition.name().partition() }
     }
 
-    /// Writes down which partitions have state.
+    /// Records in `__consumer_offsets` which partitions the group has state for.
     pub(super) fn record_topics(&self) -> Result<()> {
         let mut topics: Vec<SharedTopic> = Vec::new();
         for share in self.shares() {
@@ -365,11 +374,12 @@ impl ShareGroup {
         self.shared.coordinator.record_shared_topics(&self.name, topics)
     }
 
-    /// Whether a record that may end the process is in somebody's hands.
+    /// Returns whether a suspected poison record is currently acquired.
     pub(super) fn has_suspect(&self) -> bool {
         self.has_suspect.load(Ordering::Acquire)
     }
 
+    /// Reserves the group's single slot for a suspected poison record. Returns false if the slot is taken.
     pub(super) fn claim_suspect(&self) -> bool {
         !self.has_suspect.swap(true, Ordering::AcqRel)
     }
@@ -379,17 +389,17 @@ impl ShareGroup {
         self.has_suspect.store(false, Ordering::Release);
     }
 
-    /// Those who wait for records that are free again.
+    /// Returns the waiters that are woken when records become available.
     pub(super) fn waiters(&self) -> &Waiters {
         &self.waiters
     }
 
-    /// How often records have become free.
+    /// Returns a counter that increases whenever records become available.
     pub(super) fn freed(&self) -> i64 {
         self.freed.load(Ordering::Acquire)
     }
 
-    /// Records have become free. The caller holds no lock.
+    /// Wakes the members that wait for available records. The caller must not hold a lock, because this runs wakers.
     pub(super) fn tell_free(&self) {
         self.wake_members();
         if self.shared.isolation.take_wake_request()
@@ -407,7 +417,7 @@ impl ShareGroup {
 
 #[cfg(feature = "server")]
 impl ShareGroup {
-    /// Has the members work by these rules, if all are remote.
+    /// Applies `rules` to the group if all of its members are remote.
     pub(super) fn follow(&self, rules: Rules) -> Result<()> {
         let members = self.members.lock();
         if members.by_number.is_empty() || members.has_local() {
@@ -419,22 +429,22 @@ impl ShareGroup {
         Ok(())
     }
 
-    /// The rules that local members had last, and whether one of them is there.
+    /// Returns the most recent settings of local members, and whether the group currently has a local member.
     pub(super) fn local_rules(&self) -> (Option<Arc<Rules>>, bool) {
         let members = self.members.lock();
         (members.local_rules.clone(), members.has_local())
     }
 }
 
-/// What new rules have changed in a partition.
+/// The unwritten state changes that new settings have caused in a share-partition.
 type Begun = (Arc<Round>, Arc<SharePartition>);
 
-/// What cannot be written now, the timer tries again.
+/// Writes the state changes that new settings have caused. The timer retries writes that fail.
 fn write_begun(begun: &[Begun]) {
     begun.iter().for_each(|(round, share)| drop(share.write(round)));
 }
 
-/// Where a group begins.
+/// Returns the offset at which a new share-partition starts under the given reset policy.
 pub(super) fn first_offset(partition: &Partition, begins: AutoOffsetReset, now: Timestamp) -> Result<Offset> {
     match begins {
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),

@@ -1,4 +1,4 @@
-//! All share groups of a data directory.
+//! The registry of all share groups of a data directory.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::topic::{Partition, Topics, check_topic_name};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Timer;
 
-/// All share groups. What must survive is in the log first and in memory second.
+/// The registry of share groups. Persistent changes are appended to the state log before they are applied in memory.
 #[derive(Debug)]
 pub(crate) struct ShareGroups {
     pub(super) shared: Arc<Shared>,
@@ -29,12 +29,15 @@ pub(crate) struct ShareGroups {
 }
 
 impl ShareGroups {
-    /// Reads the state of all groups. Also returns the number of partitions with state above their end, which a power cut took:
-    /// that state is dropped, or records that are sent from now on would count as done. `may_have_lost` says where that can be.
+    /// Loads the state of all groups, and returns it with the number of share-partitions whose state was truncated.
+    ///
+    /// After a power failure, state can refer to offsets beyond the end of its partition. Such state is truncated,
+    /// because records appended at those offsets would otherwise count as finished. `may_have_lost` identifies the
+    /// partitions that may have lost records.
     ///
     /// # Errors
     ///
-    /// Why the state could not be read or set back. Nothing may be appended then.
+    /// Fails if the state cannot be read or truncated. The broker must not accept appends in that case.
     pub(crate) fn open(
         (topics, coordinator): (&Arc<Topics>, &Arc<Coordinator>),
         clock: &Arc<dyn Clock>,
@@ -72,7 +75,7 @@ impl ShareGroups {
                 }
                 None if has_unknown => groups.shared.log.keep_orphan(key, stored),
                 None => {
-                    // Its topic is gone. What cannot be written now the next open writes.
+                    // The topic was deleted. If the tombstone cannot be written now, the next open writes it.
                     let log = groups.shared.log.partition(&key);
                     let _ = log.and_then(|log| StateWriter::new(key, log, stored.place).forget(clock.now()));
                 }
@@ -84,6 +87,7 @@ impl ShareGroups {
         Ok((groups, clamped))
     }
 
+    /// Restores one share-partition. Returns whether its state was truncated, and if so adds the write to `written`.
     fn load(
         &self,
         key: StateKey,
@@ -124,11 +128,12 @@ impl ShareGroups {
         self.groups.lock().values().cloned().collect()
     }
 
-    /// Takes a member into its group, which is made if it is not there. Durable when it returns.
+    /// Adds a member to its group, and creates the group if it does not exist. The group is durable on return.
     ///
     /// # Errors
     ///
-    /// `InconsistentGroupProtocol` if the name is that of another kind of group, `IllegalState` if the members have other settings.
+    /// `InconsistentGroupProtocol` if the name belongs to another kind of group, `IllegalState` if the current members
+    /// have different settings.
     pub(crate) fn join(&self, config: &ShareConsumerConfig) -> Result<Arc<ShareMember>> {
         self.join_as(config, MemberKind::Consumer)
     }
@@ -141,18 +146,17 @@ impl ShareGroups {
             let number = group.join(config, kind)?;
             let member = ShareMember::new(group, number, kind, config.get_share_topic_order());
             if self.shared.coordinator.is_share_group(config.get_group_id()) {
-                return Ok(Arc::new(member)); // else it was deleted in between
+                return Ok(Arc::new(member)); // otherwise the group was deleted meanwhile
             }
         }
     }
 
-    /// Whether a group has members.
+    /// Returns `Stable` if the group has members, and `Empty` otherwise.
     pub(crate) fn state(&self, name: &str) -> GroupState {
         let is_empty = self.find(name).is_none_or(|group| group.members.lock().by_number.is_empty());
         if is_empty { GroupState::Empty } else { GroupState::Stable }
     }
 
-    /// Describes a group.
     pub(crate) fn describe(&self, name: &str) -> Result<ShareGroupDescription> {
         let group = self.known(name)?;
         for lost in self.lost_partitions(name).iter().filter_map(|lost| self.shared.topics.partition(lost).ok()) {
@@ -185,7 +189,7 @@ impl ShareGroups {
         Ok(backlog)
     }
 
-    /// The records of a partition that are in somebody's hands, or wait.
+    /// Describes the unfinished records below the share-partition end offset.
     pub(crate) fn records(&self, name: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
         let group = self.known(name)?;
         let partition = self.shared.topics.partition(partition)?;
@@ -201,12 +205,12 @@ impl ShareGroups {
         Ok(self.find_or_make(name))
     }
 
-    /// A group that nobody is in.
+    /// Checks that a group exists and has no members, and blocks joins until the guard is dropped.
     fn empty(&self, name: &str) -> Result<Empty> {
         self.known(name)?.keep_empty()
     }
 
-    /// Has a group without members go on at these offsets, whatever was done before. Durable when it returns.
+    /// Resets the start offsets of an empty group and discards its in-flight state. The reset is durable on return.
     pub(crate) fn reset(&self, name: &str, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
         let empty = self.empty(name)?;
         let (group, mut written) = (&empty.group, Vec::new());
@@ -214,7 +218,7 @@ impl ShareGroups {
             let partition = self.shared.topics.partition(partition)?;
             if group.find(&partition).is_none() {
                 let key = group.key_of(&partition);
-                self.shared.log.forgive(&key); // if its state was damaged
+                self.shared.log.forgive(&key); // in case its state was corrupt
                 group.add(&[Arc::clone(&partition)], 0)?;
                 self.shared.log.forget_lost(|lost, _| *lost == key);
             }
@@ -251,7 +255,7 @@ impl ShareGroups {
         self.shared.log.check(&StateKey { group, topic_id, partition: partition.name().partition() })
     }
 
-    /// Returns where a group would resume in each of its partitions. That is 0 where its state is lost.
+    /// Returns the group's start offset in each of its partitions, or 0 where its state is lost.
     #[cfg(feature = "kafka")]
     pub(crate) fn starts(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
         let lost = self.lost_partitions(name).into_iter().map(|partition| (partition, 0));
@@ -270,7 +274,7 @@ impl ShareGroups {
         self.shared.log.damage()
     }
 
-    /// Returns the dead-letter topic of a group, by the settings of its members or else the stored ones.
+    /// Returns the dead-letter topic of a group from its members' settings, or else from the stored settings.
     pub(crate) fn dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
         match self.find(name).and_then(|group| group.rules()) {
             Some(rules) => Ok(rules.dead_letters.clone()),
@@ -278,7 +282,7 @@ impl ShareGroups {
         }
     }
 
-    /// Forgets what a group without members knows of a topic. Durable when it returns.
+    /// Deletes an empty group's state for a topic. The deletion is durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let empty = self.empty(name)?;
         if self.shared.log.forget_lost(|key, lost| key.group == name && lost == topic) {
@@ -287,7 +291,7 @@ impl ShareGroups {
         self.forget(&empty.group, |share| share.partition.name().topic() == topic)
     }
 
-    /// Forgets a group without members. Durable when it returns.
+    /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
         let mut empty = self.empty(name)?;
         self.forget(&empty.group, |_| true)?;
@@ -298,7 +302,7 @@ impl ShareGroups {
         Ok(())
     }
 
-    /// Forgets what all groups know of a topic that is not there any more. Durable when it returns.
+    /// Deletes every group's state for a deleted topic. The deletion is durable on return.
     pub(crate) fn forget_topic(&self, topic: &str) -> Result<()> {
         let is_gone =
             |share: &SharePartition| share.partition.name().topic() == topic && share.partition.check_exists().is_err();
@@ -324,11 +328,14 @@ impl ShareGroups {
         group.record_topics()
     }
 
-    /// The broker closes: what is in somebody's hands is given back, and does not count as a try.
+    /// Releases all acquired records when the broker closes. These deliveries do not count towards the delivery limit.
     pub(crate) fn close(&self) {
         for share in self.all().iter().flat_map(|group| group.shares()) {
             if let Err(error) = share.close() {
-                tracing::warn!("records of a share group could not be given back, and count as tried: {error}");
+                tracing::warn!(
+                    "cannot release the acquired records of a share group on close; their deliveries count towards \
+                 share.delivery.count.limit: {error}"
+                );
             }
         }
         self.all().iter().for_each(|group| group.tell_free());
@@ -336,7 +343,7 @@ impl ShareGroups {
 }
 
 impl Drop for ShareGroups {
-    /// Groups and their partitions know each other.
+    /// Breaks the reference cycle between each group and its share-partitions.
     fn drop(&mut self) {
         self.all().iter().for_each(|group| _ = group.remove(|_| true));
     }
@@ -346,7 +353,8 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
     if let Some(topic) = config.get_dead_letter_topic()
         && check_topic_name(&topic).is_err()
     {
-        let (key, expected) = ("errors.deadletterqueue.topic.name".to_owned(), "the name of a topic, or nothing");
+        let (key, expected) =
+            ("errors.deadletterqueue.topic.name".to_owned(), "a valid topic name, or an empty string");
         return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
     }
     Ok(())
@@ -376,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_state_is_an_error_for_whom_it_concerns_until_a_reset() {
+    fn corrupt_state_fails_affected_groups_until_they_are_reset() {
         let dir = tempfile::tempdir().unwrap();
         let broker = open(dir.path());
         for name in ["a", "b"] {
@@ -384,7 +392,7 @@ mod tests {
             queue.push_all(["0", "1", "2"]).unwrap().wait().unwrap();
             take(&queue);
         }
-        // A state of a version that nobody knows.
+        // Append a state record with an unknown version.
         let state = broker.engine().topics.partition(&TopicPartition::new(SHARE_STATE_TOPIC, 0)).unwrap();
         let mut batch = BatchBuilder::new();
         let key = b"\0\0\0\x01a0123456789abcdef\0\0\0\0";
@@ -400,12 +408,12 @@ mod tests {
         assert_eq!(take(&broker.queue("a").unwrap()), 1);
         broker.close().unwrap();
         let broker = open(dir.path());
-        assert_eq!(take(&broker.queue("a").unwrap()), 2, "what was written behind the damage is known");
-        assert!(broker.queue("b").is_err(), "of the other one nobody knows");
+        assert_eq!(take(&broker.queue("a").unwrap()), 2, "state written after the corrupt record is loaded");
+        assert!(broker.queue("b").is_err(), "the state of the other queue is still lost");
     }
 
     #[test]
-    fn old_state_is_deleted_and_nothing_that_counts_with_it() {
+    fn pruning_deletes_superseded_state_and_keeps_live_state() {
         let dir = tempfile::tempdir().unwrap();
         let broker = open(dir.path());
         let idle = broker.queue("idle").unwrap();
@@ -417,14 +425,14 @@ mod tests {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // In small pieces, so that what they are read from goes in between.
+                // Use small fetches, so that segments are deleted between them.
                 let reader = ReadOnlyBroker::open_with(dir.path(), BrokerConfig::new().fetch_max_bytes(1024)).unwrap();
                 while !is_over.load(Ordering::Acquire) {
                     let idle = reader.share_group("idle").unwrap();
                     assert_eq!((idle.partitions[0].start, idle.partitions[0].backlog), (1, Some(1)));
                 }
             });
-            // The broker looks itself, too: the size need not get that far.
+            // The broker also prunes in the background, so the loop cannot wait for the log to reach a given size.
             while state.log_end().unwrap() < 30_000 {
                 let job = queue.take(Duration::from_secs(10)).unwrap().unwrap();
                 job.postpone(Duration::ZERO);
@@ -440,9 +448,9 @@ mod tests {
         assert_eq!(take(&broker.queue("busy").unwrap()), 0);
     }
 
-    /// Else there would be a new snapshot, and a sync, with each look.
+    /// Otherwise every pruning pass would write and sync a new snapshot.
     #[test]
-    fn state_that_cannot_be_deleted_yet_is_not_written_again() {
+    fn pruning_writes_no_snapshot_while_no_segment_can_be_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let config = BrokerConfig::new().share_coordinator_state_topic_num_partitions(1);
         let config = config.share_coordinator_state_topic_segment_bytes(100 << 20);

@@ -1,7 +1,8 @@
-//! Which dead letters were redriven or discarded.
+//! Tracking of the dead letters that were redriven or discarded.
 //!
-//! This is the state of the share group `redrive.<topic>`, so retention frees handled letters like finished jobs. Letters are
-//! read without being acquired: any number of them can be skipped, and skipping writes nothing.
+//! Progress is stored as the state of the share group `redrive.<topic>`, so retention frees handled dead letters like
+//! finished jobs. Dead letters are read without being acquired: any number of them can be skipped, and skipping writes
+//! nothing.
 
 use std::thread;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
-/// Most letters that are handled with one sync.
+/// Maximum number of dead letters that are handled with one sync.
 const LETTERS_PER_SYNC: usize = 500;
 
 /// A membership in a redrive group, which keeps the group from being reset or deleted.
@@ -36,7 +37,7 @@ impl ShareGroups {
     ///
     /// # Errors
     ///
-    /// The state of the redrive group is corrupt.
+    /// Fails if the state of the redrive group is corrupt.
     pub(crate) fn unhandled_letters(&self, partition: &Partition) -> Result<impl Fn(Offset) -> Offset + use<>> {
         let group = redrive_group(partition.name().topic());
         let share = self.find(&group).and_then(|group| group.find(partition));
@@ -46,14 +47,15 @@ impl ShareGroups {
         Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled(from)))
     }
 
-    /// Handles the letters that `topic` has when the call begins, a few at a time.
+    /// Handles, in batches, the dead letters that `topic` contains when the call starts.
     ///
-    /// `select` runs without a lock and picks letters. `handle` returns for each of them whether it is done, which it must have
-    /// made durable. The marks are durable when the call returns. Concurrent calls never handle the same letter.
+    /// `select` runs without a lock and picks dead letters. `handle` returns for each one whether it is finished, and
+    /// must have made its effect durable. The progress is durable on return. Concurrent calls never handle the same
+    /// dead letter.
     ///
     /// # Errors
     ///
-    /// A disk error. Corrupt letters are skipped, and reported after the others are handled.
+    /// Fails on a disk error. Corrupt dead letters are skipped, and reported after the others are handled.
     pub(crate) fn handle_letters<T>(
         &self,
         topic: &str,
@@ -79,7 +81,8 @@ impl ShareGroups {
         outcome
     }
 
-    /// Discards the letters of a deleted queue before its name is used again. Until then they can still be redriven elsewhere.
+    /// Discards the dead letters of a deleted queue before its name is reused. Until then they can still be redriven
+    /// elsewhere.
     pub(crate) fn discard_letters_of_deleted(&self, queue: &str) -> Result<()> {
         let topics = &self.shared.topics;
         let is_deleted =
@@ -196,12 +199,14 @@ impl SharePartition {
             return Err(Error::new(ErrorKind::Closed));
         }
         if state.buried_by.replace(this).is_some() {
-            return Err(Error::illegal_state("cannot handle dead letters from a task that a redrive has woken"));
+            return Err(Error::illegal_state(
+                "cannot redrive or discard dead letters from a task that was woken by a redrive on the same thread",
+            ));
         }
         Ok(DeadLetterGuard(self))
     }
 
-    /// Marks runs of offsets as done, durably.
+    /// Marks runs of offsets as finished, and syncs the state log.
     fn mark_handled(&self, runs: Vec<(Offset, Offset)>) -> Result<()> {
         let now = self.group.shared.clock.now();
         let mut writer = self.writing.lock();
@@ -224,7 +229,7 @@ impl SharePartition {
     }
 }
 
-/// Sorts and joins runs of offsets that are done.
+/// Sorts and merges runs of finished offsets into `Acknowledged` state ranges.
 fn acknowledged(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
     runs.sort_unstable();
     let mut ranges: Vec<StateRange> = Vec::new();

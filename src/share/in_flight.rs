@@ -1,8 +1,10 @@
-//! What a share group knows of one partition: which records are free, in somebody's hands, waiting, or on their way to the
-//! dead-letter topic. Whatever lies before the end and is none of that is done, so that only what is unfinished takes memory.
+//! The delivery state of the records of one share-partition, as a pure state machine without clocks, I/O or locks.
 //!
-//! No clock, no log, no lock. What must survive changes in two steps: it is marked as changing, which keeps everybody else from
-//! it, and becomes what it is to be when that has been written, or stays what it was.
+//! An unfinished record is available, acquired, delayed, blocked by its key, or archiving (waiting for its dead
+//! letter). Every other record below the end offset is finished, so only unfinished records use memory.
+//!
+//! A persistent change takes two steps. The records are first marked as having a pending change, which excludes them
+//! from other operations. The change is then applied if it was written to the state log, and rolled back if it was not.
 
 mod change;
 mod locks;
@@ -28,48 +30,51 @@ use crate::types::{Offset, Timestamp};
 /// Microseconds since the broker was opened.
 pub(super) type Micros = u64;
 
-/// Most runs of blocked records, unless `share.partition.max.waiting.records` is larger. A run takes 16 to 64 bytes.
+/// Maximum number of runs of key-blocked records, unless `share.partition.max.waiting.records` is larger. A run takes
+/// 16 to 64 bytes.
 const BLOCKED_RUNS_MAX: usize = 2_000_000;
 
-/// The records of a partition, as a group sees them.
+/// The delivery state of the records of one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlight {
-    /// The first offset that nobody has been given yet.
+    /// The share-partition end offset: no record at or above it has been acquired yet.
     end: Offset,
     /// The end of the log, as the caller last reported it.
     log_end: Offset,
-    /// Records that were released or interrupted. They keep their position, ahead of all others.
+    /// Records that were released, or whose delivery a crash interrupted. They are delivered before retries and new
+    /// records.
     free: Spans<Free>,
     ready: ReadyQueue,
-    /// Free ones whose last delivery ended with the process, and that may have been the cause.
+    /// Available records whose last delivery was interrupted by a crash that they may have caused.
     suspects: Spans<Free>,
     waiting: Spans<Waiting>,
-    /// When those are free again: an entry for each, and for some that are not there any more.
+    /// Due time and first offset of each run in `delayed`, earliest first. It may also contain stale entries for
+    /// removed runs.
     times: BinaryHeap<Reverse<(Micros, Offset)>>,
     held: Spans<Held>,
-    /// When the locks of those end that are not changing.
+    /// Lock expiry time and first offset of each acquired run that has no pending change.
     locks: BTreeSet<(Micros, Offset)>,
     dead: Spans<Dead>,
     keys: KeyOrder,
     notes: Notes,
-    /// Records that will be done when what is being written has been.
+    /// The number of records that will be finished once the pending changes are written.
     leaving: i64,
     last_delivery: u64,
 }
 
 impl InFlight {
-    /// Everything before `start` is done, and nothing else has been looked at.
+    /// Creates a state in which all records below `start` are finished and no later record has been acquired.
     pub(super) fn new(start: Offset) -> Self {
         InFlight { end: start, ..InFlight::default() }
     }
 
-    /// The first offset that is not done.
+    /// Returns the share-partition start offset, which is the first unfinished offset.
     pub(super) fn start(&self) -> Offset {
         let [held, dead] = [self.held.first().map(|(first, _)| first), self.dead.first().map(|(first, _)| first)];
         self.start_with(held, dead)
     }
 
-    /// The same, once what is being written has been.
+    /// Returns the start offset as it will be once the pending changes are written.
     pub(super) fn next_start(&self) -> Offset {
         let held = self.held.iter().find(|(_, held)| held.changing != Changing::Goes).map(|(first, _)| first);
         let dead = self.dead.iter().find(|(_, dead)| !dead.goes).map(|(first, _)| first);
@@ -89,12 +94,12 @@ impl InFlight {
         self.end
     }
 
-    /// Records from the start to the end that are done.
+    /// Returns the number of finished records between the start offset and the end offset.
     pub(super) fn done_count(&self) -> i64 {
         self.end - self.start() - self.unfinished()
     }
 
-    /// The same, once what is being written has been.
+    /// Returns [`done_count`](InFlight::done_count) as it will be once the pending changes are written.
     pub(super) fn next_done_count(&self) -> i64 {
         self.end - self.next_start() - (self.unfinished() - self.leaving)
     }
@@ -116,23 +121,24 @@ impl InFlight {
         &mut self.notes
     }
 
-    /// Reports the end of the log. Records that become runnable from now on are younger than the new records below it.
+    /// Records the current log end offset. Records that become runnable from now on are ordered after the new records
+    /// below it.
     pub(super) fn observe_log_end(&mut self, log_end: Offset) {
         self.log_end = log_end;
     }
 
-    /// Returns whether so many records wait that no new ones are taken, to bound memory.
+    /// Returns whether so many records are waiting that no new records may be acquired. The limit bounds memory use.
     pub(super) fn is_full(&self, rules: &Rules) -> bool {
         let retries = usize::try_from(self.waiting.len() + self.ready.runs().len()).unwrap_or(usize::MAX);
         rules.waiting_max <= retries || rules.waiting_max.max(BLOCKED_RUNS_MAX) <= self.keys.run_count()
     }
 
-    /// Records in somebody's hands.
+    /// Returns the number of acquired records.
     pub(super) fn held_count(&self) -> i64 {
         self.held.len()
     }
 
-    /// Free records whose last delivery has not ended, as far as the log says.
+    /// Returns the number of available records whose last delivery has no recorded end in the state log.
     pub(super) fn cut_count(&self) -> i64 {
         self.free.iter().filter(|(_, free)| free.was_cut).map(|(first, free)| free.last - first + 1).sum()
     }
@@ -147,7 +153,7 @@ impl InFlight {
         self.dead.len()
     }
 
-    /// Whether nothing is to be done with a record any more.
+    /// Returns whether the record at `offset` is finished.
     pub(super) fn is_done(&self, offset: Offset) -> bool {
         offset < self.end && self.unfinished_from(offset).is_none_or(|(first, _)| offset < first)
     }
@@ -168,7 +174,7 @@ impl InFlight {
         self.dead.iter().map(|(first, dead)| (first, dead.last, dead.count))
     }
 
-    /// Drops the notes of records that are done, and unblocks their keys. Returns whether a record has become runnable.
+    /// Drops the annotations of finished records and unblocks their keys. Returns whether a record has become runnable.
     fn finish(&mut self, first: Offset, last: Offset) -> bool {
         self.notes.forget(first, last);
         if self.keys.is_idle() {
@@ -182,7 +188,8 @@ impl InFlight {
         !heads.is_empty()
     }
 
-    /// Marks records as done without a delivery, also beyond the end. None of them may be acquired or blocked.
+    /// Marks records as finished without delivering them, even beyond the end offset. None of them may be acquired or
+    /// blocked.
     pub(super) fn mark_done(&mut self, first: Offset, last: Offset) {
         if self.end < first {
             self.free.insert(self.end, Free { last: first - 1, count: 0, was_cut: false });
@@ -228,7 +235,8 @@ impl InFlight {
         self.waiting.insert(first, waiting);
     }
 
-    /// Queues the retries that are due. `now` is the present by both clocks. Returns whether there were any.
+    /// Queues the retries that are due, and returns whether there were any. `now` is the monotonic and the wall-clock
+    /// time.
     pub(super) fn free_due(&mut self, now: (Micros, Timestamp)) -> bool {
         let mut frees = false;
         while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now.0) {
@@ -259,7 +267,7 @@ impl InFlight {
         self.locks.first().map(|(until, _)| *until).into_iter().chain(self.next_retry()).min()
     }
 
-    /// Everything below `to` is gone from the log. Returns how many records were not done.
+    /// Drops all records below `to`, which were deleted from the log. Returns how many of them were unfinished.
     pub(super) fn raise(&mut self, to: Offset) -> i64 {
         if to <= self.start() {
             return 0;
@@ -288,7 +296,7 @@ impl InFlight {
         }
     }
 
-    /// The records that are not done, from `from` on: first and last offset of some.
+    /// Returns the first and last offset of the first run of unfinished records at or after `from`.
     pub(super) fn unfinished_from(&self, from: Offset) -> Option<(Offset, Offset)> {
         fn next<T: Span>(runs: &Spans<T>, from: Offset) -> Option<(Offset, Offset)> {
             runs.next_from(from).map(|(first, run)| (first, run.last()))
@@ -300,8 +308,8 @@ impl InFlight {
         next.map(|(first, last)| (first.max(from), last))
     }
 
-    /// A record turns out to have this key. It goes behind others of the same key that were looked at before, unless it is in
-    /// somebody's hands or on its way to the dead letters.
+    /// Registers the key of an unfinished record. If its key already has a head, the record is blocked, unless it is
+    /// acquired or archiving.
     pub(super) fn claim(&mut self, offset: Offset, key: u64) {
         if self.held.find(offset).is_some() || self.dead.find(offset).is_some() {
             self.keys.lead(key, offset);

@@ -1,4 +1,5 @@
-//! Random sequences of all that happens to the records of a partition, with a map from each offset to its state beside them.
+//! A model test that applies random operations to [`InFlight`] and to a map from each offset to its state, and compares
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use crate::share::rules::Rules;
 use crate::share::state_record::StateRange;
 use crate::types::Timestamp;
 
-/// Where a record is that is not done.
+/// The model's state of an unfinished record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Free { is_suspect: bool, was_cut: bool },
@@ -19,17 +20,17 @@ enum Place {
     Dead { goes: bool },
 }
 
-/// By offset, with the number of deliveries.
+/// The state and delivery count of each unfinished record, by offset.
 type Cells = BTreeMap<Offset, (Place, i16)>;
 
 const FREE: Place = Place::Free { is_suspect: false, was_cut: false };
 
-/// Sequences that are tried.
+/// The number of random operation sequences.
 const SEEDS: u64 = 50;
 
 const WAIT_MAX: Micros = 24 * 3600 * 1_000_000;
 
-/// A partition with all that is around it.
+/// The state machine under test, its model, and a simulated log and clock.
 struct World {
     random: Random,
     rules: Rules,
@@ -37,18 +38,18 @@ struct World {
     cells: Cells,
     end: Offset,
     now: Micros,
-    /// End of the partition's log.
+    /// The log end offset of the partition.
     log_end: Offset,
     /// The ready records, oldest first, each with the end of the log at that time.
     ready: Vec<(Offset, Offset)>,
     /// Whether a successor was delivered since the last new record.
     yields_to_new: bool,
-    /// What was given to somebody.
+    /// The ranges that were delivered so far.
     parts: Vec<Part>,
-    /// Marked, and being appended.
+    /// The pending changes that wait for the next write. `writing` holds the write in progress.
     marked: Vec<Change>,
     writing: Option<(Vec<Change>, Offset, Vec<StateRange>)>,
-    /// The state that is in the log: its start, and what is said of each offset.
+    /// The content of the simulated state log: the start offset, and the stored state of each offset.
     stored: (Offset, BTreeMap<Offset, StateRange>),
 }
 
@@ -65,7 +66,7 @@ impl Random {
     }
 }
 
-/// Whether there is a record at an offset; the others are holes that compaction has left.
+/// Returns whether a record exists at `offset`. The other offsets simulate gaps left by compaction.
 fn exists(offset: Offset) -> bool {
     offset % 11 != 4 && offset % 17 != 5
 }
@@ -74,12 +75,12 @@ fn key(offset: Offset) -> Option<u64> {
     (exists(offset) && offset % 5 != 0).then(|| offset.unsigned_abs().wrapping_mul(7919) % 4)
 }
 
-/// What the state says of each offset.
+/// Expands the state machine's runs into one entry for each offset.
 fn observe(state: &InFlight) -> Cells {
     let mut cells = Cells::new();
     let mut add = |first, last, place, count| {
         for offset in first..=last {
-            assert!(cells.insert(offset, (place, count)).is_none(), "{offset} is in two places: {state:#?}");
+            assert!(cells.insert(offset, (place, count)).is_none(), "offset {offset} is in two states: {state:#?}");
         }
     };
     for (is_suspect, list) in [(false, &state.free), (true, &state.suspects)] {
@@ -175,7 +176,7 @@ impl World {
         let has_time = |(first, waiting): (Offset, Waiting)| {
             live.times.iter().any(|Reverse(time)| *time == (waiting.until, first))
         };
-        assert!(live.waiting.iter().all(has_time), "one would wait for ever");
+        assert!(live.waiting.iter().all(has_time), "a delayed run has no due time and would never be delivered");
         let out = |place: &Place| match place {
             Place::Held { until, changing: Changing::Nothing, .. } | Place::Waiting(until) => Some(*until),
             _ => None,
@@ -185,7 +186,7 @@ impl World {
         }
     }
 
-    /// Records are gone, or no longer in the way: the first of each key may go on.
+    /// Unblocks the first remaining record of each key, after records were finished or deleted.
     fn settle_keys(&mut self) {
         let mut seen = BTreeSet::new();
         for (offset, (place, _)) in &mut self.cells {
@@ -197,7 +198,7 @@ impl World {
         }
     }
 
-    /// The next of the ready and new records: the oldest ready one, unless older new records must go first.
+    /// Returns the record that should be delivered next: the oldest ready record, unless older new records precede it.
     fn next_in_order(&self, has_new: bool) -> Option<(Offset, i16)> {
         let waits = self.cells.values().filter(|(place, _)| matches!(place, Place::Waiting(_) | Place::Ready { .. }));
         let has_new = has_new && waits.count() < self.rules.waiting_max;
@@ -235,7 +236,7 @@ impl World {
         };
         assert_eq!(plan.map(|plan| (plan.first, plan.count)), expected);
         let Some(plan) = plan else { return };
-        // As the log would answer.
+        // Simulate the read from the log.
         let (len, last) = (plan.len_max.min(1 + self.random.below(9) as i64), plan.last.min(self.log_end - 1));
         let found: Vec<_> = (plan.first..=last).filter(|offset| exists(*offset)).take(len as usize).collect();
         let next = match found.last() {
@@ -261,7 +262,7 @@ impl World {
         };
         let was = self.cells.get(&plan.first).map(|(place, _)| *place);
         let begun = self.live.hold(&plan, &runs, next, key_of, hold);
-        // And so does the map.
+        // Apply the same acquisition to the model.
         (plan.first..next).for_each(|offset| _ = self.cells.remove(&offset));
         self.end = self.end.max(next);
         let is_busy = |first| self.cells.range(..first).any(|(offset, _)| key_of.is_some() && key(*offset) == key_of);
@@ -289,7 +290,7 @@ impl World {
         }
     }
 
-    /// A part of what somebody has, or had.
+    /// Picks a random subrange of a recent delivery, which may have ended.
     fn some_part(&mut self) -> Option<Part> {
         let count = self.parts.len();
         let recent = self.random.below(count.min(6) as u64) as usize;
@@ -303,7 +304,7 @@ impl World {
         Some(part)
     }
 
-    /// The records of a part, if all are in the hands of its delivery.
+    /// Returns the offsets in `part` if all of them are still acquired by its delivery.
     fn held_of(&self, part: Part) -> Option<Vec<Offset>> {
         let is_own = |place| matches!(place, Place::Held { delivery, changing: Changing::Nothing, .. } if delivery == part.delivery);
         let own = self.cells.range(part.first..=part.last).filter(|(_, (place, _))| is_own(*place));
@@ -357,7 +358,7 @@ impl World {
         }
     }
 
-    /// Begins to append what is marked, or ends that.
+    /// Starts a write of the pending changes, or completes the write in progress, which may fail.
     fn write(&mut self) {
         let Some((changes, start, ranges)) = self.writing.take() else {
             let (changes, start) = (std::mem::take(&mut self.marked), self.live.next_start());
@@ -420,7 +421,7 @@ impl World {
                     (Change::Buried { .. }, Place::Dead { .. }) => {
                         (!is_written).then_some((Place::Dead { goes: false }, count))
                     }
-                    _ => continue, // somebody else's: a hole of this change
+                    _ => continue, // a gap in this change's range that belongs to another delivery
                 };
                 match becomes {
                     Some(cell) => _ = self.cells.insert(offset, cell),
@@ -501,8 +502,8 @@ impl World {
         }
     }
 
-    /// The process ends, and another one reads what is stored. Records in somebody's hands are free, and those that waited for
-    /// others, whose keys are looked at again.
+    /// Simulates a crash and a reload from the state log. Acquired and key-blocked records become available, and the
+    /// keys are then registered again.
     fn open_again(&mut self) {
         if let Some((changes, ..)) = self.writing.take() {
             self.publish(&changes, false);
@@ -526,7 +527,7 @@ impl World {
         for offset in (self.live.start().min(start)..self.end).filter(|offset| exists(*offset)) {
             let was = self.cells.get(&offset).map(|cell| expected(*cell));
             let is = found.get(&offset).copied().or((self.live.end() <= offset).then_some((FREE, 0)));
-            // With an order of keys a record may have come behind another one since its delivery was cut.
+            // With key ordering, a record may have been blocked by its key since its delivery was interrupted.
             let is = is.map(|(place, count)| match place {
                 Place::Free { .. } if by_key => (FREE, count),
                 Place::Ready { .. } => (FREE, count),
@@ -583,7 +584,7 @@ impl World {
 
 /// Defends D22.
 #[test]
-fn whatever_happens_each_record_is_where_the_map_has_it() {
+fn random_operations_match_per_offset_model() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed);
         for _ in 0..300 {

@@ -1,28 +1,31 @@
-//! Isolation of a record that may crash the process from the records of other groups.
+//! Isolated delivery of a suspected poison record, which may crash the process, while all other groups are paused.
 //!
-//! A crash that interrupts deliveries of several groups cannot be attributed, so it counts as an attempt for none of them. A record
-//! that was excused twice is then delivered while no other group has records in flight, and a crash during that delivery counts.
+//! A crash that interrupts deliveries of several groups cannot be attributed to one record, so those deliveries are
+//! exempt from the delivery limit. A record that was exempted twice is then delivered while no other group has records
+//! in flight, and a crash during that delivery counts.
 //!
-//! The other groups pause for a limited time, because the record may just be a long job. That time doubles with each further
-//! excuse, so a record that crashes the process late is still found.
+//! The other groups pause for a limited time, because the record may just be a long job. That time doubles with each
+//! further exemption, so a record that crashes the process late is still found.
 
 use super::group::ShareGroup;
 use super::groups::ShareGroups;
 use super::in_flight::Micros;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 
-/// Number of excused crashes after which a record is isolated.
+/// The number of exempted crashes after which a record is delivered in isolation.
 pub(super) const EXCUSES_BEFORE_ISOLATION: i16 = 2;
 
-/// Longest wait for the other groups' records, and longest pause after that, for the first isolated delivery of a record.
+/// For the first isolated delivery of a record: the longest wait for other groups to finish their records, and the
+/// longest pause of those groups afterwards.
 const FIRST_PAUSE: Micros = 10_000_000;
 
-/// The isolated delivery of a broker. There is one at a time.
+/// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
     pause: Mutex<Option<Pause>>,
-    /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each acquisition.
-    /// The owner sets it before it locks those states, so either side sees the other.
+    /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each
+    /// acquisition. The pausing group sets it before it locks those states, so either it sees the acquisition or the
+    /// acquirer sees the flag.
     is_active: AtomicBool,
     /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
     needs_wake: AtomicBool,
@@ -32,7 +35,7 @@ pub(super) struct Isolation {
 struct Pause {
     owner: Arc<str>,
     until: Micros,
-    /// False while the owner waits for the records of other groups.
+    /// False while the pausing group waits for other groups to finish their acquired records.
     is_delivered: bool,
 }
 
@@ -48,7 +51,8 @@ impl Isolation {
         pause.is_some_and(|pause| pause.owner != group.name)
     }
 
-    /// Pauses the other groups for a record with `excuses`. Returns whether it may be delivered now, and when the pause ends.
+    /// Pauses the other groups for a record with the given number of exempted crashes. Returns whether the record may
+    /// be delivered now, and when the pause ends.
     ///
     /// The caller must not hold a state lock.
     pub(super) fn enter(&self, group: &ShareGroup, excuses: i16, now: Micros) -> (bool, Micros) {
@@ -110,7 +114,8 @@ fn others_have_records(group: &ShareGroup) -> bool {
 }
 
 impl ShareGroups {
-    /// Excuses the deliveries that the last crash interrupted, if they belong to several groups. Called once, by the open.
+    /// Exempts the deliveries that the last crash interrupted from the delivery limit, if they belong to several
+    /// groups. Called once, when the broker opens.
     pub(super) fn excuse_shared_crash(&self) {
         let mut affected = self.all();
         affected

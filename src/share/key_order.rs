@@ -1,12 +1,12 @@
-//! The records that wait for an earlier record with the same key.
+//! Per-key ordering (`share.order=key`): a record is blocked until all earlier records with its key are finished.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::spans::{Span, Spans};
 use crate::types::Offset;
 
-/// The first unfinished record of each key is its *head*, and blocks the others. Keys are known by their hashes, so a collision
-/// costs parallelism but never order.
+/// Tracks the unfinished records of each key. The first one is the key's *head*, and blocks the others. Keys are
+/// identified by their hashes, so a collision reduces parallelism but never breaks the order.
 ///
 /// Blocked records are stored as runs of consecutive offsets, so a burst of one key takes constant memory.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ struct KeyQueue {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blocked {
     pub(super) last: Offset,
-    /// Deliveries so far.
+    /// The delivery count so far.
     pub(super) count: i16,
 }
 
@@ -123,7 +123,7 @@ impl KeyOrder {
         heads
     }
 
-    /// Whether no key is in use.
+    /// Returns whether no key has an unfinished record.
     pub(super) fn is_idle(&self) -> bool {
         self.heads.is_empty()
     }
@@ -161,10 +161,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_of_a_key_goes_first_and_the_others_in_their_order() {
+    fn records_of_one_key_are_unblocked_in_offset_order() {
         let mut order = KeyOrder::default();
         assert!(order.begin(1, 5, 0) && order.begin(2, 6, 0) && !order.begin(1, 9, 3) && !order.begin(1, 7, 0));
-        assert!(order.begin(1, 5, 1), "tried again");
+        assert!(order.begin(1, 5, 1), "the head of a key can be redelivered");
         assert!(order.iter().eq([(7, 0), (9, 3)]));
         assert_eq!([order.end(6), order.end(5)], [None, Some((7, 0))]);
         assert!(order.begin(1, 7, 0) && !order.begin(1, 11, 0));
@@ -181,9 +181,10 @@ mod tests {
         assert_eq!([order.end(0), order.end(1)], [Some((1, 0)), Some((2, 0))]);
     }
 
-    /// The same as a list of all records that were looked at: of each key the first that is not done may go on.
+    /// Compares with a model that lists all unfinished records, in which only the first record of each key may be
+    /// delivered.
     #[test]
-    fn whatever_is_done_the_next_one_is_the_first_of_its_key() {
+    fn random_completions_unblock_the_first_record_of_each_key() {
         let mut seed = 1_u64;
         let mut random = |end: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -201,7 +202,7 @@ mod tests {
                 let from = offset - random(40) as Offset;
                 let Some((&done, &key)) = open.range(from..).next() else { break };
                 if !has_turn(&open, done) {
-                    continue; // nobody has it
+                    continue; // a blocked record cannot be finished
                 }
                 open.remove(&done);
                 let next = open.iter().find(|(_, other)| **other == key).map(|(next, _)| (*next, 7));

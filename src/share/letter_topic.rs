@@ -7,15 +7,16 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::Offset;
 
-/// The largest batch that the format allows.
+/// The size of the largest batch that the record format allows.
 const BATCH_BYTES_MAX: usize = i32::MAX as usize;
 
-/// Returns the name of the share group whose state says which letters of `topic` were redriven or discarded.
+/// Returns the name of the share group that tracks which dead letters in `topic` were redriven or discarded.
 pub(crate) fn redrive_group(topic: &str) -> String {
     format!("redrive.{topic}")
 }
 
-/// Returns the settings of a dead-letter topic that the engine creates. It keeps a letter until that is handled, and no longer.
+/// Returns the settings of an automatically created dead-letter topic, which retains each dead letter only until it is
+/// redriven or discarded.
 fn dead_letter_settings() -> TopicConfig {
     let config = TopicConfig::new().retention(None).max_message_bytes(BATCH_BYTES_MAX);
     config.retention_bytes(Some(0)).retention_share_hold(true).errors_deadletterqueue_group_enable(true)
@@ -25,7 +26,7 @@ fn dead_letter_settings() -> TopicConfig {
 pub(super) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     match topics.get(name) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-            // `Topics::create` can wait for a backup, and this is the thread that producers need.
+            // `Topics::create` can wait for a backup, which would stall this thread while producers depend on it.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
             topics.reserve().for_move(create, |error| *error.kind() == ErrorKind::StorageFull)
         }
@@ -33,8 +34,8 @@ pub(super) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     }
 }
 
-/// Makes the `dlq.*` topics that earlier releases created free their handled letters. They are recognised by their settings, so
-/// topics with any other retention stay as they are.
+/// Updates the `dlq.*` topics that earlier releases created, so that they delete handled dead letters. These topics are
+/// recognised by their settings, so topics with any other retention are left unchanged.
 pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
     for topic in topics.all().iter().filter(|topic| topic.name().starts_with("dlq.")) {
         let (name, config) = (&**topic.name(), topic.config());
@@ -48,15 +49,19 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
         let limit = config.get_max_message_bytes();
         let limit = if limit == TopicConfig::new().get_max_message_bytes() { BATCH_BYTES_MAX } else { limit };
         if let Err(error) = topics.alter(name, dead_letter_settings().max_message_bytes(limit)) {
-            tracing::warn!("{name} keeps its handled dead letters until the next open: {error}");
+            tracing::warn!(
+                "cannot update the retention settings of {name}; it keeps handled dead letters until the next open: \
+             {error}"
+            );
         }
     }
 }
 
 /// Appends `batch`, which holds one record, and returns the end offset. The caller syncs the partition.
 ///
-/// If the record `is_accepted`, no size limit refuses it: `max.message.bytes` does not apply, and `segment.bytes` is raised if the
-/// record needs that. `store.max.bytes` never applies, because moving a record is what lets its source be freed.
+/// With `is_accepted`, the record has already passed its source topic's size limit: `max.message.bytes` does not apply,
+/// and `segment.bytes` is raised if necessary. `store.max.bytes` never applies, because moving a record is what lets
+/// its source be freed.
 pub(crate) fn append_moved(
     topics: &Topics,
     target: &Arc<Partition>,
@@ -72,7 +77,7 @@ pub(crate) fn append_moved(
     let compression = config.get_compression_type().target(Compression::None);
     let batch = batch
         .finish(compression, config.get_compression_level(compression))
-        .map_err(|malformed| invalid("it does not fit into a batch").caused_by(malformed))?;
+        .map_err(|malformed| invalid("the record does not fit into a batch").caused_by(malformed))?;
     let (size, limit) = (batch.len(), config.get_max_message_bytes());
     if !is_accepted && limit < size {
         return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(target.name()));

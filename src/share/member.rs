@@ -1,4 +1,4 @@
-//! A member of a share group: which topics it wants, and where the next record comes from.
+//! A member of a share group: its subscription, and the choice of the partition to acquire from next.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::wait::Waiter;
 
-/// A member, for any number of threads at the same time. Dropping it leaves the group.
+/// A member of a share group, usable from any number of threads. Dropping it leaves the group.
 #[derive(Debug)]
 pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
@@ -19,18 +19,19 @@ pub(crate) struct ShareMember {
     /// Whether it is an unconfigured queue handle. Cleared by its first acquisition; a stale value repeats a harmless step.
     is_unconfigured: AtomicBool,
     wanted: Mutex<Arc<Wanted>>,
-    /// Where the next look begins: partitions take turns.
+    /// The index of the partition that the next acquisition tries first, for round-robin order.
     turn: AtomicUsize,
 }
 
-/// What a member has subscribed to, as it was found last.
+/// A member's subscribed topics, and the share-partitions that they were last resolved to.
 #[derive(Debug, Default)]
 struct Wanted {
     topics: Vec<Arc<str>>,
-    /// The version of the broker's topics when it subscribed, and when they were looked for.
+    /// The version of the broker's topic list at the time of the subscription. `resolved_version` is the version at the
+    /// last resolution.
     since: u64,
     seen: u64,
-    /// Those that take turns with each other; the first ones go first.
+    /// The share-partitions in tiers of decreasing priority. Partitions within a tier are served round-robin.
     shares: Vec<Vec<Arc<SharePartition>>>,
 }
 
@@ -40,12 +41,12 @@ impl ShareMember {
         ShareMember { group, number, order, is_unconfigured, wanted: Mutex::default(), turn: AtomicUsize::new(0) }
     }
 
-    /// Is no member from now on.
+    /// Removes this member from its group.
     pub(crate) fn leave(&self) {
         self.group.leave(self.number);
     }
 
-    /// Takes records of these topics from now on. What the group has never had begins now, and durably.
+    /// Replaces the subscription. The start offsets of partitions that are new to the group are durable on return.
     pub(crate) fn subscribe(&self, topics: &[&str]) -> Result<()> {
         let rules = self.group.rules();
         for topic in topics {
@@ -53,7 +54,8 @@ impl ShareMember {
             if rules.as_ref().and_then(|rules| rules.dead_letters.as_deref()) == Some(*topic) {
                 let group = &self.group.name;
                 return Err(Error::illegal_state(format!(
-                    "{topic} is where group {group} puts its dead letters, which would go round for ever: use another group"
+                    "group {group} cannot subscribe to its own dead-letter topic {topic}, because failed \
+                     records would loop forever: use another group"
                 )));
             }
         }
@@ -67,7 +69,7 @@ impl ShareMember {
         }
         let wanted = self.find(topics, since)?;
         *self.wanted.lock() = Arc::new(wanted);
-        self.group.tell_free(); // who waits looks again
+        self.group.tell_free(); // waiting consumers must check the new topics
         Ok(())
     }
 
@@ -75,7 +77,7 @@ impl ShareMember {
         !self.wanted.lock().topics.is_empty()
     }
 
-    /// The topics that it has subscribed to.
+    /// Returns the subscribed topics.
     pub(crate) fn topics(&self) -> Vec<Arc<str>> {
         self.wanted.lock().topics.clone()
     }
@@ -85,7 +87,7 @@ impl ShareMember {
         let mut shares: Vec<Vec<_>> = Vec::new();
         for name in &topics {
             let topic = match self.group.shared.topics.get(name) {
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => continue, // not yet
+                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => continue, // not created yet
                 topic => topic?,
             };
             let found = self.group.share(&topic, since)?;
@@ -97,7 +99,7 @@ impl ShareMember {
         Ok(Wanted { topics, since, seen, shares })
     }
 
-    /// What it wants, as it is now.
+    /// Returns the subscription, and resolves it again if the broker's topics have changed.
     fn wanted(&self) -> Result<Arc<Wanted>> {
         let wanted = Arc::clone(&self.wanted.lock());
         if wanted.seen == self.group.shared.topics.version() {
@@ -111,17 +113,17 @@ impl ShareMember {
         Ok(found)
     }
 
-    /// The partitions of its topics, as they are now.
+    /// Returns the current share-partitions of the subscribed topics.
     #[cfg(feature = "server")]
     pub(super) fn shares(&self) -> Result<Vec<Arc<SharePartition>>> {
         Ok(self.wanted()?.shares.concat())
     }
 
-    /// Takes records from the next partition that has some.
+    /// Acquires records from the next partition that has any available.
     ///
     /// # Errors
     ///
-    /// The first partition's that has one, if no other has records.
+    /// Returns the first partition's error, but only if no other partition has records.
     pub(crate) fn acquire(&self, want: Want) -> Result<Option<Acquired>> {
         if self.is_unconfigured.load(Ordering::Acquire) {
             self.group.configure_queue(self.number)?;
@@ -147,7 +149,8 @@ impl ShareMember {
         failed.map_or(Ok(None), Err)
     }
 
-    /// Has `waiter` woken when another look may find more. Look once more after this call, then wait.
+    /// Registers `waiter` to be woken when more records may be available. To avoid a lost wake-up, try to acquire once
+    /// more after this call, and only then wait.
     pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Result<Watch> {
         let (wanted, group) = (self.wanted()?, Arc::clone(&self.group));
         group.waiters().add(group.freed() + 1, waiter);
@@ -167,7 +170,7 @@ impl ShareMember {
         self.group.tell_free();
     }
 
-    /// Gives back what it has in its hands. Returns how many records that were.
+    /// Releases all records that this member has acquired, and returns their number.
     pub(crate) fn give_back(&self, counts: bool) -> Result<u64> {
         let (mut len, mut outcome) = (0, Ok(()));
         for share in self.group.shares() {
@@ -187,7 +190,7 @@ impl Drop for ShareMember {
     }
 }
 
-/// Somebody who waits for records. Dropping it ends that.
+/// The registration of a waiter for available records. Dropping it unregisters the waiter.
 #[derive(Debug)]
 pub(crate) struct Watch {
     group: Arc<ShareGroup>,

@@ -1,28 +1,30 @@
-//! Facts about unfinished records that Kafka's state has no field for. They are stored with the state.
+//! Annotations of unfinished records: failure reasons and crash exemptions. Kafka's share state has no fields for them,
+//! so they are stored in a tagged field.
 
 use super::spans::{Span, Spans};
 use crate::sync::Arc;
 use crate::types::Offset;
 
-/// Longest failure reason that is kept, in bytes.
+/// The maximum length of a stored failure reason, in bytes.
 const REASON_LEN_MAX: usize = 4096;
 
-/// Once a partition has this many reasons, further ones are cut to [`SHORT_REASON_LEN_MAX`] bytes, to bound memory.
+/// Once a partition has this many failure reasons, further ones are truncated to [`SHORT_REASON_LEN_MAX`] bytes, to
+/// bound memory.
 const LONG_REASONS_MAX: usize = 1024;
 const SHORT_REASON_LEN_MAX: usize = 200;
 
-/// A fact about a range of offsets, as the state log stores it.
+/// A failure reason or crash exemption for a range of offsets, as the state log stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Note {
     pub(crate) first: Offset,
-    /// Inclusive.
+    /// The last offset, inclusive.
     pub(crate) last: Offset,
     pub(crate) fact: Fact,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
-    /// Why the last failed delivery failed.
+    /// The reason for the most recent failed delivery.
     Reason(Arc<str>),
     Excuse(Excuse),
 }
@@ -30,9 +32,9 @@ pub(crate) enum Fact {
 /// The deliveries of a record that do not count as attempts, because the process crashed while other groups had records in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Excuse {
-    /// Number of such deliveries.
+    /// The number of exempted deliveries.
     pub(crate) crashes: i16,
-    /// Delivery count of the last one, so that a second open does not excuse it again.
+    /// The delivery count of the last exempted delivery, so that a second open does not exempt it again.
     pub(crate) delivery: i16,
 }
 
@@ -56,17 +58,17 @@ impl<T: Clone + PartialEq> Span for Run<T> {
     }
 }
 
-/// The notes of one share partition.
+/// The failure reasons and crash exemptions of one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Notes {
     reasons: Spans<Run<Arc<str>>>,
     excuses: Spans<Run<Excuse>>,
-    /// Added since the last write.
+    /// The annotations that were added since the last write to the state log.
     unwritten: Vec<Note>,
 }
 
 impl Notes {
-    /// Applies a note that was read from the log.
+    /// Applies an annotation that was read from the state log.
     pub(super) fn apply(&mut self, Note { first, last, fact }: Note) {
         match fact {
             Fact::Reason(value) => {
@@ -102,25 +104,26 @@ impl Notes {
         self.reasons.find(offset).map(|(_, run)| run.value)
     }
 
-    /// Returns the largest excuse in a range of offsets. Records that are delivered together share it.
+    /// Returns the largest crash exemption in a range of offsets. It applies to all records that are delivered
+    /// together.
     pub(super) fn excuse_within(&self, first: Offset, last: Offset) -> Excuse {
         let from = self.excuses.find(first).map_or(first, |(from, _)| from);
         let excuses = self.excuses.within(from, last).map(|(_, run)| run.value);
         excuses.max_by_key(|excuse| (excuse.crashes, excuse.delivery)).unwrap_or_default()
     }
 
-    /// Drops the notes of records that are done or deleted.
+    /// Drops the annotations of records that are finished or deleted.
     pub(super) fn forget(&mut self, first: Offset, last: Offset) {
         self.reasons.take(first, last);
         self.excuses.take(first, last);
     }
 
-    /// Returns the notes that the next update must store.
+    /// Removes and returns the annotations that the next state update must store.
     pub(super) fn take_unwritten(&mut self) -> Vec<Note> {
         std::mem::take(&mut self.unwritten)
     }
 
-    /// Returns all notes, for a snapshot.
+    /// Returns all annotations, for a snapshot.
     pub(super) fn all(&self) -> Vec<Note> {
         let reasons = self.reasons.iter().map(|(first, run)| (first, run.last, Fact::Reason(run.value)));
         let excuses = self.excuses.iter().map(|(first, run)| (first, run.last, Fact::Excuse(run.value)));

@@ -1,8 +1,8 @@
 //! The stored settings of a queue, and joining its group with them.
 //!
-//! They are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored_settings). Only values that differ
-//! from the defaults are stored, beside a marker. Without the marker the settings are unknown: the queue is from a release that did
-//! not store them.
+//! Queue settings are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored_settings).
+//! Only values that differ from the defaults are stored, along with a marker key. Without the marker the settings are
+//! unknown, because the queue was created by a release that did not store them.
 
 use super::group::MemberKind;
 use super::groups::ShareGroups;
@@ -26,8 +26,8 @@ impl ShareGroups {
     ///
     /// # Errors
     ///
-    /// The errors of [`join`](ShareGroups::join), and of reading or writing the settings. A full disk is only logged: workers
-    /// must be able to empty it.
+    /// The errors of [`join`](ShareGroups::join), and of reading or writing the settings. A full disk is only logged,
+    /// because workers must be able to join in order to free space.
     pub(crate) fn join_queue(&self, name: &str, settings: Option<ShareConsumerConfig>) -> Result<Arc<ShareMember>> {
         let _altering = self.shared.settings.altering.lock();
         let stored = self.shared.settings.of(&self.shared, name);

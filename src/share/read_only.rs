@@ -1,4 +1,4 @@
-//! Share groups of a directory that another process has open, as their topic has them.
+//! Read-only access to the share groups of a directory that another process may have open, based on the state topic.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,11 +14,11 @@ use crate::sync::Arc;
 use crate::topic::{Partition, SHARE_STATE_TOPIC, TopicPlace, partition_for_group};
 use crate::types::{Offset, TopicPartition};
 
-/// Describes a share group by what is recorded of it. Records whose delivery has begun and not ended count as in somebody's hands.
+/// Describes a share group from its stored state. A record whose delivery has no recorded end counts as acquired.
 ///
 /// # Errors
 ///
-/// `GroupIdNotFound`, and why something that is recorded of it cannot be read.
+/// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
 pub(crate) fn describe_recorded(place: &TopicPlace, group: &str) -> Result<ShareGroupDescription> {
     let recorded = RecordedGroups::read_one(place, group)?;
     let shared = recorded.shared_topics(group)?;
@@ -27,11 +27,11 @@ pub(crate) fn describe_recorded(place: &TopicPlace, group: &str) -> Result<Share
     describe(place, group, states.take(group), &place.names_by_id()?)
 }
 
-/// Describes all share groups, as one after the other, with one pass over what is recorded.
+/// Describes all share groups with a single pass over the stored state.
 ///
 /// # Errors
 ///
-/// Why something that is recorded of one of them cannot be read.
+/// Fails if the stored state of any group cannot be read.
 pub(crate) fn describe_all_recorded(place: &TopicPlace) -> Result<Vec<ShareGroupDescription>> {
     let recorded = RecordedGroups::read_all(place)?;
     let (mut states, names) = (States::read(place, |_| true)?, place.names_by_id()?);
@@ -50,7 +50,7 @@ fn describe(
 ) -> Result<ShareGroupDescription> {
     let mut partitions = Vec::new();
     for (key, stored) in states {
-        let Some(topic) = names.get(&key.topic_id) else { continue }; // deleted
+        let Some(topic) = names.get(&key.topic_id) else { continue }; // the topic was deleted
         match place.open_read_only(&TopicPartition::new(topic.as_ref(), key.partition)) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
             partition => partitions.push(describe_stored(place, &*partition?, &stored)?),
@@ -62,21 +62,21 @@ fn describe(
     Ok(ShareGroupDescription { listing, members: Vec::new(), partitions })
 }
 
-/// What a share group has still to do in a partition, by what is recorded.
+/// The offsets that a share group has not finished in one partition, according to its stored state.
 #[derive(Debug)]
 pub(crate) struct Unfinished(InFlight);
 
 impl Unfinished {
-    /// All of a partition, for a group that has not begun with it.
+    /// Treats all offsets from `start` on as unfinished, for a group that has no state for the partition.
     pub(crate) fn all_from(start: Offset) -> Self {
         Unfinished(InFlight::new(start))
     }
 
-    /// Reads what is recorded.
+    /// Reads the stored state of `group` for `partition`.
     ///
     /// # Errors
     ///
-    /// `GroupIdNotFound`, and why something that is recorded of the group cannot be read.
+    /// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
     pub(crate) fn read(place: &TopicPlace, group: &str, partition: &Partition) -> Result<Self> {
         let recorded = RecordedGroups::read_one(place, group)?;
         let mut states = States::read(place, |key| key.group == group)?;
@@ -93,17 +93,17 @@ impl Unfinished {
         Ok(Unfinished(in_flight))
     }
 
-    /// The first offset from `from` on that is not done.
+    /// Returns the first unfinished offset at or after `from`.
     pub(crate) fn next_from(&self, from: Offset) -> Offset {
         self.0.unfinished_from(from).map_or(self.0.end().max(from), |(first, _)| first)
     }
 }
 
-/// What is recorded of the partitions that groups share.
+/// The share-partition states that were read from the state topic.
 struct States {
-    /// Of each group, what is known of its partitions.
+    /// The states of each group's share-partitions.
     by_group: HashMap<String, Vec<(StateKey, Stored)>>,
-    /// Partitions of the topic of which a part cannot be read.
+    /// The corrupt partitions of the state topic, with their errors.
     damaged: BTreeMap<i32, Error>,
     count: i32,
 }
@@ -127,7 +127,8 @@ impl States {
         Ok(states)
     }
 
-    /// Refuses a group if something is missing that has to be there, by `shared`, and may have been where the damage is.
+    /// Fails if a share-partition listed in `shared` has no state, and its state belongs to a corrupt partition of the
+    /// state topic.
     fn check(&self, group: &str, shared: &[SharedTopic]) -> Result<()> {
         if self.damaged.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Reading the records that a plan names.
+//! Reading of the records in a read plan.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -9,21 +9,21 @@ use crate::log::{RecordQueue, Records};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
-/// What is fetched of a partition and not handed out yet.
+/// Reads the records of a partition, and buffers those that were fetched but not yet delivered.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// Where it goes on.
+    /// The offset of the first buffered record.
     next: Offset,
     queue: Option<RecordQueue>,
-    /// At which the queue was fetched.
+    /// The isolation level at which the buffered records were fetched.
     level: Option<IsolationLevel>,
-    /// Whether nothing more is handed out.
+    /// Whether the share-partition has stopped delivering records.
     is_closed: bool,
 }
 
 impl Reader {
-    /// Reads up to `count` records of a plan, or with `is_whole` up to the end of the batch that the last one is in. All that lies
-    /// before their [`next_offset`](Records::next_offset) has been looked at.
+    /// Reads up to `count` records of a plan. With `whole_batches`, it continues to the end of the last record's batch.
+    /// The result covers all planned offsets below its [`next_offset`](Records::next_offset).
     pub(super) fn read(
         &mut self,
         partition: &Partition,
@@ -46,24 +46,24 @@ impl Reader {
                 _ => records.ending_at(plan.last + 1),
             };
         } else if !queue.is_empty() {
-            (self.next, self.queue) = (records.next_offset(), Some(queue)); // else it would keep a file that is gone
+            (self.next, self.queue) = (records.next_offset(), Some(queue)); // an empty buffer would pin a deleted segment
         }
         Ok(records)
     }
 
-    /// The next reads are at this level. What was fetched at another one is not handed out.
+    /// Sets the isolation level of later reads, and discards records that were buffered at another level.
     pub(super) fn set_level(&mut self, level: IsolationLevel) {
         if self.level.replace(level) != Some(level) {
             self.forget();
         }
     }
 
-    /// Has the next read fetch anew.
+    /// Discards the buffered records, so that the next read fetches again.
     pub(super) fn forget(&mut self) {
         self.queue = None;
     }
 
-    /// Lets go of what was fetched. Nothing more is handed out.
+    /// Discards the buffered records and marks the reader as closed.
     pub(super) fn close(&mut self) {
         (self.queue, self.is_closed) = (None, true);
     }
@@ -73,7 +73,7 @@ impl Reader {
     }
 }
 
-/// First and last offset of records that follow each other without a hole.
+/// Returns the first and last offset of each run of consecutive offsets in `records`.
 pub(super) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
     let Some(first) = records.iter().next().map(|record| record.offset()) else { return Vec::new() };
     let len = Offset::try_from(records.len()).unwrap_or(Offset::MAX);
@@ -90,7 +90,8 @@ pub(super) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
     runs
 }
 
-/// What tells keys from each other; `None` for a record without one. Nobody can choose keys that have the same.
+/// Returns the hash of the first record's key, or `None` if it has no key. The hasher is randomly seeded, so producers
+/// cannot choose keys that collide.
 pub(super) fn key_of(records: &Records, hasher: &RandomState) -> Option<u64> {
     Some(hasher.hash_one(records.iter().next()?.key()?))
 }

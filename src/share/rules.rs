@@ -1,4 +1,4 @@
-//! The settings of a share group, as the records of a partition need them.
+//! The settings of a share group, in the form that its share-partitions use.
 
 use std::hash::BuildHasher;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::in_flight::Next;
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
 
-/// What all members of a group agree on.
+/// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(super) delivery_limit: i16,
@@ -17,15 +17,15 @@ pub(crate) struct Rules {
     pub(super) isolation_level: IsolationLevel,
     pub(super) begins: AutoOffsetReset,
     pub(super) allows_renewal: bool,
-    /// Where dead letters go; `None`: there are none.
+    /// The dead-letter topic, or `None` if dead letters are disabled.
     pub(super) dead_letters: Option<String>,
     pub(super) copies_dead: bool,
-    /// How long remote members have their records.
+    /// The acquisition lock duration for remote members.
     #[cfg(feature = "server")]
     pub(super) lock: Duration,
     backoff: Duration,
     backoff_max: Duration,
-    /// All of them as text, for a comparison.
+    /// All group settings as key and value, for comparing the settings of two members.
     pub(super) settings: Vec<(&'static str, String)>,
 }
 
@@ -49,7 +49,7 @@ impl Rules {
         }
     }
 
-    /// Refuses a member with others.
+    /// Checks that a joining member's settings, `joining`, equal these settings.
     pub(super) fn check_same(&self, group: &str, others: &Rules) -> Result<()> {
         let differs = |((key, own), (_, other)): (&(&'static str, String), &(&'static str, String))| {
             (own != other).then(|| (*key, own.clone(), other.clone()))
@@ -60,28 +60,32 @@ impl Rules {
             let key = own.iter().find(|key| !other.contains(key)).or(other.iter().find(|key| !own.contains(key)));
             let key = key.copied().unwrap_or_default();
             return Err(Error::illegal_state(format!(
-                "a member of group {group} has another {key}: all have to agree"
+                "cannot join group {group}: {key} differs from that of its current members; all members must \
+                 use the same value"
             )));
         }
         match self.settings.iter().zip(&others.settings).find_map(differs) {
             None => Ok(()),
             Some((key, own, other)) => Err(Error::illegal_state(format!(
-                "the members of group {group} have {key} {own}, and this one has {other}: all have to agree"
+                "cannot join group {group}: its members have {key} {own}, and this one has {other}; all members \
+                 must use the same value"
             ))),
         }
     }
 
-    /// Whether a record with so many deliveries behind it is handed out without others: one of them may be what makes a batch fail.
+    /// Returns whether a record with this delivery count is delivered on its own, because it may be the record that
+    /// makes its batch fail.
     pub(super) fn makes_alone(&self, count: i16) -> bool {
         0 < count && self.delivery_limit <= count.saturating_mul(2)
     }
 
-    /// What becomes of a record that the group gives up.
+    /// Returns the state that a rejected or exhausted record enters.
     pub(super) fn given_up(&self) -> Next {
         if self.dead_letters.is_some() { Next::Dead } else { Next::Archived }
     }
 
-    /// How long a record waits after so many deliveries. `seed` spreads those that have failed together.
+    /// Returns the retry backoff after `count` deliveries. `seed` selects the jitter, which spreads out records that
+    /// failed together.
     pub(super) fn wait_after(&self, count: i16, seed: u64) -> Duration {
         let count = u32::from(count.unsigned_abs());
         let wait = self.backoff.saturating_mul(count.saturating_pow(4)).min(self.backoff_max);
@@ -95,12 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retries_come_later_and_later() {
+    fn retry_backoff_grows_with_jitter_up_to_the_maximum() {
         let rules = Rules::new(&ShareConsumerConfig::new().group_id("g"));
         let seconds = |count| {
             let waits: Vec<_> = (0..1000).map(|seed| rules.wait_after(count, seed).as_secs_f64()).collect();
             let [least, most] = [f64::min, f64::max].map(|choose| waits.iter().copied().reduce(choose).unwrap());
-            assert!(least < most || count == i16::MAX, "they do not come all at once");
+            assert!(least < most || count == i16::MAX, "the backoff has no jitter");
             (least, most)
         };
         for (count, expected) in [(1, 1.0), (2, 16.0), (3, 81.0), (4, 256.0), (19, 86_400.0), (i16::MAX, 86_400.0)] {
@@ -112,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_half_of_the_deliveries_is_alone() {
+    fn second_half_of_delivery_attempts_is_unbatched() {
         let alone =
             |limit, count| Rules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit)).makes_alone(count);
         assert_eq!([0, 1, 2, 3, 4].map(|count| alone(5, count)), [false, false, false, true, true]);
@@ -120,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_other_settings_is_told_which() {
+    fn settings_mismatch_error_names_the_setting() {
         let rules = |config: ShareConsumerConfig| Rules::new(&config.group_id("g"));
         let own = rules(ShareConsumerConfig::new());
         own.check_same("g", &rules(ShareConsumerConfig::new().max_poll_records(7))).unwrap();

@@ -1,8 +1,12 @@
-//! A partition that a group shares: hands out its records, and writes down what becomes of them.
+//! A share-partition: it delivers the records of one partition to a group, and persists their state changes.
 //!
-//! A change takes three steps: it is marked, under the lock of the state; whoever comes first appends all that is marked by
-//! then; and it takes effect, or is taken back. No lock that others need is held during the append, and nobody waits for a
-//! sync.
+//! A state change takes three steps:
+//!
+//! 1. It is marked as pending under the `state` lock.
+//! 2. The first thread to lock `writer` appends all pending changes to the state log.
+//! 3. The change is applied if the append succeeded, and rolled back otherwise.
+//!
+//! The `state` and `reader` locks are not held during the append, and no step waits for an fsync.
 
 mod acknowledge;
 mod acquire;
@@ -27,24 +31,25 @@ use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLo
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{Offset, TopicPartition};
 
-/// What a group knows of one partition, and the way to it.
+/// The state of one partition for one share group, with its record reader and its state log writer.
 pub(crate) struct SharePartition {
     pub(super) group: Arc<ShareGroup>,
     pub(super) partition: Arc<Partition>,
-    /// Locked by who takes records, before `state`.
+    /// Locked while records are acquired. It is locked before `state`.
     reading: Mutex<Reader>,
-    /// Locked by who writes, before `state`.
+    /// Locked while the state log is written. It is locked before `state`.
     pub(super) writing: Mutex<StateWriter>,
     pub(super) state: Mutex<ShareState>,
-    /// Nobody writes dead letters any more.
+    /// Notified when a thread stops writing or redriving this partition's dead letters.
     pub(super) are_buried: Condvar,
-    /// When the timer comes next, as far as it was told: so that nobody tells it again. Set by those who have changed the state.
+    /// The time for which the timer is scheduled, to avoid scheduling it again. Set by threads that have changed the
+    /// state.
     timer_at: AtomicU64,
-    /// Whether it is durable where the group began. Set once.
+    /// Whether the initial start offset is durable. Set once.
     is_begun: AtomicBool,
 }
 
-/// Without the group, which would show it again.
+/// Prints only the group's name, because the group's `Debug` output contains this share-partition.
 impl fmt::Debug for SharePartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (group, partition) = (&self.group.name, self.partition.name());
@@ -55,34 +60,34 @@ impl fmt::Debug for SharePartition {
 #[derive(Debug, Default)]
 pub(super) struct ShareState {
     pub(super) in_flight: InFlight,
-    /// What is to be written, and what will have become of that.
+    /// The pending changes for the next append. `round` receives the result of that append.
     changes: Vec<Change>,
     round: Arc<Round>,
     overruns: Overruns,
-    /// When the pause ends that an isolated record of this partition has caused or waits for.
+    /// The end of the pause of other groups that a suspected poison record of this partition has caused or waits for.
     isolated_until: Option<Micros>,
-    /// Records that were deleted before they were done.
+    /// The number of records that were deleted before they were finished.
     pub(super) lost: u64,
-    /// Why the last dead letter could not be written, and when to try again.
+    /// The error of the last failed dead-letter write, and the time of the next attempt.
     pub(super) dead_letters: Option<(Error, Micros)>,
-    /// Who is writing dead letters: others would write the same.
+    /// The thread that is writing dead letters. Only one may do so, or dead letters would be duplicated.
     pub(super) buried_by: Option<ThreadId>,
-    /// Whether no more of them are written.
+    /// Whether the broker is closing, so that no more dead letters are written.
     pub(super) is_closing: bool,
-    /// Whether the timer is to say that records are free.
+    /// Whether the timer must wake the members because records have become available.
     frees: bool,
-    /// When the timer tries again what could not be written.
+    /// The earliest time at which the timer runs again after a failed write.
     paused_until: Micros,
-    /// When somebody was last seen to work on it: if the process did not run since, it counts from there.
+    /// The time of the last activity. If the process was suspended, locks are extended by the time since then.
     seen: Micros,
-    /// Whether it has one of the group's suspects in hand.
+    /// Whether this partition holds the group's single slot for a suspected poison record.
     has_suspect: bool,
-    /// Why it can be used no more.
+    /// The error that all operations return once the share-partition is closed or deleted.
     pub(super) ended: Option<Error>,
     pub(super) counts: Counts,
 }
 
-/// What has happened to records since the open.
+/// Counters of record events since the broker was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) acquired: u64,
@@ -91,15 +96,15 @@ pub(crate) struct Counts {
     pub(crate) rejected: u64,
     pub(crate) expired: u64,
     pub(crate) dead_letters: u64,
-    /// Time from taking to ending, of all of them together.
+    /// The total time from acquisition to the end of delivery, summed over all records.
     pub(crate) in_hand: Micros,
 }
 
-/// What is appended together.
+/// The result of one append to the state log, shared by all changes that the append contains.
 #[derive(Debug, Default)]
 pub(crate) struct Round(OnceLock<Result<PendingWrite>>);
 
-/// Time until what could not be written is tried again.
+/// The delay before a failed write to the state log is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 impl SharePartition {
@@ -129,7 +134,7 @@ impl SharePartition {
         self.partition.name()
     }
 
-    /// The time for locks and waits.
+    /// Returns the monotonic time that locks and delays are measured in.
     pub(super) fn now(&self) -> Micros {
         self.group.shared.micros(self.group.shared.clock.instant())
     }
@@ -142,16 +147,16 @@ impl SharePartition {
         self.is_begun.store(true, Ordering::Release);
     }
 
-    /// Makes it durable where the group began. The caller holds no lock.
+    /// Syncs the state log, so that the initial start offset is durable. The caller must not hold a lock.
     pub(super) fn sync_beginning(&self) -> Result<()> {
         let log = Arc::clone(&self.writing.lock().log);
         log.sync_to(log.log_end()?)
     }
 
-    /// The rules of the group have become known, or are others. Returns what is to be [written](SharePartition::write), if there is
-    /// anything.
+    /// Applies new or changed group settings. If that changes any record, returns the round that the caller must
+    /// [write](SharePartition::write).
     pub(super) fn begin(&self, rules: &Rules) -> Option<Arc<Round>> {
-        let _reading = self.reading.lock(); // nobody is just taking what changes its place here
+        let _reading = self.reading.lock(); // no acquisition may be reading the records that this changes
         let mut state = self.state.lock();
         let changes = state.in_flight.begin(rules);
         self.call_timer(&state);
@@ -160,7 +165,8 @@ impl SharePartition {
         has_some.then(|| Arc::clone(&state.round))
     }
 
-    /// Appends what is marked, unless somebody has. The caller holds no lock.
+    /// Appends the pending changes of `round`, unless another thread already has, and returns the result. The caller
+    /// must not hold a lock.
     pub(crate) fn write(&self, round: &Arc<Round>) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();
@@ -172,7 +178,7 @@ impl SharePartition {
                 return outcome.clone();
             }
             let now = shared.clock.now();
-            // A round without an outcome is the one that is being filled: they are taken one after the other.
+            // Rounds are written one at a time, so a round without a result is the one that is currently being filled.
             let (changes, update, ended) = {
                 let mut state = self.state.lock();
                 state.round = Arc::default();
@@ -184,7 +190,7 @@ impl SharePartition {
                 let notes = state.in_flight.notes_mut().take_unwritten();
                 (changes, Update { start, ranges, done_count, notes, ..Update::default() }, state.ended.clone())
             };
-            // Nothing may follow the word that the state is gone.
+            // No update may follow the tombstone that deletes the state.
             let outcome = ended.map_or(Ok(()), Err).and_then(|()| self.check_exists());
             let outcome = outcome.and_then(|()| writer.update(update, now));
             let frees = {
@@ -206,7 +212,7 @@ impl SharePartition {
                 frees
             };
             if outcome.is_ok() && writer.wants_snapshot() {
-                // What fails is tried again with the next change.
+                // A failed snapshot is retried with the next change.
                 let _ = self.write_snapshot(&mut writer, false);
             }
             let written = |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.log.durability);
@@ -224,7 +230,7 @@ impl SharePartition {
         outcome
     }
 
-    /// Whether so many records are in hand, or wait, that no new ones are taken.
+    /// Returns whether so many records are acquired or waiting that no new records may be acquired.
     pub(super) fn is_held_up(&self, state: &ShareState) -> bool {
         let held = usize::try_from(state.in_flight.held_count()).unwrap_or(usize::MAX);
         self.group.rules().is_some_and(|rules| rules.locks_max <= held || state.in_flight.is_full(&rules))
@@ -236,7 +242,7 @@ impl SharePartition {
         }
     }
 
-    /// Makes the retries runnable that are due. Returns whether there were any.
+    /// Makes the due retries runnable. Returns whether there were any.
     fn queue_due_retries(&self, state: &mut ShareState) -> bool {
         let Some(due) = state.in_flight.next_retry() else { return false };
         let now = self.now();
@@ -247,7 +253,7 @@ impl SharePartition {
         state.in_flight.free_due((now, self.group.shared.clock.now()))
     }
 
-    /// Exempts the deliveries that a crash has interrupted from the delivery limit, and writes that.
+    /// Exempts the deliveries that a crash has interrupted from the delivery limit, and appends that to the state log.
     pub(super) fn excuse_interruptions(&self) -> Result<()> {
         let round = {
             let mut state = self.state.lock();
@@ -263,7 +269,7 @@ impl SharePartition {
         Ok(state.in_flight.backlog(self.partition.high_watermark()?))
     }
 
-    /// Appends all of the state.
+    /// Appends a snapshot of the whole state.
     pub(super) fn write_snapshot(&self, writer: &mut StateWriter, is_reset: bool) -> Result<Offset> {
         let now = (self.now(), self.group.shared.clock.now());
         let (all, notes) = {
@@ -273,7 +279,8 @@ impl SharePartition {
         writer.snapshot(all, &notes, is_reset, now.1)
     }
 
-    /// If the record that may end the process has come out of somebody's hands, the next one may be tried.
+    /// Frees the group's slot for a suspected poison record if that record's delivery has ended. Returns whether it
+    /// did.
     fn let_go_of_suspect(&self, state: &mut ShareState) -> bool {
         let is_over = state.has_suspect && !state.in_flight.has_suspect();
         if is_over {
@@ -283,7 +290,7 @@ impl SharePartition {
         is_over
     }
 
-    /// Records that are gone from the log cannot be worked on any more.
+    /// Advances the start offset to the log start offset, and counts the deleted unfinished records as lost.
     pub(super) fn follow_log_start(&self, state: &mut ShareState) -> Result<()> {
         let log_start = self.partition.log_start()?;
         if state.in_flight.start() < log_start {
@@ -294,13 +301,13 @@ impl SharePartition {
                 tracing::warn!(group, %partition, lost, "records were deleted before the share group was done with them");
             }
             self.let_go_of_suspect(state);
-            state.frees = true; // what waited for them, by key or as a suspect
+            state.frees = true; // records may have waited for their keys or for the poison slot
             self.call_timer(state);
         }
         Ok(())
     }
 
-    /// The state, as long as it is of use.
+    /// Locks the state. Fails if the share-partition is closed or its topic was deleted.
     pub(super) fn usable(&self) -> Result<MutexGuard<'_, ShareState>> {
         self.check_exists()?;
         let state = self.state.lock();
@@ -315,7 +322,7 @@ impl SharePartition {
         self.partition.check_exists()
     }
 
-    /// Writes what is marked, whoever marked it, and waits for what is being written.
+    /// Writes the pending changes of all threads, and waits for a write in progress.
     fn write_rest(&self) -> Result<()> {
         let round = {
             let state = self.state.lock();
@@ -330,7 +337,7 @@ impl SharePartition {
         }
     }
 
-    /// Gives back what anybody has, without counting it as a try, and hands out nothing more.
+    /// Stops deliveries and releases all acquired records, without counting their deliveries as attempts.
     pub(super) fn close(&self) -> Result<()> {
         self.reading.lock().close();
         self.end_dead_letters();
@@ -339,16 +346,16 @@ impl SharePartition {
         given_back
     }
 
-    /// Has the group go on at `start`, whatever was done before. The caller holds the lock for writing.
+    /// Discards the in-flight state and restarts at `start`. The caller must hold the `writer` lock.
     pub(super) fn begin_anew(&self, start: Offset) -> Result<()> {
         let mut state = self.usable()?;
         state.in_flight = InFlight::new(start);
-        state.changes.clear(); // of what was there before
+        state.changes.clear(); // they refer to the discarded state
         self.let_go_of_suspect(&mut state);
         Ok(())
     }
 
-    /// Nothing can be done with it from now on.
+    /// Makes all later operations on this share-partition fail with `error`.
     pub(super) fn finish(&self, error: Error) {
         let (had_suspect, was_isolated) = {
             let mut state = self.state.lock();
@@ -372,12 +379,12 @@ impl SharePartition {
         Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(self.partition.name())
     }
 
-    /// The last reason that somebody gave for a record.
+    /// Returns the most recent failure reason of the record at `offset`.
     pub(super) fn reason(state: &ShareState, offset: Offset) -> Option<String> {
         state.in_flight.notes().reason(offset).map(|reason| reason.to_string())
     }
 
-    /// Writes that dead letters are where they belong.
+    /// Archives records whose dead letters are durable, and appends that change to the state log.
     pub(super) fn bury(&self, first: Offset, last: Offset) -> Result<()> {
         let round = {
             let mut state = self.state.lock();
@@ -402,7 +409,7 @@ mod tests {
     use crate::queue::QueueConfig;
 
     #[test]
-    fn reasons_go_with_their_records() {
+    fn failure_reasons_are_dropped_with_their_records() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("");
@@ -413,7 +420,7 @@ mod tests {
         let share = broker.engine().shares.find("mails").unwrap().shares().remove(0);
         let count = || share.state.lock().in_flight.notes().all().len();
         rejected.reject("no such address").wait().unwrap();
-        assert_eq!(count(), 0, "nobody will ask for it");
+        assert_eq!(count(), 0, "the reason of an archived record is not kept");
         failed.fail("busy").wait().unwrap();
         assert_eq!(count(), 1);
         share.partition.delete_records(2).unwrap();

@@ -1,4 +1,4 @@
-//! The space of finished records and of superseded share state.
+//! Retention for share groups: deletion of finished records, and pruning of superseded share state.
 //!
 //! A record is removed only after every share group of its topic has durably finished it. A group whose state is lost has finished
 //! nothing. Space is freed at each retention check, and on demand when the disk or the store is full.
@@ -26,13 +26,16 @@ const PRUNE_CHECK_BYTES: u64 = 64 << 10;
 /// The superseded state that may remain on a full disk, in all partitions together. It is a small part of the default reserve.
 const SUPERSEDED_BYTES_MAX: u64 = 128 << 10;
 
-/// A sender inspects at most this many unfinished ranges of a share partition, because its workers wait meanwhile.
+/// A producer that reclaims space inspects at most this many unfinished ranges of a share-partition, because the
+/// partition's workers are blocked meanwhile.
 const SENDER_RANGES_MAX: usize = 10_000;
 
-/// The locks and the progress of freeing. `freeing` is locked before `pruning`, and both before any lock of a group.
+/// The locks and the progress of share group retention. `freeing` is locked before `pruning`, and both before any lock
+/// of a group.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// Held while finished records are removed. Contains the bytes appended to all logs when a sender last did so.
+    /// Held while finished records are removed. Contains the total bytes appended to all logs when a producer last
+    /// reclaimed space.
     freeing: Mutex<Option<u64>>,
     /// The number of backups in progress. Written and read under `freeing`.
     backups: AtomicUsize,
@@ -65,16 +68,18 @@ impl Shared {
 }
 
 impl ShareGroups {
-    /// Keeps all records for a backup. It copies the state first, so it needs the records that are finished while it runs.
+    /// Retains all records during a backup. The backup copies the share state first, so it needs the records that are
+    /// finished while it runs.
     pub(crate) fn hold_for_backup(&self) -> BackupHold<'_> {
         let _freeing = self.space.freeing.lock();
         self.space.backups.fetch_add(1, Ordering::Relaxed);
         BackupHold(&self.space)
     }
 
-    /// Frees what can be freed, for a sender that has found the disk or the store full. The caller holds no lock.
+    /// Frees as much space as possible, for a producer that has found the disk full or hit `store.max.bytes`. The
+    /// caller must not hold a lock.
     ///
-    /// It returns at once if nothing was appended since the last call, because no record can have been finished.
+    /// Returns immediately if nothing was appended since the last call, because no record can have been finished.
     #[cold]
     pub(crate) fn reclaim(&self) {
         let mut changed = Vec::new();
@@ -82,14 +87,15 @@ impl ShareGroups {
             let mut last = self.space.freeing.lock();
             let appended = Some(self.shared.topics.usage().appended());
             if std::mem::replace(&mut *last, appended) != appended {
-                // The sender reports the lack of space. Other errors recur at the next retention check.
+                // The producer reports the lack of space. Other errors recur at the next retention check.
                 let _ = self.free(Urgency::Full, SENDER_RANGES_MAX, &mut changed);
             }
         }
         wake(&changed);
     }
 
-    /// Frees the finished records of all queues, and superseded state. Returns the bytes of the records, and the first error.
+    /// Deletes the finished records of all queues, and superseded state. Returns the bytes of records freed, and the
+    /// first error.
     pub(crate) fn free_finished(&self, urgency: Urgency) -> (u64, Result<()>) {
         let mut changed = Vec::new();
         let outcome = {
@@ -100,7 +106,7 @@ impl ShareGroups {
         outcome
     }
 
-    /// Deletes superseded state. What fails is tried again by the next call.
+    /// Deletes superseded state. Failures are retried by the next call.
     pub(crate) fn prune(&self) {
         let is_full = self.shared.topics.reserve().is_disk_full();
         let mut changed = Vec::new();
@@ -111,7 +117,8 @@ impl ShareGroups {
         wake(&changed);
     }
 
-    /// Other workers wait here while one prunes, so that they cannot use up the space that it needs.
+    /// Prunes the state if enough was appended since the last time. Other workers block here meanwhile, so that they
+    /// cannot use up the space that pruning needs.
     fn prune_for_worker(&self) {
         let (topics, space) = (&self.shared.topics, &self.space);
         let is_due = || space.pruned_at.load(Ordering::Relaxed) + PRUNE_CHECK_BYTES <= topics.usage().appended();
@@ -127,10 +134,11 @@ impl ShareGroups {
         wake(&changed);
     }
 
-    /// Adds the partitions whose waiters must be woken to `changed`.
+    /// Deletes finished records and superseded state. Adds the partitions whose waiters must be woken to `changed`.
     fn free(&self, urgency: Urgency, ranges_max: usize, changed: &mut Vec<Arc<Partition>>) -> (u64, Result<()>) {
         let topics = &self.shared.topics;
-        // The rewinds are read first, so that they reveal any group that the next step misses.
+        // The rewind counters are read first, so that they reveal a group that is added or reset after the groups are
+        // listed.
         let queues = topics.queue_partitions().into_iter().filter(|_| self.space.backups.load(Ordering::Relaxed) == 0);
         let queues: Vec<_> = queues.filter_map(|queue| Some((queue.log().ok()?.share_rewinds(), queue))).collect();
         let readers = self.readers();
@@ -169,7 +177,8 @@ impl ShareGroups {
         readers
     }
 
-    /// The caller holds `pruning`. A partition with corrupt state stays as it is, or the loss would no longer be detected.
+    /// Prunes the partitions of the state topic that are mostly superseded. The caller must hold `pruning`. A corrupt
+    /// partition is skipped, or the loss of its state would no longer be detected.
     fn prune_logs(&self, urgency: Urgency, changed: &mut Vec<Arc<Partition>>) {
         let Ok(Some(topic)) = self.shared.log.existing_topic() else { return };
         let is_usable = |log: &&Arc<Partition>| log.is_made() && self.shared.log.is_known(log.name().partition());
@@ -194,7 +203,7 @@ impl ShareGroups {
                 shares.map(|share| live_bytes(share, urgency)).sum::<u64>() + self.shared.log.orphan_bytes(number);
             if log.size().is_ok_and(|size| 2 * live + superseded_max < size) {
                 if let Err(error) = self.prune_log(log) {
-                    tracing::warn!("old state of share groups could not be deleted: {error}");
+                    tracing::warn!("cannot delete superseded share group state: {error}");
                 }
                 changed.push(Arc::clone(log));
             }
@@ -204,7 +213,7 @@ impl ShareGroups {
     /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
     fn prune_log(&self, partition: &Arc<Partition>) -> Result<()> {
         let (log, now) = (partition.log()?, self.shared.clock.now());
-        // The shares are listed after this, so that state which is added meanwhile is not deleted.
+        // The share-partitions are listed after the roll, so that state which is added meanwhile is not deleted.
         let end = log.roll_now().unwrap_or_else(|_| log.log_end());
         for share in self.shares_by_log().remove(&partition.name().partition()).unwrap_or_default() {
             let mut writer = share.writing.lock();
@@ -231,7 +240,7 @@ impl ShareGroups {
 
 /// Estimates the size of a share partition's next snapshot.
 fn live_bytes(share: &SharePartition, urgency: Urgency) -> u64 {
-    /// A batch with a snapshot that has no ranges.
+    /// The approximate size of a batch that holds a snapshot without ranges.
     const EMPTY_SNAPSHOT: u64 = 200;
     let writer = share.writing.lock();
     let state = share.state.lock();

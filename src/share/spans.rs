@@ -1,25 +1,25 @@
-//! Maps from offsets to what holds for all records from there to a last one.
+//! A run-length encoded map from offsets to values.
 
 use std::collections::BTreeMap;
 
 use crate::types::Offset;
 
-/// What holds for a run of records.
+/// A value that applies to a run of consecutive offsets, and stores the run's last offset.
 pub(super) trait Span: Clone {
-    /// The last of them, inclusive.
+    /// Returns the last offset of the run, inclusive.
     fn last(&self) -> Offset;
 
     fn up_to(self, last: Offset) -> Self;
 
-    /// Whether both can be one, if they follow each other.
+    /// Returns whether two runs can be merged if they are adjacent.
     fn joins(&self, other: &Self) -> bool;
 }
 
-/// Runs by their first offset, which do not overlap.
+/// A map of non-overlapping runs, keyed by their first offsets.
 #[derive(Clone, Debug)]
 pub(super) struct Spans<T> {
     runs: BTreeMap<Offset, T>,
-    /// Records in all of them.
+    /// The total number of offsets in all runs.
     len: i64,
 }
 
@@ -30,12 +30,11 @@ impl<T> Default for Spans<T> {
 }
 
 impl<T: Span> Spans<T> {
-    /// Number of records.
+    /// Returns the total number of offsets in all runs.
     pub(super) fn len(&self) -> i64 {
         self.len
     }
 
-    /// Number of runs.
     pub(super) fn run_count(&self) -> usize {
         self.runs.len()
     }
@@ -52,28 +51,30 @@ impl<T: Span> Spans<T> {
         self.runs.iter().map(|(first, run)| (*first, run.clone()))
     }
 
-    /// The run that `offset` is in.
+    /// Returns the run that contains `offset`, with its first offset.
     pub(super) fn find(&self, offset: Offset) -> Option<(Offset, T)> {
         let (first, run) = self.runs.range(..=offset).next_back()?;
         (offset <= run.last()).then(|| (*first, run.clone()))
     }
 
-    /// The first run that has something from `offset` on.
+    /// Returns the first run that ends at or after `offset`.
     pub(super) fn next_from(&self, offset: Offset) -> Option<(Offset, T)> {
         self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.clone())))
     }
 
-    /// The run that begins at `first`, to be changed in everything but its length.
+    /// Returns the run that starts at `first`. The caller must not change its last offset.
     pub(super) fn at(&mut self, first: Offset) -> Option<&mut T> {
         self.runs.get_mut(&first)
     }
 
-    /// The runs that begin within these offsets: all of them, where [`cut`](Spans::cut) was called at both ends.
+    /// Returns the runs that start from `first` to `last`. To include partly overlapping runs, [split](Spans::cut) at
+    /// both ends first.
     pub(super) fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
         self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
     }
 
-    /// Has a run begin at `at`, if one goes over it. Returns the part before and the new one behind.
+    /// Splits the run that spans `offset`, so that a new run starts there. Returns the first offset of the original
+    /// run, and the new run.
     pub(super) fn cut(&mut self, at: Offset) -> Option<(Offset, T)> {
         let (first, run) = self.runs.range_mut(..at).next_back().filter(|(_, run)| at <= run.last())?;
         let (first, behind) = (*first, run.clone());
@@ -82,7 +83,7 @@ impl<T: Span> Spans<T> {
         Some((first, behind))
     }
 
-    /// Of runs that come in order: much faster, and in less memory, than one after the other.
+    /// Builds a map from sorted runs. This is much faster and uses less memory than inserting them one at a time.
     pub(super) fn in_order(runs: impl Iterator<Item = (Offset, T)>) -> Self {
         let (mut joined, mut len): (Vec<(Offset, T)>, _) = (Vec::new(), 0);
         for (first, run) in runs {
@@ -97,12 +98,13 @@ impl<T: Span> Spans<T> {
         Spans { runs: joined.into_iter().collect(), len }
     }
 
-    /// Whether nothing is at `offset` or behind it. Most runs come in their order: they need no search.
+    /// Returns whether all runs end before `offset`. Most runs are inserted in order, and this check saves them a
+    /// search.
     fn all_before(&self, offset: Offset) -> bool {
         self.runs.last_key_value().is_none_or(|(_, run)| run.last() < offset)
     }
 
-    /// Adds a run, and joins it with its neighbours where that changes nothing.
+    /// Inserts a run, and merges it with adjacent runs that have the same value.
     pub(super) fn insert(&mut self, mut first: Offset, mut run: T) {
         self.len += run.last() - first + 1;
         let is_last = self.all_before(first);
@@ -121,7 +123,7 @@ impl<T: Span> Spans<T> {
         self.runs.insert(first, run);
     }
 
-    /// Takes out the run that begins at `first`.
+    /// Removes and returns the run that starts at `first`.
     pub(super) fn remove(&mut self, first: Offset) -> Option<T> {
         let run = self.runs.remove(&first)?;
         self.len -= run.last() - first + 1;
@@ -134,13 +136,13 @@ impl<T: Span> Spans<T> {
         Some((first, run))
     }
 
-    /// Takes out what lies within these offsets.
+    /// Removes the offsets from `first` to `last`, inclusive, and returns the removed runs.
     pub(super) fn take(&mut self, first: Offset, last: Offset) -> Vec<(Offset, T)> {
         if self.all_before(first) {
             return Vec::new();
         }
         if self.runs.last_key_value().is_some_and(|(only, run)| *only == first && run.last() <= last) {
-            return self.remove_last().into_iter().collect(); // what was said last is often what changes next
+            return self.remove_last().into_iter().collect(); // fast path: the last run often changes next
         }
         self.cut(first);
         self.cut(last.saturating_add(1));
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_say_what_was_last_said_of_each_offset() {
+    fn run_map_matches_per_offset_model() {
         const END: Offset = 40;
         let mut seed: u64 = 1;
         let mut below = |end: u64| {

@@ -8,7 +8,7 @@ use crate::share::state_record::RecordState;
 use crate::types::TopicPartition;
 
 #[test]
-fn an_update_that_is_cut_short_leaves_the_start_where_it_was() {
+fn partly_written_update_does_not_advance_the_start_offset() {
     let range = |first, state| StateRange { first, last: first, state, count: 1, not_before: None };
     let done: Vec<_> = (1..100_000).step_by(2).map(|first| range(first, RecordState::Acknowledged)).collect();
     let mut stored = Stored::default();
@@ -24,9 +24,9 @@ fn an_update_that_is_cut_short_leaves_the_start_where_it_was() {
     assert_eq!(in_parts(Update::default()), [Update::default()]);
 }
 
-/// There are so many ranges that the snapshot takes several records.
+/// Uses so many ranges that the snapshot spans several records.
 #[test]
-fn a_snapshot_that_is_cut_anywhere_is_the_old_state_or_the_new_one() {
+fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     const NAME: &str = "00000000000000000000.log";
     let ranges = |step| {
         let firsts = (0..60_000).step_by(step);
@@ -47,7 +47,7 @@ fn a_snapshot_that_is_cut_anywhere_is_the_old_state_or_the_new_one() {
     writer.snapshot((Some(9), ranges(2), 0), &[], false, 0).unwrap();
     let new = writer.log.size().unwrap();
 
-    // As the process would leave it that ends there.
+    // Copy the directory and truncate the log, as a crash during the snapshot would leave it.
     let name = TopicPartition::new(SHARE_STATE_TOPIC, 0);
     let content = fs::read(dir.path().join(name.to_string()).join(NAME)).unwrap();
     let copy = tempfile::tempdir().unwrap();
@@ -62,7 +62,7 @@ fn a_snapshot_that_is_cut_anywhere_is_the_old_state_or_the_new_one() {
         let state = &states[&key];
         let expected = if cut < new { (6, ranges(3)) } else { (9, ranges(2)) };
         assert!(damage.is_none());
-        assert_eq!(state.start, Some(expected.0), "{cut} of {old} to {new}");
+        assert_eq!(state.start, Some(expected.0), "truncated at byte {cut}, between {old} and {new}");
         assert!(state.ranges().into_iter().eq(expected.1.into_iter().filter(|range| expected.0 <= range.first)));
         (first, last) = (first + usize::from(cut < new), last + usize::from(cut == new));
     }

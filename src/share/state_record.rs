@@ -3,15 +3,15 @@
 //!
 //! | | key, classic encoding | value: i16 version 0, then flexible |
 //! |---|---|---|
-//! | snapshot | i16 0, group string, topic id, partition i32 | snapshot epoch, state epoch, leader epoch i32; start offset i64, -1 if not known; made and written at, i64; ranges; tag 0: number of records done above the start, i32; tag 100: updates that belong to it, i32 |
-//! | update | i16 1 and the same | snapshot epoch, leader epoch i32; start offset i64, -1 for as before; ranges; tag 0; tag 101: notes |
+//! | snapshot | i16 0, group string, topic id, partition i32 | snapshot epoch, state epoch, leader epoch i32; start offset i64, -1 if unknown; create and write timestamps i64; ranges; tag 0: number of finished records above the start offset, i32; tag 100: number of continuation updates, i32 |
+//! | update | i16 1, then as above | snapshot epoch, leader epoch i32; start offset i64, -1 if unchanged; ranges; tag 0; tag 101: annotations |
 //!
-//! A range is first offset, last offset i64, state i8, deliveries i16, and tag 100: not before this time, i64, 0 for at once. Kafka
-//! ignores tags 100 and 101.
+//! A range consists of first offset and last offset i64, state i8, delivery count i16, and tag 100: the earliest time
+//! of the next delivery, i64, 0 for immediately. Kafka ignores tags 100 and 101.
 //!
-//! Tag 101 is an array. Each [note](Note) is first offset, last offset i64, and kind i8: 0 is followed by the failure reason as a
-//! string, and 1 by the number of excused deliveries and the count of the last one, i16. The notes of a snapshot are in the updates
-//! that belong to it.
+//! Tag 101 is an array. Each [annotation](Note) consists of first offset and last offset i64, and kind i8. Kind 0 is
+//! followed by the failure reason as a string. Kind 1 is followed by the number of exempted deliveries and the delivery
+//! count of the last one, both i16. The annotations of a snapshot are stored in its continuation updates.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -22,7 +22,7 @@ use super::notes::{Excuse, Fact, Note};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::{Offset, Timestamp};
 
-/// What a record of the state is about: a group, and a partition that it shares.
+/// The key of a state record, which identifies a share-partition by group, topic and partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct StateKey {
     pub(crate) group: String,
@@ -30,7 +30,7 @@ pub(crate) struct StateKey {
     pub(crate) partition: i32,
 }
 
-/// What becomes of a record, with Kafka's numbers. One in somebody's hands is stored as available.
+/// The delivery state of a record, with Kafka's numeric values. An acquired record is stored as `Available`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordState {
     Available,
@@ -40,20 +40,21 @@ pub(crate) enum RecordState {
     Archived,
 }
 
-/// Records that follow each other and have the same state.
+/// A run of consecutive records with the same state (Kafka's `StateBatch`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateRange {
     pub(crate) first: Offset,
-    /// Inclusive.
+    /// The last offset, inclusive.
     pub(crate) last: Offset,
     pub(crate) state: RecordState,
-    /// Deliveries that have begun.
+    /// The number of deliveries that have started.
     pub(crate) count: i16,
-    /// When the next delivery may begin, 0 for at once. `None` for an available record: its last delivery has not ended.
+    /// The earliest time of the next delivery, or 0 for immediately. For an available record, `None` means that its
+    /// last delivery has no recorded end.
     pub(crate) not_before: Option<Timestamp>,
 }
 
-/// All that a group knows of a partition.
+/// The complete state of a share-partition (Kafka's `ShareSnapshotValue`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Snapshot {
     pub(crate) snapshot_epoch: i32,
@@ -63,13 +64,13 @@ pub(crate) struct Snapshot {
     pub(crate) created: Timestamp,
     pub(crate) written: Timestamp,
     pub(crate) ranges: Vec<StateRange>,
-    /// Records above the start that are done; `None` if nobody has counted them.
+    /// The number of finished records above the start offset, or `None` if the writer did not store it.
     pub(crate) done_count: Option<i32>,
-    /// Updates behind it without which it is only a part.
+    /// The number of following updates that continue this snapshot. The snapshot is incomplete without them.
     pub(crate) parts_behind: i32,
 }
 
-/// What has changed.
+/// An incremental change to the state of a share-partition (Kafka's `ShareUpdateValue`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Update {
     pub(crate) snapshot_epoch: i32,
@@ -80,39 +81,39 @@ pub(crate) struct Update {
     pub(crate) notes: Vec<Note>,
 }
 
-/// One record of the topic.
+/// A decoded record of the topic `__share_group_state`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StateRecord {
-    /// `None`: the state is forgotten.
+    /// A snapshot, or for `None` a tombstone that deletes the state.
     Snapshot(StateKey, Option<Snapshot>),
     Update(StateKey, Update),
-    /// Of a type that this version does not know.
+    /// A record of a type that this version does not know.
     Skipped,
 }
 
-/// Why a record cannot be read.
+/// The reason why a state record cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MalformedState {
-    /// The bytes do not hold.
+    /// The bytes do not follow the encoding.
     Bytes(Malformed),
-    /// A value of a version that is newer than this code.
+    /// The value has a newer version than this code supports.
     UnknownVersion(i16),
-    /// No record has such a state.
+    /// The delivery state or the annotation kind is unknown.
     UnknownState(i8),
-    /// A range that ends before it begins, or a count below 0.
+    /// A range has invalid offsets or a negative delivery count.
     BadRange(Offset),
-    /// An update without content.
+    /// An update has a null value.
     NoValue,
 }
 
 impl fmt::Display for MalformedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a record of the state of share groups has ")?;
+        f.write_str("a share group state record has ")?;
         match self {
             MalformedState::Bytes(malformed) => malformed.fmt(f),
             MalformedState::UnknownVersion(version) => write!(f, "the unknown version {version}"),
             MalformedState::UnknownState(state) => write!(f, "the unknown state {state}"),
-            MalformedState::BadRange(first) => write!(f, "a range from offset {first} on that cannot be"),
+            MalformedState::BadRange(first) => write!(f, "an invalid range that starts at offset {first}"),
             MalformedState::NoValue => f.write_str("no value"),
         }
     }
@@ -146,7 +147,7 @@ impl RecordState {
 }
 
 impl StateKey {
-    /// Its place in the topic: the partition is that of this text as if it were the id of a group.
+    /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
     pub(super) fn place(&self) -> String {
         format!("{}:{}:{}", self.group, crate::topic::id_text(self.topic_id), self.partition)
     }
@@ -357,10 +358,10 @@ pub(super) const SNAPSHOT: i16 = 0;
 pub(super) const UPDATE: i16 = 1;
 const VERSION: i16 = 0;
 const DONE_COUNT: u32 = 0;
-/// The tag of what Kafka does not have.
+/// The tag of this crate's extension fields, which Kafka ignores.
 const OURS: u32 = 100;
 const NOTES: u32 = 101;
-/// The kinds of notes.
+/// The kinds of annotations.
 const REASON: i8 = 0;
 const EXCUSE: i8 = 1;
 
@@ -399,7 +400,7 @@ mod tests {
                 about.encode(UPDATE, &mut key).unwrap();
                 update.encode(&mut value).unwrap();
             }
-            StateRecord::Skipped => unreachable!("nobody writes it"),
+            StateRecord::Skipped => unreachable!("skipped records are never encoded"),
         }
         (key, Some(value))
     }
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_kafkas() {
+    fn encoding_matches_kafka_byte_for_byte() {
         let place = "00 02 67 31 00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee ff 00 00 00 03";
         let snapshot =
             Snapshot { state_epoch: 1, created: 1_700_000_000_000, written: 1_700_000_000_000, ..Snapshot::default() };
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_what_is_unknown_passed_over() {
+    fn malformed_records_are_rejected_and_unknown_types_are_skipped() {
         assert_eq!(StateRecord::decode(&[0, 2, 9], Some(&[1])), Ok(StateRecord::Skipped));
         let (key, value) = encoded(&StateRecord::Update(key(), sample_update(None)));
         let value = value.unwrap();
@@ -458,7 +459,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn records_make_the_round_trip_and_no_change_panics(
+        fn records_round_trip_and_corrupt_bytes_never_panic(
             ranges in vec(any_range(), 0..5),
             start in prop::option::of(0..i64::MAX),
             numbers in any::<[i32; 3]>(),

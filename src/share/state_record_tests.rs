@@ -1,4 +1,5 @@
-//! Records that Kafka has written, and what its own formatter says of them: `tests/kafka/ShareRecords.java` made the list.
+//! Tests against state records that Kafka wrote, and the output of Kafka's formatter for them.
+//! `tests/kafka/ShareRecords.java` generated the fixture.
 
 use super::*;
 
@@ -8,7 +9,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
 
-/// As Kafka's `ShareGroupStateMessageFormatter` prints it.
+/// Formats a record like Kafka's `ShareGroupStateMessageFormatter`.
 fn text(record: &StateRecord) -> String {
     let (key, record_type, value) = match record {
         StateRecord::Snapshot(key, None) => (key, SNAPSHOT, "null".to_owned()),
@@ -62,13 +63,13 @@ fn encoded(record: &StateRecord) -> (Vec<u8>, Option<Vec<u8>>) {
 }
 
 #[test]
-fn what_kafka_writes_is_read_and_written_field_by_field() {
+fn records_written_by_kafka_decode_and_reencode_identically() {
     let mut counts = [0, 0];
     for line in RECORDS.lines().skip(1) {
         let [version, key, value, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (key, value) = (bytes(key), (value != "-").then(|| bytes(value)));
         if UPDATE < i16::from_be_bytes([key[0], key[1]]) {
-            continue; // one of `__consumer_offsets`
+            continue; // a record of `__consumer_offsets`
         }
         let record = StateRecord::decode(&key, value.as_deref()).unwrap();
         assert_eq!(text(&record), expected);

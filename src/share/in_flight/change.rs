@@ -1,21 +1,21 @@
-//! Changes that must survive: each is marked first, and takes effect when it has been written.
+//! Persistent state changes. Each is first marked as pending, and takes effect once it is written to the state log.
 
 use super::runs::{Changing, Dead, Free, Held, Waiting};
 use super::{InFlight, Micros, Part};
 use crate::types::{Offset, Timestamp};
 
-/// What becomes of records whose delivery has ended.
+/// The state that records enter when their delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::share) enum Next {
     Accepted,
-    /// Given up, and nobody wants a dead letter.
+    /// Rejected or out of attempts, in a group without a dead-letter topic.
     Archived,
     Dead,
-    /// Free, with the same number of deliveries.
+    /// Available again. The delivery counts towards the delivery limit.
     Free,
-    /// Free, and the delivery does not count.
+    /// Available again. The delivery does not count towards the delivery limit.
     GivenBack,
-    /// Free at a later time, which the log has to know as well.
+    /// Available again after a delay. `not_before` is the wall-clock due time that the state log stores.
     Waits {
         until: Micros,
         not_before: Timestamp,
@@ -24,13 +24,13 @@ pub(in crate::share) enum Next {
 }
 
 impl Next {
-    /// Whether the record is done then.
+    /// Returns whether a record in this state is finished.
     pub(in crate::share) fn is_end(self) -> bool {
         matches!(self, Next::Accepted | Next::Archived)
     }
 }
 
-/// A change that is to be written.
+/// A state change that must be written to the state log.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::share) enum Change {
     Begun { part: Part, count: i16, was_cut: bool },
@@ -39,8 +39,8 @@ pub(in crate::share) enum Change {
 }
 
 impl InFlight {
-    /// Marks records as ending. `None`, without effect, unless all of them are in the hands of this delivery. Those below the start
-    /// are done, whatever was said of them.
+    /// Marks the end of a delivery as pending, and returns the change to write. Returns `None` and changes nothing
+    /// unless all records in `part` are still acquired by that delivery.
     pub(in crate::share) fn end_delivery(&mut self, part: Part, next: impl FnOnce(&Held) -> Next) -> Option<Change> {
         if !self.is_held(part) {
             return None;
@@ -63,13 +63,14 @@ impl InFlight {
         Some(Change::Ended { part, count, next })
     }
 
-    /// Records on their way to the dead-letter topic, at most `max` of them: first, last, deliveries, and whether they are there.
+    /// Returns the next run of at most `max` archiving records: first offset, last offset, delivery count, and whether
+    /// their dead letters are already written.
     pub(in crate::share) fn to_bury(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
         let (first, dead) = self.dead.iter().find(|(_, dead)| !dead.goes)?;
         Some((first, dead.last.min(first + max - 1), dead.count, dead.is_sent))
     }
 
-    /// The dead letters are there, which is to be written.
+    /// Marks records whose dead letters are durable as pending archival, and returns the change to write.
     pub(in crate::share) fn bury(&mut self, first: Offset, last: Offset) -> Option<Change> {
         let mut count = None;
         for (first, dead) in self.dead.take(first, last) {
@@ -80,7 +81,8 @@ impl InFlight {
         count.map(|count| Change::Buried { first, last, count })
     }
 
-    /// What was to be written has been, or not. Returns whether records have become free.
+    /// Applies a pending change if it was written, and rolls it back otherwise. Returns whether records have become
+    /// available.
     pub(in crate::share) fn written(&mut self, change: &Change, is_written: bool) -> bool {
         match *change {
             Change::Begun { part, .. } if is_written => {

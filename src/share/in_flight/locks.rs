@@ -1,4 +1,4 @@
-//! Records in somebody's hands: whose they are, and until when.
+//! Acquisition locks: which member and delivery own a record, and when the lock expires.
 
 use super::runs::{Changing, Held};
 use super::{InFlight, Micros};
@@ -6,24 +6,24 @@ use super::{InFlight, Micros};
 use crate::share::spans::Span;
 use crate::types::Offset;
 
-/// Records of one delivery that end, or of which something else is said.
+/// A range of the records that one delivery has acquired. Acknowledgements and renewals refer to such ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     pub(crate) first: Offset,
-    /// Inclusive.
+    /// The last offset, inclusive.
     pub(crate) last: Offset,
-    /// Number of records; there may be holes between them.
+    /// The number of records. It is less than the width of the range if the offsets have gaps.
     pub(crate) len: i64,
     pub(crate) delivery: u64,
 }
 
 impl InFlight {
-    /// What is in somebody's hands.
+    /// Returns the runs of acquired records with their first offsets.
     pub(in crate::share) fn held(&self) -> impl Iterator<Item = (Offset, Held)> + '_ {
         self.held.iter()
     }
 
-    /// When a record came into the hands in which it is.
+    /// Returns when the record at `offset` was acquired, or `None` if it is not acquired.
     pub(in crate::share) fn since(&self, offset: Offset) -> Option<Micros> {
         self.held.find(offset).map(|(_, held)| held.since)
     }
@@ -39,7 +39,7 @@ impl InFlight {
         Some((held, self.keys.key_of(offset)))
     }
 
-    /// Whether all of these records are in the hands of their delivery, and nothing is being written of them.
+    /// Returns whether all records in `part` are still acquired by its delivery and have no pending change.
     pub(in crate::share) fn is_held(&self, part: Part) -> bool {
         let from = self.held.find(part.first).map_or(part.first, |(first, _)| first);
         let own = self.held.within(from, part.last);
@@ -48,7 +48,7 @@ impl InFlight {
         0 < len && len == part.len
     }
 
-    /// What is left of records whose first ones have been deleted.
+    /// Returns `part` without the records below the start offset, which may have been deleted since the delivery.
     pub(in crate::share) fn rest_of(&self, part: Part) -> Part {
         let first = self.start();
         if first <= part.first {
@@ -58,14 +58,15 @@ impl InFlight {
         Part { first, len: own.map(|(first, held)| held.last.min(part.last) - first + 1).sum(), ..part }
     }
 
-    /// What a member has in its hands, or everybody.
+    /// Returns the ranges that `member` has acquired, or those of all members for `None`. Ranges with a pending change
+    /// are left out.
     pub(in crate::share) fn held_by(&self, member: Option<u32>) -> Vec<Part> {
         let held = self.held.iter().filter(|(_, held)| held.changing == Changing::Nothing);
         let held = held.filter(|(_, held)| member.is_none_or(|member| held.member == member));
         held.map(|(first, held)| part_of(first, held)).collect()
     }
 
-    /// What a member has in its hands of the records from `first` to `last`.
+    /// Returns the ranges that `member` has acquired from `first` to `last`, inclusive.
     #[cfg(feature = "server")]
     pub(in crate::share) fn held_within(
         &self,
@@ -78,7 +79,7 @@ impl InFlight {
         own.map(move |(from, held)| part_of(from.max(first), held.up_to(held.last.min(last))))
     }
 
-    /// Has the locks of records begin anew.
+    /// Sets the lock expiry of `part` to `until`. Returns false if the records are no longer acquired by its delivery.
     pub(in crate::share) fn renew(&mut self, part: Part, until: Micros) -> bool {
         if !self.is_held(part) {
             return false;
@@ -95,7 +96,7 @@ impl InFlight {
         true
     }
 
-    /// Has all locks end later.
+    /// Extends every acquisition lock by `by` microseconds.
     pub(in crate::share) fn extend_locks(&mut self, by: Micros) {
         for (until, first) in std::mem::take(&mut self.locks) {
             let later = until.saturating_add(by);
@@ -106,13 +107,13 @@ impl InFlight {
         }
     }
 
-    /// The deliveries whose locks have ended.
+    /// Returns the ranges whose acquisition locks have expired.
     pub(in crate::share) fn expired(&self, now: Micros) -> Vec<Part> {
         let due = self.locks.iter().take_while(|(until, _)| *until <= now);
         due.filter_map(|(_, first)| Some(part_of(*first, self.held.find(*first)?.1))).collect()
     }
 
-    /// The runs of a delivery, by their first offsets.
+    /// Returns the first offset of each run within `part` that its delivery owns.
     pub(super) fn own(&self, part: Part) -> Vec<Offset> {
         let runs = self.held.within(part.first, part.last);
         runs.filter(|(_, held)| held.delivery == part.delivery).map(|(first, _)| first).collect()

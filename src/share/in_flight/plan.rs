@@ -1,4 +1,4 @@
-//! Handing records out: which ones are next, and taking them in hand.
+//! Selection of the next records to deliver, and their acquisition.
 
 use super::ready::Choice;
 use super::runs::{Changing, Free, Held, Waiting};
@@ -7,20 +7,20 @@ use crate::share::isolation::EXCUSES_BEFORE_ISOLATION;
 use crate::share::rules::Rules;
 use crate::types::{Offset, Timestamp};
 
-/// Records to be looked at for somebody who wants some.
+/// The range of offsets to read next for a member that acquires records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::share) struct Plan {
     pub(in crate::share) first: Offset,
-    /// Inclusive.
+    /// The last offset, inclusive.
     pub(in crate::share) last: Offset,
-    /// Deliveries so far.
+    /// The delivery count before this delivery.
     pub(in crate::share) count: i16,
-    /// Most records to hand out.
+    /// The maximum number of records to acquire.
     pub(in crate::share) len_max: i64,
-    /// Whether they are handed out without others.
+    /// Whether the record must be delivered on its own, without others in the same poll.
     pub(in crate::share) is_alone: bool,
     pub(in crate::share) is_suspect: bool,
-    /// Whether the process ended in the middle of the last delivery.
+    /// Whether a crash interrupted the last delivery.
     pub(in crate::share) was_cut: bool,
     source: Source,
 }
@@ -35,13 +35,13 @@ enum Source {
 }
 
 impl Plan {
-    /// Whether the plan is for records from the end offset on.
+    /// Returns whether the plan covers new records, from the end offset on.
     pub(in crate::share) fn is_new(&self) -> bool {
         self.source == Source::New
     }
 }
 
-/// Who takes records, and for how long.
+/// The owner and the duration of a new acquisition lock.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::share) struct Hold {
     pub(in crate::share) member: u32,
@@ -52,12 +52,14 @@ pub(in crate::share) struct Hold {
 }
 
 impl InFlight {
-    /// The rules are known, or others now. Those of the free records whose last delivery ended with the process are suspects that
-    /// have many deliveries behind them; and what has none left is given up, which is returned.
+    /// Applies new or changed group settings to the available records, and returns the changes to write.
+    ///
+    /// A record whose last delivery was interrupted by a crash becomes a suspected poison record if its delivery count
+    /// is high. A record that has reached the delivery limit is archived.
     pub(in crate::share) fn begin(&mut self, rules: &Rules) -> Vec<Change> {
         let was_cut: Vec<_> = self.suspects.iter().chain(self.free.iter().filter(|(_, free)| free.was_cut)).collect();
         for (first, _) in was_cut {
-            // One that is not there any more has been joined with another.
+            // A run that is no longer found was merged into an earlier one by this loop.
             let Some(free) = self.suspects.remove(first).or_else(|| self.free.remove(first)) else { continue };
             let excuses = self.notes.excuse_within(first, free.last).crashes;
             let is_suspect =
@@ -80,11 +82,11 @@ impl InFlight {
 
     /// Returns how many of `count` deliveries of a range of records count towards the delivery limit.
     pub(in crate::share) fn attempts(&self, first: Offset, last: Offset, count: i16) -> i16 {
-        // The count saturates, so the excuses must end there too.
+        // The delivery count saturates, so exemptions must stop applying at that point.
         if count == i16::MAX { count } else { count.saturating_sub(self.notes.excuse_within(first, last).crashes) }
     }
 
-    /// Returns the runs whose last delivery was interrupted by a crash, and has not been excused.
+    /// Returns the runs whose last delivery was interrupted by a crash and is not yet exempt from the delivery limit.
     fn new_interruptions(&self) -> impl Iterator<Item = (Offset, Free)> + '_ {
         let interrupted = self.free.iter().filter(|(_, free)| free.was_cut);
         interrupted.filter(|(first, free)| self.notes.excuse_within(*first, free.last).delivery != free.count)
@@ -103,23 +105,23 @@ impl InFlight {
         !runs.is_empty()
     }
 
-    /// Returns the time at which the next retry became due, if the end of the log at that time must be looked up.
+    /// Returns when the next retry became due, if the log end offset at that time still has to be looked up.
     pub(in crate::share) fn unplaced_retry(&self) -> Option<Timestamp> {
         self.ready.unplaced_retry()
     }
 
-    /// Sets the result of that lookup.
+    /// Sets the log end offset at the time that [`unplaced_retry`](InFlight::unplaced_retry) returned.
     pub(in crate::share) fn place_retry(&mut self, log_end: Offset) {
         self.ready.place_retry(log_end);
     }
 
-    /// Gives up a record of a plan that cannot be read. What lies before it is not there, and done.
+    /// Archives the unreadable record at `offset`. Earlier offsets of the plan hold no record and count as finished.
     pub(in crate::share) fn give_up_unreadable(&mut self, plan: &Plan, offset: Offset, rules: &Rules) -> Change {
         self.take_out(plan, offset + 1);
         self.give_up((offset, offset), plan.count, rules)
     }
 
-    /// Marks records as given up that are nowhere else.
+    /// Marks a run as pending archival or dead-lettering. The caller must have removed the run from its previous state.
     fn give_up(&mut self, (first, last): (Offset, Offset), count: i16, rules: &Rules) -> Change {
         self.last_delivery += 1;
         let part = Part { first, last, len: last - first + 1, delivery: self.last_delivery };
@@ -130,7 +132,7 @@ impl InFlight {
             last,
             delivery: part.delivery,
             since: 0,
-            until: 0, // tried again at once if it cannot be written
+            until: 0, // if the write fails, the lock expires and it is retried
             member: 0,
             count,
             is_suspect: false,
@@ -174,19 +176,19 @@ impl InFlight {
         if plan.is_new() { plan.first == self.end } else { self.count_of_waiting(plan.first).is_some() }
     }
 
-    /// A plan to look at records without taking them.
+    /// Returns a plan for reading a range of records without acquiring them.
     pub(in crate::share) fn look_at(first: Offset, last: Offset) -> Plan {
         let (is_alone, is_suspect, was_cut) = (false, false, false);
         Plan { first, last, count: 0, len_max: i64::MAX, is_alone, is_suspect, was_cut, source: Source::Free }
     }
 
-    /// Whether a record is in somebody's hands that may end the process.
+    /// Returns whether a suspected poison record is acquired.
     pub(in crate::share) fn has_suspect(&self) -> bool {
         self.held.iter().any(|(_, held)| held.is_suspect)
     }
 
-    /// Records of a plan that are not there any more, those outside of `runs` and before `next`, keep no other of their keys
-    /// waiting. Returns whether others have become free. To be called before [`hold`](InFlight::hold).
+    /// Unblocks the keys of planned records that are missing from the log: those before `next` and outside `runs`.
+    /// Returns whether other records have become available. Call it before [`hold`](InFlight::hold).
     pub(in crate::share) fn pass_over(&mut self, plan: &Plan, runs: &[(Offset, Offset)], next: Offset) -> bool {
         let (mut from, mut frees) = (plan.first, false);
         for (first, last) in runs.iter().copied().chain([(next, next)]) {
@@ -198,9 +200,11 @@ impl InFlight {
         frees
     }
 
-    /// Hands out what was found by a plan: `runs` of records, one behind the other, before `next`. What lies between them is
-    /// not there, and done. Returns them with the number of their deliveries; `None` if there are none, or if the key of the
-    /// record is busy.
+    /// Acquires the records that were read for a plan. `runs` are sorted and end before `next`. The offsets between
+    /// them hold no record and count as finished.
+    ///
+    /// Returns the acquired range and its delivery count, or `None` if `runs` is empty or an earlier record with the
+    /// same key blocks the record.
     pub(in crate::share) fn hold(
         &mut self,
         plan: &Plan,
@@ -239,8 +243,8 @@ impl InFlight {
         Some((part, plan.count.saturating_add(1)))
     }
 
-    /// Makes the one record that a plan has found wait until `until`, without a delivery. Returns false, and changes nothing, if
-    /// its key blocks it anyway.
+    /// Delays the single record read for a plan until `until`, without counting a delivery. Returns false and changes
+    /// nothing if its key blocks the record anyway.
     pub(in crate::share) fn defer(&mut self, plan: &Plan, offset: Offset, key: Option<u64>, until: Micros) -> bool {
         if key.is_some_and(|key| self.keys.head_of(key).is_some_and(|head| head != offset)) {
             return false;
@@ -253,7 +257,7 @@ impl InFlight {
         true
     }
 
-    /// Acquires a record again for the expired delivery number `count`, unless it was delivered or given up since.
+    /// Reacquires a record for its expired delivery number `count`, unless it has been redelivered or archived since.
     pub(in crate::share) fn reclaim(&mut self, part: Part, count: i16, now: Micros) -> bool {
         if self.count_of_waiting(part.first) != Some(count) {
             return false;
@@ -275,7 +279,7 @@ impl InFlight {
         true
     }
 
-    /// Takes what lies before `next` out of where a plan has found it.
+    /// Removes the planned offsets below `next` from the state in which the plan found them.
     fn take_out(&mut self, plan: &Plan, next: Offset) {
         match plan.source {
             Source::New => self.end = self.end.max(next),

@@ -1,4 +1,4 @@
-//! The state as the log has it: ranges of offsets.
+//! Conversion between the in-memory state and the offset ranges that the state log stores.
 
 use std::cmp::Reverse;
 
@@ -11,8 +11,8 @@ use crate::share::state_record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
 impl InFlight {
-    /// What the log says. Offsets between `ranges`, which are sorted, are free. `now` is the present by both clocks; nobody
-    /// waits for longer than `wait_max`.
+    /// Builds the state from stored `ranges`, which must be sorted. Offsets between the ranges are available. `now` is
+    /// the monotonic and the wall-clock time, and `wait_max` caps the remaining delay of any record.
     pub(in crate::share) fn load(
         start: Offset,
         ranges: &[StateRange],
@@ -56,7 +56,7 @@ impl InFlight {
         }
     }
 
-    /// Adds the stored notes of records that are unfinished.
+    /// Adds the stored annotations of the records that are unfinished.
     pub(in crate::share) fn load_notes(&mut self, notes: Vec<Note>) {
         for note in notes {
             if let Some((first, _)) = self.unfinished_from(note.first).filter(|(first, _)| *first <= note.last) {
@@ -65,14 +65,14 @@ impl InFlight {
         }
     }
 
-    /// What the log has to know of changes, if it knows that everything before `start` is done.
+    /// Returns the ranges that record `changes` in the state log. Ranges that lie entirely below `start` are left out.
     pub(in crate::share) fn ranges_of(changes: &[Change], start: Offset) -> Vec<StateRange> {
         let mut ranges: Vec<_> = changes.iter().map(Change::range).filter(|range| start <= range.last).collect();
         ranges.sort_unstable_by_key(|range| range.first);
         join(ranges)
     }
 
-    /// All that the log has to know, `now` by both clocks.
+    /// Returns the ranges of a full snapshot. `now` is the monotonic and the wall-clock time.
     pub(in crate::share) fn ranges(&self, now: (Micros, Timestamp)) -> Vec<StateRange> {
         let available = |first, last, count, not_before| StateRange {
             first,
@@ -103,7 +103,7 @@ impl InFlight {
                 ranges.push(done(next, range.first - 1));
             }
             next = range.last + 1;
-            // What nobody has had yet needs no entry.
+            // Records that were never delivered need no entry.
             if (range.count, range.state, range.not_before) != (0, RecordState::Available, Some(0)) {
                 ranges.push(range);
             }
@@ -146,7 +146,7 @@ impl Change {
     }
 }
 
-/// Makes one of neighbours that say the same.
+/// Merges adjacent ranges that have the same state.
 fn join(ranges: Vec<StateRange>) -> Vec<StateRange> {
     let mut joined: Vec<StateRange> = Vec::with_capacity(ranges.len());
     for range in ranges {

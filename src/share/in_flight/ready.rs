@@ -1,11 +1,12 @@
-//! Records that have become runnable after a wait, in the order in which they did.
+//! The queue of records that have become runnable after a wait, in the order in which they became runnable.
 //!
 //! New records are runnable in offset order. Each entry here therefore stores the end of the log at the moment it became runnable:
 //! new records below that offset are older than the entry, and the others are younger.
 //!
 //! - A *retry* runs after all older new records. Postponed jobs thus cannot monopolise the workers.
-//! - A *successor*, whose key has become free, lets one older new record go first. Waiting for all of them would block every later
-//!   record of its key, and so make the group scan the whole backlog.
+//! - A *successor* is a record that was blocked by its key and is now unblocked. It lets one older new record run
+//!   first. Waiting for all of them would block every later record of its key, and so make the group scan the whole
+//!   backlog.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ use crate::types::{Offset, Timestamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ready {
     pub(super) last: Offset,
-    /// Deliveries so far.
+    /// The delivery count so far.
     pub(super) count: i16,
     /// When a retry became due, by the wall clock. It is 0 for a successor.
     pub(super) since: Timestamp,
@@ -33,32 +34,34 @@ impl Span for Ready {
     }
 
     fn joins(&self, _: &Self) -> bool {
-        false // each has its own entry
+        false // each run has its own queue entry
     }
 }
 
-/// The position of a run in the order.
+/// The position of a run in the delivery order.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     first: Offset,
     last: Offset,
     ticket: u64,
-    /// `None` for a retry that became due while the broker was closed, until the offset is looked up by time.
+    /// The log end offset when the run became runnable. `None` for a retry that became due while the broker was closed,
+    /// until the offset is looked up by timestamp.
     log_end: Option<Offset>,
 }
 
-/// The first entry of each deque always has a run.
+/// Due retries and unblocked records, in delivery order. The first entry of each deque always refers to an existing
+/// run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
     runs: Spans<Ready>,
     retries: VecDeque<Entry>,
     successors: VecDeque<Entry>,
     last_ticket: u64,
-    /// Whether a successor was delivered since the last new record.
+    /// Whether a successor (a record whose key was unblocked) was delivered since the last new record.
     yields_to_new: bool,
 }
 
-/// The records that go next.
+/// The records to deliver next.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Choice {
     Ready(Offset, Ready),
@@ -110,7 +113,7 @@ impl ReadyQueue {
         first_run(&self.runs, entry).map(|(first, run)| Choice::Ready(first, run))
     }
 
-    /// Records that a successor, or else a new record, was delivered.
+    /// Records whether the latest delivery was a successor (an unblocked record) or a new record.
     pub(super) fn on_delivery(&mut self, is_successor: bool) {
         self.yields_to_new = is_successor;
     }
@@ -121,7 +124,7 @@ impl ReadyQueue {
         first_run(&self.runs, entry).map(|(_, run)| run.since)
     }
 
-    /// Sets the end of the log that [`unplaced_retry`](ReadyQueue::unplaced_retry) has asked for.
+    /// Sets the log end offset at the time that [`unplaced_retry`](ReadyQueue::unplaced_retry) returned.
     pub(super) fn place_retry(&mut self, log_end: Offset) {
         if let Some(entry) = self.retries.front_mut() {
             entry.log_end.get_or_insert(log_end);

@@ -1,19 +1,19 @@
-//! The states of records that are not done. Each value stands for a run of neighbours that are in the same state.
+//! The states of unfinished records. Each value describes a run of consecutive records in the same state.
 
 use super::Micros;
 use crate::share::spans::Span;
 use crate::types::Offset;
 
-/// Records that anybody may take.
+/// A run of records that any member may acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Free {
     pub(super) last: Offset,
     pub(super) count: i16,
-    /// Whether the process ended in the middle of the last delivery.
+    /// Whether a crash interrupted the last delivery.
     pub(super) was_cut: bool,
 }
 
-/// Records that are free at a later time.
+/// A run of records that become available at a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Waiting {
     pub(super) last: Offset,
@@ -21,7 +21,7 @@ pub(super) struct Waiting {
     pub(super) count: i16,
 }
 
-/// Records in somebody's hands.
+/// A run of acquired records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::share) struct Held {
     pub(in crate::share) last: Offset,
@@ -36,24 +36,24 @@ pub(in crate::share) struct Held {
     pub(super) changing: Changing,
 }
 
-/// What is being written of records.
+/// The change to an acquired run that is being written to the state log, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Changing {
     Nothing,
-    /// They will be done.
+    /// The change finishes the records.
     Goes,
-    /// They will be something else.
+    /// The change leaves the records unfinished.
     Stays,
 }
 
-/// Records on their way to the dead-letter topic.
+/// A run of records that wait to be written to the dead-letter topic and archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Dead {
     pub(super) last: Offset,
     pub(super) count: i16,
-    /// Whether their letters are there, which is not written down yet.
+    /// Whether the dead letters are durable, although the state log does not record that yet.
     pub(super) is_sent: bool,
-    /// Whether that is being written.
+    /// Whether the change that archives the records is being written.
     pub(super) goes: bool,
 }
 
@@ -81,7 +81,7 @@ impl Span for Waiting {
     }
 
     fn joins(&self, _: &Self) -> bool {
-        false // each has its entry among the times
+        false // each run has its own entry in `due_times`
     }
 }
 
@@ -95,7 +95,7 @@ impl Span for Held {
     }
 
     fn joins(&self, _: &Self) -> bool {
-        false // each has its lock
+        false // each run has its own lock
     }
 }
 

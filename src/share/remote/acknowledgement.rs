@@ -1,4 +1,4 @@
-//! What a remote member says of records, which it knows by their offsets alone.
+//! Acknowledgements from remote members, which identify records only by their offsets.
 
 use super::super::in_flight::Part;
 use super::super::share_partition::{SharePartition, Verdict};
@@ -10,20 +10,20 @@ use crate::types::Offset;
 #[derive(Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) first: Offset,
-    /// Inclusive.
+    /// The last offset, inclusive.
     pub(crate) last: Offset,
-    /// One for all of the records, or one for each.
+    /// Either one acknowledge type for all offsets, or one for each offset.
     pub(crate) types: Vec<i8>,
 }
 
-/// The member has found no record at the offset.
+/// The acknowledge type for an offset at which the member found no record.
 const GAP: i8 = 0;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const RENEW: i8 = 4;
 
 impl Acknowledgement {
-    /// Rule: `KafkaApis.validateAcknowledgementBatches`.
+    /// Returns whether the offsets and types are valid, as in `KafkaApis.validateAcknowledgementBatches`.
     fn holds(&self, may_renew: bool) -> bool {
         let known = GAP..=if may_renew { RENEW } else { REJECT };
         (0 <= self.first && self.first <= self.last && self.last < Offset::MAX)
@@ -31,7 +31,7 @@ impl Acknowledgement {
             && self.types.iter().all(|said| known.contains(said))
     }
 
-    /// First and last offset of neighbours of which the same is said.
+    /// Returns the first offset, last offset and type of each run of offsets with the same acknowledge type.
     fn runs(&self) -> impl Iterator<Item = (Offset, Offset, i8)> + '_ {
         self.types.chunk_by(PartialEq::eq).scan(self.first, |next, same| {
             let last = if self.types.len() == 1 { self.last } else { *next + Offset::try_from(same.len()).ok()? - 1 };
@@ -41,11 +41,12 @@ impl Acknowledgement {
 }
 
 impl SharePartition {
-    /// Writes down what `holder` says, all or none.
+    /// Applies the acknowledgements of the session `holder`, either all or none, and appends the change to the state
+    /// log.
     ///
     /// # Errors
     ///
-    /// `IllegalArgument` for what no member should say, and as [`end`](SharePartition::end).
+    /// `IllegalArgument` for malformed acknowledgements, and the errors of [`end`](SharePartition::end).
     pub(super) fn acknowledge(
         &self,
         holder: u32,
@@ -54,7 +55,7 @@ impl SharePartition {
     ) -> Result<Option<PendingWrite>> {
         if !said.iter().all(|one| one.holds(may_renew)) || !said.is_sorted_by(|one, next| one.last < next.first) {
             let reason =
-                "acknowledgements have to be in the order of their offsets, with a known type for all or for each";
+                "acknowledgements must be in offset order, and have either one valid type or one for each offset";
             return Err(Error::illegal_argument(reason).in_partition(self.name()));
         }
         let lock = self.group.rules().map(|rules| rules.lock).unwrap_or_default();
@@ -64,17 +65,18 @@ impl SharePartition {
                 RENEW => self.renew(part, lock)?,
                 RELEASE => verdicts.push((part, Verdict::Release)),
                 REJECT => verdicts.push((part, Verdict::Reject("the consumer rejected it".to_owned()))),
-                _ => verdicts.push((part, Verdict::Accept)), // or compaction took it before it was sent
+                _ => verdicts.push((part, Verdict::Accept)), // or a gap: compaction removed the record before it was sent
             }
         }
         self.end(verdicts)?.map(|round| self.write(&round)).transpose()
     }
 
-    /// The deliveries that are meant. What lies below the start is done, whatever is said of it.
+    /// Maps acknowledgements to the ranges that `holder` has acquired. Offsets below the start offset are finished, and
+    /// are ignored.
     fn parts_of(&self, holder: u32, said: &[Acknowledgement]) -> Result<Vec<(Part, i8)>> {
         let state = self.usable()?;
         if let Some(last) = said.last().map(|one| one.last).filter(|last| state.in_flight.end() <= *last) {
-            let reason = format!("the record at offset {last} is acknowledged, which nobody was given");
+            let reason = format!("cannot acknowledge offset {last}: the record has not been delivered to any member");
             return Err(Error::illegal_argument(reason).in_partition(self.name()));
         }
         let (start, mut parts) = (state.in_flight.start(), Vec::new());

@@ -1,4 +1,4 @@
-//! Who is in a share group by heartbeats. Rules: `GroupMetadataManager.shareGroupHeartbeat`.
+//! Heartbeat-based membership of share groups, following Kafka's `GroupMetadataManager.shareGroupHeartbeat`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,31 +19,32 @@ use crate::group::Refusal;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::wait::Task;
 
-/// The epochs by which a member comes and goes.
+/// The member epochs with which a heartbeat requests to join or to leave.
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 
-/// What the members of all groups may take of the memory, and what one takes beside its texts, and a topic beside its name.
+/// The memory limit in bytes for the members of all groups. The next two constants estimate the overhead of a member
+/// and of a subscribed topic, excluding strings.
 const LEN_MAX: usize = 32 << 20;
 const MEMBER_LEN: usize = 1024;
 const TOPIC_LEN: usize = 128;
 
-/// The remote members that one server has, of all groups. Dropping it takes them out.
+/// The remote share group members of one server. Dropping it removes them from their groups.
 pub(crate) struct RemoteMembers {
     pub(super) groups: Arc<ShareGroups>,
     pub(super) sessions: Sessions,
-    /// For groups that have none of their own.
+    /// The default heartbeat interval and session timeout, for groups that do not override them.
     timing: Timing,
-    /// `group.share.max.size`.
+    /// The maximum number of remote members in a group (`group.share.max.size`).
     size_max: usize,
-    /// Never locked while something is written.
+    /// The current members. This lock is never held during disk writes.
     present: Mutex<BTreeMap<MemberName, Present>>,
     is_ending: AtomicBool,
 }
 
 struct Present {
     member: Arc<ShareMember>,
-    /// Raised with each new assignment. The one before it is good, too: an answer may be lost.
+    /// Incremented with each new assignment. The previous epoch is accepted too, because a response may have been lost.
     epoch: i32,
     assignment: Assignment,
     rack: Option<String>,
@@ -52,31 +53,31 @@ struct Present {
     len: usize,
 }
 
-/// Topics with the numbers of their partitions: a member has all of them.
+/// The partition count of each assigned topic. A member is assigned all partitions of its topics.
 type Assignment = BTreeMap<Uuid, i32>;
 
-/// What a member says.
+/// The content of a `ShareGroupHeartbeat` request.
 #[derive(Debug)]
 pub(crate) struct Heartbeat {
     pub(crate) name: MemberName,
     pub(crate) epoch: i32,
-    /// `None`: as before.
+    /// The subscribed topics, or `None` if they are unchanged.
     pub(crate) topics: Option<Vec<String>>,
     pub(crate) rack: Option<String>,
     pub(crate) client_id: String,
     pub(crate) host: String,
 }
 
-/// What it is told.
+/// The content of a `ShareGroupHeartbeat` response.
 #[derive(Debug)]
 pub(crate) struct HeartbeatAnswer {
     pub(crate) epoch: i32,
     pub(crate) interval: Duration,
-    /// `None`: as before.
+    /// The assignment, or `None` if it is unchanged.
     pub(crate) assignment: Option<Assignment>,
 }
 
-/// A member as remote administrators see it. Local ones are given an id for that.
+/// A member as `ShareGroupDescribe` reports it. Local members get a synthetic id.
 #[derive(Debug)]
 pub(crate) struct DescribedMember {
     pub(crate) id: String,
@@ -109,7 +110,7 @@ impl RemoteMembers {
         self.timing
     }
 
-    /// The server ends: connections that go from now on say nothing about their records.
+    /// Marks the server as shutting down. Deliveries to connections that close from now on do not count as attempts.
     pub(crate) fn note_ending(&self) {
         self.is_ending.store(true, Ordering::Release);
     }
@@ -122,7 +123,8 @@ impl RemoteMembers {
         self.present.lock().get(name).map(|present| Arc::clone(&present.member))
     }
 
-    /// Has a member join, stay or leave. Where its group begins in the partitions that it is assigned is durable when it returns.
+    /// Handles a heartbeat, with which a member joins, stays or leaves. The group's start offsets in the assigned
+    /// partitions are durable on return.
     pub(crate) fn heartbeat(&self, beat: Heartbeat) -> Result<HeartbeatAnswer, Refusal> {
         if beat.epoch == LEAVES {
             let gone = self.present.lock().remove(&beat.name);
@@ -134,7 +136,7 @@ impl RemoteMembers {
         let assignment = assign(&member, beat.topics.as_deref()).map_err(Refusal::Unwritten)?;
         let expires = self.groups.shared.clock.instant() + timing.session_timeout;
         let mut all = self.present.lock();
-        self.admit(&all, &beat)?; // others may have come meanwhile
+        self.admit(&all, &beat)?; // other members may have joined meanwhile
         let len = beat.len();
         let Heartbeat { name, rack, host, .. } = beat;
         let former = all.remove(&name);
@@ -143,7 +145,7 @@ impl RemoteMembers {
         let told = (epoch != beat.epoch || beat.topics.is_some()).then(|| assignment.clone());
         let (len, rack) = match former {
             Some(former) if beat.topics.is_none() => (former.len, former.rack),
-            Some(former) => (len.max(former.len), former.rack), // it keeps the texts that it joined with
+            Some(former) => (len.max(former.len), former.rack), // the member keeps the strings that it joined with
             None => (len, rack),
         };
         all.insert(name, Present { member, epoch, assignment, rack, host, expires, len });
@@ -154,7 +156,9 @@ impl RemoteMembers {
 
     fn admit(&self, all: &BTreeMap<MemberName, Present>, beat: &Heartbeat) -> Result<(), Refusal> {
         if beat.epoch < JOINS || beat.epoch == JOINS && beat.topics.as_ref().is_none_or(Vec::is_empty) {
-            return Err(Refusal::InvalidRequest { reason: "a member joins with epoch 0 and with its topics" });
+            return Err(Refusal::InvalidRequest {
+                reason: "a member must join with epoch 0 and at least one subscribed topic",
+            });
         }
         match all.get(&beat.name) {
             Some(own) if ![JOINS, own.epoch - 1, own.epoch].contains(&beat.epoch) => {
@@ -172,7 +176,7 @@ impl RemoteMembers {
         if len <= LEN_MAX { Ok(()) } else { Err(Refusal::SubscriptionsTooLarge { len, limit: LEN_MAX }) }
     }
 
-    /// The member in its group, which works by the settings as they are now.
+    /// Returns the member, adding it to its group if necessary, and applies the group's current settings.
     fn join(&self, beat: &Heartbeat) -> Result<(Arc<ShareMember>, Timing), Error> {
         let (config, timing) = self.groups.remote_config(&beat.name.group, self.timing)?;
         let member = match self.find(&beat.name) {
@@ -183,7 +187,7 @@ impl RemoteMembers {
         Ok((member, timing))
     }
 
-    /// All members of a group, in the order in which they came.
+    /// Describes all members of a group, in the order in which they joined.
     pub(crate) fn describe(&self, group: &str) -> Result<Vec<DescribedMember>, Error> {
         let members = self.groups.known(group)?.members.lock().by_number.clone();
         let all = self.present.lock();
@@ -201,14 +205,15 @@ impl RemoteMembers {
 
 fn refusal_to_join(error: Error) -> Refusal {
     match error.kind() {
-        ErrorKind::IllegalState { .. } => Refusal::CoordinatorNotAvailable, // it is being reset: the member asks again
+        ErrorKind::IllegalState { .. } => Refusal::CoordinatorNotAvailable, // being reset; the member will retry
         _ => Refusal::Unwritten(error),
     }
 }
 
 fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<Assignment, Error> {
     if let Some(topics) = topics {
-        // Topics that have come since the last heartbeat begin with their first record. One that fails may be what it gives up.
+        // Resolve the old subscription first, so that topics created since the last heartbeat start at their first
+        // record. Errors are ignored, because the member may be unsubscribing from the failing topic.
         let _ = member.shares();
         member.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
     }
@@ -226,14 +231,14 @@ fn of_group<'a>(
 }
 
 impl Heartbeat {
-    /// About what its member takes of the memory.
+    /// Estimates the memory that this heartbeat's member uses, in bytes.
     fn len(&self) -> usize {
         let texts = [&self.name.group, &self.name.id, &self.client_id].into_iter().chain(&self.rack).map(String::len);
         MEMBER_LEN + texts.chain(self.topics.iter().flatten().map(|topic| TOPIC_LEN + topic.len())).sum::<usize>()
     }
 }
 
-/// Takes out those who have fallen silent, and releases their records.
+/// Removes the members whose session timeout has expired, and releases their records.
 impl Task for RemoteMembers {
     fn run(&self, now: Instant) -> Option<Instant> {
         let mut all = self.present.lock();
@@ -245,7 +250,7 @@ impl Task for RemoteMembers {
             tracing::info!(
                 group = name.group,
                 member = name.id,
-                "a member of a share group has sent no heartbeat in time"
+                "removed a share group member that sent no heartbeat within share.session.timeout.ms"
             );
             drop(member);
             self.sessions.find(&name).inspect(|session| session.close());

@@ -1,13 +1,14 @@
-//! Members of share groups that are elsewhere, and come through a server. They share their groups with local members.
+//! The server side of share groups: members that connect through Kafka's wire protocol. They can be in the same group
+//! as local members.
 //!
-//! As in Kafka, such a member has two ties that begin and end by themselves:
+//! As in Kafka, a remote member has a membership and a share session, whose lifetimes are independent:
 //!
-//! - [`members`]: it is in its group as long as it sends heartbeats. It is assigned all partitions of its topics.
-//! - [`session`]: it takes and [acknowledges](acknowledgement) records in a share session, which ends with its connection. The records are
-//!   the session's, so they can be acknowledged after the member has left.
+//! - [`members`]: the member stays in its group while it sends heartbeats. It is assigned all partitions of its topics.
+//! - [`session`]: the member acquires and [acknowledges](acknowledgement) records in a share session, which ends with
+//!   its connection. The session owns the acquisition locks, so records can be acknowledged after the member has left.
 //!
-//! Neither is recorded: after a restart members are told to join again, and nobody has to wait for an assignment. What they cannot bring
-//! along, the [`settings`] of their group, is recorded.
+//! Neither is persisted: after a restart members must join again, and they get their assignment immediately. The
+//! group's [`settings`] are persisted, because remote members cannot supply them.
 
 mod acknowledgement;
 mod members;

@@ -1,4 +1,5 @@
-//! Share sessions (Kafka's `ShareSession`): which partitions a member fetches from, the number of its next request, and its records.
+//! Share sessions (Kafka's `ShareSession`): the partitions that a member fetches from, its next session epoch, and its
+//! acquired records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -21,31 +22,31 @@ use crate::wait::Waiter;
 /// A topic's id and a partition's number.
 pub(crate) type PartitionKey = (Uuid, i32);
 
-/// A remote member, by the id that it has chosen.
+/// Identifies a remote member by its group and the member id that the client chose.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MemberName {
     pub(crate) group: String,
     pub(crate) id: String,
 }
 
-/// Why a request is not one of a session. The member begins a new one.
+/// The reason why a request does not match a share session. The client responds by opening a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionRefusal {
     NotFound,
     InvalidEpoch,
 }
 
-/// How much a fetch asks for.
+/// The limits of one share fetch request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     pub(crate) count: usize,
-    /// The last batch may go beyond it.
+    /// The byte limit, which the last batch may exceed.
     pub(crate) bytes: usize,
-    /// Whether the last batch is to come whole, beyond `count`.
+    /// Whether to acquire to the end of the last batch, even if that exceeds `count`.
     pub(crate) is_whole: bool,
 }
 
-/// The sessions of a server. Their connections own them.
+/// The share sessions of a server. Each session is owned by its connection.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(Mutex<BTreeMap<MemberName, Weak<Session>>>);
 
@@ -56,25 +57,25 @@ impl Sessions {
     }
 }
 
-/// A session. Dropping it closes it.
+/// A share session. Dropping it closes it and releases its records.
 #[derive(Debug)]
 pub(crate) struct Session {
     members: Arc<RemoteMembers>,
     name: MemberName,
-    /// What partitions know its records by.
+    /// The member number that owns this session's acquisition locks.
     holder: u32,
     next_epoch: Mutex<i32>,
-    /// Locked while records are taken, so that none are taken behind the close.
+    /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
-    /// The partitions that the last look has refused.
+    /// The partitions that failed the caller's check in the last fetch.
     refused: Mutex<BTreeSet<PartitionKey>>,
-    /// Where the next look begins: partitions take turns.
+    /// The index of the partition that the next fetch tries first, for round-robin order.
     turn: AtomicUsize,
     is_open: AtomicBool,
 }
 
 impl RemoteMembers {
-    /// Begins a session, and closes the one that the member had.
+    /// Opens a share session for a member, and closes the member's previous session.
     pub(crate) fn open_session(self: &Arc<Self>, name: MemberName) -> Arc<Session> {
         let session = Arc::new(Session {
             members: Arc::clone(self),
@@ -93,7 +94,8 @@ impl RemoteMembers {
         session
     }
 
-    /// The session that a request goes on with. Its last one has no `epoch`.
+    /// Returns the member's session, after validating and advancing its epoch. `epoch` is `None` for the session's
+    /// final request.
     pub(crate) fn session(
         &self,
         name: &MemberName,
@@ -120,7 +122,7 @@ impl Session {
         &self.name.group
     }
 
-    /// Fetches from this partition, too.
+    /// Adds a partition to the session.
     pub(crate) fn add(&self, partition: &Arc<Partition>) {
         self.partitions.lock().insert((partition.topic_id(), partition.name().partition()), Arc::clone(partition));
     }
@@ -130,22 +132,22 @@ impl Session {
         self.refused.lock().remove(&key);
     }
 
-    /// The partitions that the last look has refused, and that are still in the session.
+    /// Returns the session's partitions that failed the caller's check in the last fetch.
     pub(crate) fn refused(&self) -> BTreeSet<PartitionKey> {
         self.refused.lock().clone()
     }
 
-    /// How long it has the records that it takes.
+    /// Returns the duration of the acquisition locks that this session takes.
     pub(crate) fn lock_duration(&self) -> Duration {
         self.group().and_then(|group| group.rules()).map(|rules| rules.lock).unwrap_or_default()
     }
 
-    /// Looked up each time: it can be deleted, and another one get its name.
+    /// Returns the session's group. It is looked up each time, because it can be deleted and recreated.
     fn group(&self) -> Option<Arc<ShareGroup>> {
         self.members.groups.find(&self.name.group)
     }
 
-    /// Says what has become of records, all or none.
+    /// Acknowledges records of one partition, either all or none.
     pub(crate) fn acknowledge(&self, partition: &Partition, said: &[Acknowledgement], may_renew: bool) -> ShareAck {
         ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
             Some(share) => share.acknowledge(self.holder, said, may_renew),
@@ -156,13 +158,16 @@ impl Session {
         })
     }
 
-    /// Has `waiter` woken when another look may find more. Look once more after this call, then wait.
+    /// Registers `waiter` to be woken when more records may be available. To avoid a lost wake-up, try to acquire once
+    /// more after this call, and only then wait.
     pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Option<Watch> {
         self.members.find(&self.name)?.watch(waiter).ok()
     }
 
-    /// Takes what is there now. Returns the partitions that have records or an error. Who is not in the group gets nothing.
-    /// Partitions that are gone leave the session. Those whose topic `check` refuses stay, and are passed over.
+    /// Acquires the records that are available now, and returns the partitions that have records or an error.
+    ///
+    /// Returns nothing if the member is not in the group. Deleted partitions are removed from the session. Partitions
+    /// whose topic fails `check` stay in the session and are skipped.
     pub(crate) fn take<E: From<Error>>(
         &self,
         demand: Demand,
@@ -203,7 +208,7 @@ impl Session {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
             }
-            found.push((*key, Ok(taken))); // an error comes again
+            found.push((*key, Ok(taken))); // the next fetch reports an error that persists
             if is_first {
                 self.turn.store(at + 1, Ordering::Relaxed);
             }
@@ -211,20 +216,20 @@ impl Session {
         found
     }
 
-    /// Releases its records, and takes no more. If the server ends, that is no try of theirs.
+    /// Closes the session and releases its records. During a server shutdown these deliveries do not count as attempts.
     pub(crate) fn close(&self) {
         if !self.is_open.swap(false, Ordering::AcqRel) {
             return;
         }
         self.partitions.lock().clear();
         for share in self.group().iter().flat_map(|group| group.shares()) {
-            // What cannot be written now comes again when its lock ends.
+            // If the release cannot be written, the records are redelivered when their locks expire.
             let _ = share.give_back(Some(self.holder), !self.members.is_ending());
         }
     }
 }
 
-/// Takes what is wanted, and leaves in `want` what is wanted then.
+/// Acquires records from one partition into `batches`, and reduces the limits in `request` accordingly.
 fn take_from(share: &Arc<SharePartition>, want: &mut Want, taken: &mut Taken) -> Result<()> {
     while 0 < want.count && (want.is_first || 0 < want.bytes) {
         let Some(acquired) = share.acquire(*want)? else { break };

@@ -1,7 +1,7 @@
-//! The settings that administrators give to groups (Kafka's `GroupConfig`).
+//! Group settings that administrators set through the server (Kafka's `GroupConfig`).
 //!
-//! They are [stored](crate::share::stored_settings), can be there before their group, and outlive it. Those of local members go
-//! first: they belong to the application's code.
+//! These settings are [stored](crate::share::stored_settings). They can be set before the group exists, and they
+//! outlive it. The settings of local members take precedence, because they are part of the application's code.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,23 +14,24 @@ use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 
-/// The key that names a topic which the group writes to.
+/// The setting that names the group's dead-letter topic.
 pub(crate) const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
 const SESSION_KEY: &str = "share.session.timeout.ms";
 const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
 
-/// What the settings of all groups may take, and the longest value: the name of a topic.
+/// The size limit in bytes for the settings of all groups together. The limit for one value is the length of a topic
+/// name.
 const LEN_MAX: usize = 1 << 20;
 const VALUE_LEN_MAX: usize = 249;
 
-/// How often members say that they are there, and how long they may be silent.
+/// The heartbeat interval and the session timeout of remote members.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) session_timeout: Duration,
 }
 
-/// A setting as it holds for a group.
+/// The effective value of one setting for a group.
 #[derive(Debug)]
 pub(crate) struct GroupSetting {
     pub(crate) key: &'static str,
@@ -39,7 +40,7 @@ pub(crate) struct GroupSetting {
 }
 
 impl ShareGroups {
-    /// All settings of a group, which need not exist.
+    /// Returns all effective settings of a group, which need not exist.
     pub(crate) fn settings(&self, name: &str, defaults: Timing) -> Result<Vec<GroupSetting>> {
         let stored = self.shared.settings.of(&self.shared, name)?;
         let (config, timing) = self.interpret(name, &stored, defaults)?;
@@ -51,18 +52,20 @@ impl ShareGroups {
         Ok(listed(&config, timing).into_iter().map(describe).collect())
     }
 
-    /// The groups for which something is set.
+    /// Returns the names of the groups that have stored settings other than queue settings.
     pub(crate) fn with_settings(&self) -> Result<Vec<String>> {
         let known = self.shared.settings.read(&self.shared)?;
         let is_set = |text: &str| text.lines().any(|line| !line.starts_with(QUEUE));
         Ok(known.iter().filter(|(_, text)| is_set(text)).map(|(name, _)| name.clone()).collect())
     }
 
-    /// Sets keys of a group, or with `None` takes them back; all or none. Durable when it returns, and in effect.
+    /// Sets keys of a group, or removes them for `None`, either all or none. The change is durable and in effect on
+    /// return.
     ///
     /// # Errors
     ///
-    /// `InvalidConfig`, also for another value than the group's local members have; what the disk answers.
+    /// `InvalidConfig` for an invalid key or value, or a value that conflicts with the group's local members. Also disk
+    /// errors.
     pub(crate) fn alter_settings(
         &self,
         name: &str,
@@ -76,7 +79,11 @@ impl ShareGroups {
         for (key, value) in changes {
             let text = value.unwrap_or_default();
             if !usual.contains_key(key) {
-                return Err(invalid(key, text, "a key of share groups: other groups have no settings of their own"));
+                return Err(invalid(
+                    key,
+                    text,
+                    "a share group setting; other kinds of groups have no per-group settings",
+                ));
             }
             if VALUE_LEN_MAX < text.len() || text.contains(char::is_control) {
                 return Err(invalid(key, "", "one line of at most 249 bytes"));
@@ -96,7 +103,11 @@ impl ShareGroups {
         let [asked, holding] = [&asked, &config].map(|config| listed(config, timing));
         let mut set = changes.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
         if let Some((key, value)) = set.find(|(key, _)| asked.get(key) != holding.get(key)) {
-            return Err(invalid(key, value, "what the group's members in the broker's process have: change it there"));
+            return Err(invalid(
+                key,
+                value,
+                "the value that the group's members in the broker's process use; change it in that application",
+            ));
         }
         if only_checks {
             return Ok(());
@@ -105,17 +116,22 @@ impl ShareGroups {
         self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config)))
     }
 
-    /// What a remote member of a group works by. What it takes from local members is stored: after a restart it may come first.
+    /// Returns the settings for a remote member of a group. Settings inherited from local members are stored, because
+    /// the remote member may join first after a restart.
     pub(super) fn remote_config(&self, name: &str, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
         let altering = self.shared.settings.altering.try_lock();
         let stored = self.shared.settings.of(&self.shared, name)?;
         let present = self.with_local(name, &stored).0;
-        // The next heartbeat tries again: a full disk must not stop those who empty it.
+        // A failure is only logged and the next heartbeat retries, because a full disk must not stop the consumers that
+        // would free space.
         if altering.is_some()
             && present != stored
             && let Err(error) = self.store_within_limit(name, &present)
         {
-            tracing::warn!(group = name, "the settings of local members cannot be stored for remote ones: {error}");
+            tracing::warn!(
+                group = name,
+                "cannot store the settings of local members for use by remote members: {error}"
+            );
         }
         self.interpret(name, &present, defaults)
     }
@@ -126,12 +142,17 @@ impl ShareGroups {
         let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
         drop(known);
         if !settings.is_empty() && LEN_MAX < others_len + name.len() + to_text(settings).len() {
-            return Err(invalid("group.id", name, "1 MiB of settings for all groups together: delete those of others"));
+            return Err(invalid(
+                "group.id",
+                name,
+                "at most 1 MiB of settings for all groups together; delete the settings of other groups",
+            ));
         }
         self.shared.settings.store(&self.shared, name, settings)
     }
 
-    /// Stored settings with those that local members had last, and whether some are there now.
+    /// Returns the stored settings merged with the most recent settings of local members, and whether the group
+    /// currently has a local member.
     fn with_local(&self, name: &str, stored: &Settings) -> (Settings, bool) {
         let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
         let of_queue = || Some(Arc::new(Rules::new(&queue_settings::decode(name, stored).ok()??)));
@@ -144,7 +165,8 @@ impl ShareGroups {
         (all, has_local)
     }
 
-    /// What local members had holds on behind them, where nothing else is set.
+    /// Computes the effective settings. Those of local members still apply after they have left, unless a stored
+    /// setting overrides them.
     fn interpret(&self, name: &str, stored: &Settings, defaults: Timing) -> Result<(ShareConsumerConfig, Timing)> {
         let (all, has_local) = self.with_local(name, stored);
         let local = all.iter().filter_map(|(key, value)| Some((key.strip_prefix(LOCAL)?, value.as_str())));
@@ -170,14 +192,14 @@ fn config_of<'a>(
     let stored = stored.filter(|(key, _)| !key.starts_with(QUEUE));
     let mut all = BTreeMap::from_iter(below);
     if all.is_empty() {
-        all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: the right to read must not be enough to create and fill a topic
+        all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: read access must not allow creating and filling a topic
     }
     all.extend(stored);
     let config = ShareConsumerConfig::from_properties(all)?.group_id(name);
     config.check().map(|()| config)
 }
 
-/// The keys that can be set, with their values.
+/// Returns the keys that administrators can set, with their values.
 fn listed(config: &ShareConsumerConfig, timing: Timing) -> BTreeMap<&'static str, String> {
     let mut all: BTreeMap<_, _> = config.of_group().into_iter().collect();
     all.remove("share.topic.order"); // the topics of a remote member have no order

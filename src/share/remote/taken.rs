@@ -1,4 +1,5 @@
-//! Records for a remote member: batches as they lie in the log, and which of their records are the member's.
+//! The records that a share fetch returns to a remote member: unmodified log batches, and the acquired offset ranges
+//! within them.
 
 use std::collections::BTreeMap;
 
@@ -10,33 +11,33 @@ use crate::error::Result;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
-/// What one fetch has taken of a partition.
+/// The batches and offset ranges that one share fetch has acquired from one partition.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
-    /// By their first offsets, with the offset behind each. Several deliveries can have parts of the same.
+    /// The end offset (exclusive) and bytes of each batch, by base offset. Several deliveries can share a batch.
     batches: BTreeMap<Offset, (Offset, Bytes)>,
-    /// By their first offsets: the last one, and the number of deliveries.
+    /// The last offset and delivery count of each acquired range, by first offset.
     ranges: BTreeMap<Offset, (Offset, i16)>,
     len: usize,
 }
 
 impl Taken {
-    /// In the order of their offsets. Markers, and batches that the isolation level hides, are not among them.
+    /// Returns the batches in offset order, without transaction markers or batches that the isolation level hides.
     pub(crate) fn batches(&self) -> impl Iterator<Item = Bytes> + '_ {
         self.batches.values().map(|(_, batch)| batch.clone())
     }
 
-    /// Bytes of all batches.
+    /// Returns the total size of the batches in bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// First offset, last offset and delivery count of the records that were acquired, in order.
+    /// Returns the first offset, last offset and delivery count of each acquired range, in offset order.
     pub(crate) fn ranges(&self) -> impl ExactSizeIterator<Item = (Offset, Offset, i16)> + '_ {
         self.ranges.iter().map(|(first, (last, count))| (*first, *last, *count))
     }
 
-    /// Adds all of the records or none: a member takes a record that is not sent for a gap.
+    /// Adds all acquired records or none, because a client treats an acquired offset without a record as a gap.
     pub(super) fn add(&mut self, acquired: &Acquired) -> Result<()> {
         let runs = runs(&acquired.records);
         for (mut next, last) in runs.iter().copied() {
@@ -48,7 +49,8 @@ impl Taken {
         Ok(())
     }
 
-    /// Returns the offset behind the batch. One at a time, since more would stay in memory with it where the log is not mapped.
+    /// Adds the batch that contains `offset`, and returns the offset after it. Batches are fetched one at a time,
+    /// because on an unmapped log a batch keeps its whole fetch buffer in memory.
     fn add_batch(&mut self, partition: &Partition, offset: Offset) -> Result<Offset> {
         if let Some((_, (end, _))) = self.batches.range(..=offset).next_back().filter(|(_, (end, _))| offset < *end) {
             return Ok(*end);

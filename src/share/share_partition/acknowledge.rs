@@ -1,4 +1,4 @@
-//! The end of a delivery: acknowledgements, renewals, expired locks, and records that are given back.
+//! The end of a delivery: acknowledgements, lock renewals, lock expiry, and the release of a member's records.
 
 use std::time::Duration;
 
@@ -13,35 +13,38 @@ use crate::types::Timestamp;
 #[derive(Clone, Debug)]
 pub(crate) enum Verdict {
     Accept,
-    /// Again, at once.
+    /// Redeliver immediately, or archive the record if it has reached the delivery limit.
     Release,
-    /// Again after a while, or given up.
+    /// Redeliver after the retry backoff, or archive the record if it has reached the delivery limit.
     Fail(String),
-    /// Again after this time, and the delivery does not count.
+    /// Redeliver after this delay. The delivery does not count towards the delivery limit.
     Postpone(Duration),
-    /// Again at once, at its former position, and the delivery does not count.
+    /// Redeliver immediately, at the record's previous position. The delivery does not count towards the delivery
+    /// limit.
     GiveBack,
     Reject(String),
 }
 
 impl SharePartition {
-    /// Marks acknowledgements, all or none. The caller must [write](SharePartition::write) the returned round.
+    /// Marks acknowledgements as pending, either all or none. The caller must [write](SharePartition::write) the
+    /// returned round.
     ///
     /// # Errors
     ///
-    /// `InvalidRecordState` if one of them is not in the hands of its delivery, `UnknownTopicOrPartition`, `Closed`.
+    /// `InvalidRecordState` if a record is no longer acquired by its delivery, `UnknownTopicOrPartition`, `Closed`.
     pub(crate) fn end(&self, verdicts: Vec<(Part, Verdict)>) -> Result<Option<Arc<Round>>> {
         self.end_locked(&mut *self.usable()?, verdicts)
     }
 
     /// Ends delivery number `count` of a single record, like [`end`](SharePartition::end).
     ///
-    /// If the lock has expired, a handler's `Accept` still completes the record, unless it was delivered again or given up since.
+    /// If the lock has expired, a handler's `Accept` still finishes the record, unless it has been redelivered or
+    /// archived since.
     pub(crate) fn end_one(&self, part: Part, count: i16, verdict: Verdict) -> Result<Option<Arc<Round>>> {
         let mut state = self.usable()?;
         if !state.in_flight.is_held(part) {
             drop(state);
-            let _ = self.write_rest(); // the expiry may be on its way to the log
+            let _ = self.write_rest(); // the lock expiry may still be a pending change
             state = self.usable()?;
             if matches!(verdict, Verdict::Accept) && state.overruns.contains(part.delivery) {
                 state.in_flight.reclaim(part, count, self.now());
@@ -131,7 +134,7 @@ impl SharePartition {
         state.changes.extend(change);
     }
 
-    /// Has the locks of records begin anew.
+    /// Renews the acquisition locks of `part`, so that they expire `lock` from now.
     pub(crate) fn renew(&self, part: Part, lock: Duration) -> Result<()> {
         if self.group.rules().is_some_and(|rules| !rules.allows_renewal) {
             return Err(self.not_held(part.first));
@@ -140,16 +143,16 @@ impl SharePartition {
         state.seen = self.now();
         let until = state.seen.saturating_add(micros(lock));
         if !state.in_flight.renew(part, until) && self.partition.log_start()? <= part.last {
-            return Err(self.not_held(part.first)); // also if somebody else is done with it
+            return Err(self.not_held(part.first)); // also if another delivery has finished it
         }
-        self.call_timer(&state); // the locks of the group may have been made shorter
+        self.call_timer(&state); // the new lock may expire earlier than the old one
         Ok(())
     }
 
-    /// Gives back what a member has in its hands, or everybody. With `counts` the deliveries count as tries. Returns how many
-    /// records that were.
+    /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
+    /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn give_back(&self, member: Option<u32>, counts: bool) -> Result<u64> {
-        let _ = self.write_rest(); // what is just being handed out
+        let _ = self.write_rest(); // complete the acquisitions that are still pending
         let (round, len) = {
             let mut state = self.usable()?;
             let held = state.in_flight.held_by(member);
@@ -183,7 +186,8 @@ impl SharePartition {
             for part in expired {
                 if let Some((held, key)) = state.in_flight.handler(part.first) {
                     overrunning.push(part.first);
-                    // The last attempt stays with its handler: a dead letter could not be taken back if the handler succeeds.
+                    // On the last attempt the handler keeps its lock, because a dead letter could not be undone if the
+                    // handler then succeeds.
                     if rules
                         .as_ref()
                         .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_held(part))
@@ -205,7 +209,7 @@ impl SharePartition {
                 group = &*self.group.name,
                 partition = %self.name(),
                 offset,
-                "a handler has exceeded its time limit; no other handler starts this job or its key until it returns"
+                "a handler has exceeded the job timeout; no other handler starts this job or its key until it returns"
             );
         }
         self.write(&round).map(drop)

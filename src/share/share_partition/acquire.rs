@@ -13,43 +13,44 @@ use crate::sync::Arc;
 use crate::topic::FetchOptions;
 use crate::types::Offset;
 
-/// Records that somebody was given.
+/// The records of one delivery, which a member has acquired.
 #[derive(Debug)]
 pub(crate) struct Acquired {
     pub(crate) share: Arc<SharePartition>,
     pub(crate) records: Records,
     pub(crate) part: Part,
-    /// Deliveries, this one included.
+    /// The delivery count, including this delivery.
     pub(crate) count: i16,
-    /// Whether nothing else is to be returned with them.
+    /// Whether the record must be delivered on its own, without others in the same poll.
     pub(crate) is_alone: bool,
 }
 
-/// Who wants records.
+/// A member's request to acquire records.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Want {
     pub(crate) member: u32,
     pub(crate) count: usize,
-    /// Most bytes of the batches that they are in, but for the first.
+    /// The maximum total size of the records' batches. The first batch may exceed it.
     pub(crate) bytes: usize,
-    /// Whether the last batch is to come whole.
+    /// Whether to acquire to the end of the last batch, even if that exceeds `max_records`.
     pub(crate) is_whole: bool,
-    /// Whether they may be such as come without others.
+    /// Whether the poll has no records yet, so that it may get a record that must be delivered on its own.
     pub(crate) is_first: bool,
-    /// How long they are to have them.
+    /// The duration of the acquisition lock.
     pub(crate) lock: Duration,
-    /// Whether a handler in this process will run the record. `count` is 1 then.
+    /// Whether a handler in this process will run the record. If so, `max_records` is 1.
     pub(crate) has_handler: bool,
 }
 
-/// Bytes that a look at a partition fetches at most.
+/// The maximum number of bytes that one fetch reads from a partition.
 const FETCH_BYTES: usize = 1 << 20;
 
 /// How long a record is deferred while an earlier handler conflicts with it. Other kinds of members can take it in between.
 const DEFERRAL: Micros = 1_000_000;
 
 impl SharePartition {
-    /// Where the order of keys counts, reads those of all records that are not done, so that none overtakes another.
+    /// With `share.order=key`, reads and registers the keys of all unfinished records, so that none overtakes an
+    /// earlier record with its key.
     pub(in crate::share) fn look_at_keys(&self, rules: &Rules) -> Result<()> {
         if !rules.by_key {
             return Ok(());
@@ -69,7 +70,7 @@ impl SharePartition {
                 Err(_) if first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => {
                     let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
-                    from = first.max(*offset) + 1; // it is given up when its turn comes
+                    from = first.max(*offset) + 1; // it is archived when it is next due for delivery
                     continue;
                 }
                 Ok(records) => records,
@@ -84,8 +85,8 @@ impl SharePartition {
         }
     }
 
-    /// Takes records, if there are any for now. They are in the log as begun before they are returned, so that a record which ends
-    /// the process is known by its number of deliveries.
+    /// Acquires records, if any are available. The acquisition is appended to the state log before the records are
+    /// returned, so that the delivery count reveals a record that crashes the process.
     pub(crate) fn acquire(self: &Arc<Self>, want: Want) -> Result<Option<Acquired>> {
         loop {
             let held = {
@@ -101,7 +102,8 @@ impl SharePartition {
         }
     }
 
-    /// Marks records as begun, or one that cannot be read as given up.
+    /// Marks the acquisition of the next records as pending, or the archival of an unreadable record. The caller must
+    /// write the returned round.
     fn hold(self: &Arc<Self>, rules: &Rules, want: Want) -> Result<Option<(Option<Acquired>, Arc<Round>)>> {
         let mut reading = self.reading.lock();
         reading.set_level(rules.isolation_level);
@@ -117,7 +119,7 @@ impl SharePartition {
             let count = want.count.min(usize::try_from(plan.len_max).unwrap_or(usize::MAX));
             let is_whole = want.is_whole && count == want.count && 1 < plan.len_max;
             if want.bytes < FETCH_BYTES {
-                reading.forget(); // it may be more
+                reading.forget(); // the buffer may exceed the byte limit
                 let next = || self.partition.fetch(plan.first, &options(rules).max_bytes(1));
                 if !want.is_first && next().is_ok_and(|batch| want.bytes < batch.len()) {
                     return Ok(None);
@@ -175,7 +177,7 @@ impl SharePartition {
         }
     }
 
-    /// Chooses the next records to read. The caller holds the lock of the reader.
+    /// Chooses the next records to read. The caller must hold the `reader` lock.
     fn plan(&self, rules: &Rules, has_new: bool) -> Result<Option<Plan>> {
         let mut state = self.usable()?;
         if self.is_paused() {
@@ -204,7 +206,8 @@ impl SharePartition {
         self.group.shared.isolation.pauses(&self.group, || self.now())
     }
 
-    /// Pauses the other groups if the suspect at `offset` needs that. Returns whether it may be delivered now.
+    /// Pauses the other groups if the suspected poison record at `offset` needs isolation. Returns whether it may be
+    /// delivered now.
     fn isolate(&self, offset: Offset) -> bool {
         let excuses = self.state.lock().in_flight.notes().excuse_within(offset, offset).crashes;
         if excuses < EXCUSES_BEFORE_ISOLATION {
@@ -236,13 +239,13 @@ impl SharePartition {
         }
     }
 
-    /// Gives up a corrupt record, which could never be delivered and would block later ones.
+    /// Archives a corrupt record, which could never be delivered and would block later records.
     fn give_up_unreadable(&self, rules: &Rules, plan: &Plan, error: Error) -> Result<Arc<Round>> {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         let offset = (*offset).clamp(plan.first, plan.last);
         let mut state = self.usable()?;
         if state.in_flight.is_current(plan) {
-            tracing::error!(group = &*self.group.name, "a record is given up, because it cannot be read: {error}");
+            tracing::error!(group = &*self.group.name, "archiving a record that cannot be read: {error}");
             self.pass_over(&mut state, plan, &[(offset, offset)], offset + 1);
             let change = state.in_flight.give_up_unreadable(plan, offset, rules);
             state.counts.rejected += 1;
@@ -257,5 +260,5 @@ fn options(rules: &Rules) -> FetchOptions {
     FetchOptions::new().max_bytes(FETCH_BYTES).isolation_level(rules.isolation_level)
 }
 
-/// Records whose keys are read while others wait for the partition.
+/// The number of keys that are registered for each lock of the partition's state.
 const KEYS_AT_A_TIME: usize = 10_000;

@@ -1,11 +1,12 @@
-//! Handlers that are still running although their delivery has ended, by its time limit or by a close.
+//! Handlers that are still running although their delivery has ended, because the lock expired or the workers were
+//! closed.
 //!
 //! While such a handler runs, no other handler in this process starts its record, or another record with its key.
 
 use crate::share::in_flight::Micros;
 use crate::types::Offset;
 
-/// At most one entry for each worker thread.
+/// The handlers that are still running after their delivery ended. There is at most one for each worker thread.
 #[derive(Debug, Default)]
 pub(super) struct Overruns(Vec<Overrun>);
 
@@ -23,7 +24,8 @@ impl Overruns {
         self.0.push(Overrun { delivery, offset, key, deferred: None });
     }
 
-    /// Calls `defer` if a record conflicts with a running handler. Returns whether that has deferred the record until `until`.
+    /// Calls `defer` if a record conflicts with a running handler. Returns whether the record was deferred until
+    /// `until`.
     pub(super) fn defer(
         &mut self,
         offset: Offset,

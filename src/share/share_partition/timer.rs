@@ -7,14 +7,15 @@ use crate::share::in_flight::Micros;
 use crate::sync::Ordering;
 use crate::wait::Task;
 
-/// If the timer comes so much later than it should, the process did not run: nobody could work on the records.
+/// If the timer fires at least this late, the process is assumed to have been suspended, and acquisition locks are
+/// extended.
 const PAUSE_MIN: Micros = 1_000_000;
 
 /// The timer is never set further ahead than this, so that no delay overflows an `Instant`.
 const SLEEP_MAX: Micros = 365 * 86_400 * 1_000_000;
 
 impl SharePartition {
-    /// Has the timer come when something is due.
+    /// Schedules the timer for the next due event, unless it is already scheduled earlier.
     pub(in crate::share) fn call_timer(&self, state: &ShareState) {
         let Some(due) = self.next_due(state) else { return };
         if due < self.timer_at.load(Ordering::Relaxed) {
@@ -64,7 +65,7 @@ impl Task for SharePartition {
         if frees {
             self.group.tell_free();
         }
-        // What cannot be written pauses the timer.
+        // A failed write sets a retry time, which delays the next run.
         let _ = self.end_locks(now).and_then(|()| self.write_dead_letters());
         let state = self.state.lock();
         let next = self.clamp_due(self.next_due(&state)?);
