@@ -9,7 +9,7 @@ use super::threads::{Lane, Lanes};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
 use crate::group::wire::MemberMemory;
-use crate::share::remote::{RemoteMembers, Session};
+use crate::share::wire::{RemoteMembers, Session};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 

@@ -16,7 +16,7 @@ use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
 use crate::group::wire::MemberMemory;
-use crate::share::remote::RemoteMembers;
+use crate::share::wire::RemoteMembers;
 use crate::sync::Arc;
 
 /// How long shutdown waits for connections to send their pending responses.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::group::{MemberInfo, ShareGroup};
 use super::in_flight::{InFlight, Micros};
-use super::share_partition::{Counts, SharePartition};
+use super::partition::{Counts, SharePartition};
 use crate::error::Result;
 use crate::group::{GroupListing, GroupState, SHARE_PROTOCOL_TYPE};
 use crate::sync::Arc;

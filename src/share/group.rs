@@ -8,11 +8,11 @@ use uuid::Uuid;
 
 use super::in_flight::{InFlight, Micros};
 use super::isolation::Isolation;
-use super::rules::Rules;
-use super::share_partition::{Round, SharePartition, micros};
-use super::state_log::{StateLog, StateWriter};
-use super::state_record::StateKey;
-use super::stored_settings::StoredSettings;
+use super::partition::{Round, SharePartition, micros};
+use super::settings::rules::Rules;
+use super::settings::stored::StoredSettings;
+use super::state::log::{StateLog, StateWriter};
+use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};

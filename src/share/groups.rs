@@ -6,11 +6,11 @@ use super::description::{ShareGroupDescription, ShareRecordDescription, describe
 use super::group::{Empty, MemberKind, ShareGroup, Shared};
 use super::isolation::Isolation;
 use super::member::ShareMember;
-use super::share_partition::SharePartition;
-use super::space::Space;
-use super::state_log::{StateLog, StateWriter, Stored};
-use super::state_record::StateKey;
-use super::stored_settings::StoredSettings;
+use super::partition::SharePartition;
+use super::retention::Space;
+use super::settings::stored::StoredSettings;
+use super::state::log::{StateLog, StateWriter, Stored};
+use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::group::{MemberKind, ShareGroup};
-use super::share_partition::{Acquired, SharePartition, Want};
+use super::partition::{Acquired, SharePartition, Want};
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};

@@ -1,52 +1,47 @@
-//! Share groups (KIP-932): their members take records of one partition side by side, and acknowledge each by itself.
+//! Share groups (KIP-932): members consume the same partition concurrently, and acknowledge each record individually.
 //!
-//! - [`in_flight`] is the state of a partition and its rules, without clock, log or thread.
-//! - [`SharePartition`] runs it: reads the records, writes down each change, ends locks and waits, and has [`dead_letters`]
-//!   written.
-//! - [`state_log`] is the topic `__share_group_state`, whose records are Kafka's, see [`state_record`].
-//! - [`ShareGroups`] knows all groups, [`ShareMember`] what a member has subscribed to.
-//! - [`queue_settings`] stores the settings of a queue, and [`isolation`] finds a record that crashes the process.
-//! - [`space`] frees finished records and superseded state.
-//! - `remote` has the members that come through a server.
+//! - [`ShareGroups`] is the registry of all groups. A [`ShareMember`] holds one member's subscription.
+//! - [`in_flight`] is the delivery state machine of one share-partition, without clocks, I/O or threads.
+//! - [`partition`] drives that state machine: it reads records, persists each change, and expires locks and delays.
+//! - [`state`] stores the changes in the topic `__share_group_state`, in Kafka's format.
+//! - [`dead_letters`] writes rejected records to dead-letter topics, and tracks which were redriven or discarded.
+//! - [`settings`] holds the settings of groups and queues.
+//! - [`isolation`] identifies a record that crashes the process.
+//! - [`retention`] deletes finished records and superseded state.
+//! - `wire` serves the members that connect through Kafka's wire protocol.
 //!
-//! What a crash leaves: what was acknowledged and waited for stays done. Records in somebody's hands come again at once, with
-//! the number of their deliveries. State that lies above the end of its partition, which a power cut took, is dropped when the
-//! broker is opened, before anything is appended there.
+//! # After a crash
+//!
+//! A record stays finished if its acknowledgement was waited for. Records that were acquired become available immediately,
+//! and keep their delivery counts. A power failure can leave state that refers to offsets beyond the end of its partition.
+//! That state is truncated when the broker opens, before anything is appended at those offsets.
 
 mod ack;
 mod dead_letters;
 mod description;
 mod group;
 mod groups;
-mod handled_letters;
 mod in_flight;
 mod isolation;
-mod key_order;
-mod letter_topic;
 mod member;
-mod notes;
-mod queue_settings;
+mod partition;
 mod read_only;
-mod reading;
+mod retention;
+mod run_map;
+mod settings;
+mod state;
 #[cfg(feature = "server")]
-pub(crate) mod remote;
-mod rules;
-mod share_partition;
-mod space;
-mod spans;
-mod state_log;
-mod state_record;
-mod stored_settings;
+pub(crate) mod wire;
 
 pub use ack::ShareAck;
-pub(crate) use dead_letters::{EMPTY_COPY_HEADER, PREFIX as DEAD_LETTER_PREFIX};
+pub(crate) use dead_letters::topic::{append_moved, redrive_group, upgrade_dead_letter_topics};
+pub(crate) use dead_letters::writer::{EMPTY_COPY_HEADER, PREFIX as DEAD_LETTER_PREFIX};
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
 };
 pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::Part;
-pub(crate) use letter_topic::{append_moved, redrive_group, upgrade_dead_letter_topics};
 pub(crate) use member::ShareMember;
-pub(crate) use queue_settings::recorded_dead_letter_topic;
+pub(crate) use partition::{Acquired, Round, SharePartition, Verdict, Want};
 pub(crate) use read_only::{Unfinished, describe_all_recorded, describe_recorded};
-pub(crate) use share_partition::{Acquired, Round, SharePartition, Verdict, Want};
+pub(crate) use settings::queue::recorded_dead_letter_topic;

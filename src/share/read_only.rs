@@ -6,8 +6,8 @@ use uuid::Uuid;
 
 use super::description::{ShareGroupDescription, SharePartitionDescription, describe_state, oldest};
 use super::in_flight::InFlight;
-use super::state_log::{Stored, replay};
-use super::state_record::StateKey;
+use super::state::log::{Stored, replay};
+use super::state::record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupListing, GroupState, RecordedGroups, SHARE_PROTOCOL_TYPE, SharedTopic};
 use crate::sync::Arc;

@@ -8,7 +8,7 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{ErrorCode, Refused, text};
-use crate::share::remote::DEAD_LETTER_KEY;
+use crate::share::wire::DEAD_LETTER_KEY;
 
 /// Kafka's `ConfigSource`.
 const SET_FOR_GROUP: i8 = 8;

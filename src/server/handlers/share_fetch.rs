@@ -23,7 +23,7 @@ use crate::server::protocol::{
 };
 use crate::server::threads::Lane;
 use crate::share::ShareAck;
-use crate::share::remote::{Acknowledgement, Demand, PartitionKey as Key, Session, SessionRefusal, Taken};
+use crate::share::wire::{Acknowledgement, Demand, PartitionKey as Key, Session, SessionRefusal, Taken};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::wait::Waiter;

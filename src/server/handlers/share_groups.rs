@@ -13,7 +13,7 @@ use crate::server::protocol::wire::{
 use crate::server::protocol::{
     Call, Disconnect, ErrorCode, KafkaString, KafkaUuid, Refused, check_count, distinct, text, wire,
 };
-use crate::share::remote::{DescribedMember, Heartbeat, MemberName};
+use crate::share::wire::{DescribedMember, Heartbeat, MemberName};
 
 /// Maximum length of a member id in bytes. Kafka's clients use 22.
 const MEMBER_ID_LEN_MAX: usize = 255;

@@ -3,7 +3,7 @@
 use super::runs::{Changing, Held};
 use super::{InFlight, Micros};
 #[cfg(feature = "server")]
-use crate::share::spans::Span;
+use crate::share::run_map::Span;
 use crate::types::Offset;
 
 /// A range of the records that one delivery has acquired. Acknowledgements and renewals refer to such ranges.

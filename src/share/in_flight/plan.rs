@@ -4,7 +4,7 @@ use super::ready::Choice;
 use super::runs::{Changing, Free, Held, Waiting};
 use super::{Change, InFlight, Micros, Next, Part};
 use crate::share::isolation::EXCUSES_BEFORE_ISOLATION;
-use crate::share::rules::Rules;
+use crate::share::settings::rules::Rules;
 use crate::types::{Offset, Timestamp};
 
 /// The range of offsets to read next for a member that acquires records.

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use super::ready::ReadyQueue;
 use super::runs::{Dead, Free, Waiting};
 use super::{Change, InFlight, Micros, Next, Part};
-use crate::share::notes::Note;
-use crate::share::spans::Spans;
-use crate::share::state_record::{RecordState, StateRange};
+use crate::share::run_map::Spans;
+use crate::share::state::annotations::Note;
+use crate::share::state::record::{RecordState, StateRange};
 use crate::types::{Offset, Timestamp};
 
 impl InFlight {

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use crate::share::spans::{Span, Spans};
+use crate::share::run_map::{Span, Spans};
 use crate::types::{Offset, Timestamp};
 
 /// Consecutive records that became runnable together.

@@ -1,7 +1,7 @@
 //! The states of unfinished records. Each value describes a run of consecutive records in the same state.
 
 use super::Micros;
-use crate::share::spans::Span;
+use crate::share::run_map::Span;
 use crate::types::Offset;
 
 /// A run of records that any member may acquire.

@@ -7,15 +7,15 @@
 use std::thread;
 use std::time::Duration;
 
-use super::dead_letters::{DeadLetterGuard, PREFIX};
-use super::groups::ShareGroups;
-use super::letter_topic::redrive_group;
-use super::member::ShareMember;
-use super::share_partition::SharePartition;
-use super::state_record::{RecordState, StateRange, Update};
+use super::topic::redrive_group;
+use super::writer::{DeadLetterGuard, PREFIX};
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
+use crate::share::groups::ShareGroups;
+use crate::share::member::ShareMember;
+use crate::share::partition::SharePartition;
+use crate::share::state::record::{RecordState, StateRange, Update};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;

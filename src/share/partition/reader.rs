@@ -2,16 +2,16 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use super::in_flight::Plan;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{RecordQueue, Records};
+use crate::share::in_flight::Plan;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// Reads the records of a partition, and buffers those that were fetched but not yet delivered.
 #[derive(Debug, Default)]
-pub(super) struct Reader {
+pub(in crate::share) struct Reader {
     /// The offset of the first buffered record.
     next: Offset,
     queue: Option<RecordQueue>,
@@ -24,7 +24,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Reads up to `count` records of a plan. With `whole_batches`, it continues to the end of the last record's batch.
     /// The result covers all planned offsets below its [`next_offset`](Records::next_offset).
-    pub(super) fn read(
+    pub(in crate::share) fn read(
         &mut self,
         partition: &Partition,
         plan: &Plan,
@@ -52,29 +52,29 @@ impl Reader {
     }
 
     /// Sets the isolation level of later reads, and discards records that were buffered at another level.
-    pub(super) fn set_level(&mut self, level: IsolationLevel) {
+    pub(in crate::share) fn set_level(&mut self, level: IsolationLevel) {
         if self.level.replace(level) != Some(level) {
             self.forget();
         }
     }
 
     /// Discards the buffered records, so that the next read fetches again.
-    pub(super) fn forget(&mut self) {
+    pub(in crate::share) fn forget(&mut self) {
         self.queue = None;
     }
 
     /// Discards the buffered records and marks the reader as closed.
-    pub(super) fn close(&mut self) {
+    pub(in crate::share) fn close(&mut self) {
         (self.queue, self.is_closed) = (None, true);
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(in crate::share) fn is_closed(&self) -> bool {
         self.is_closed
     }
 }
 
 /// Returns the first and last offset of each run of consecutive offsets in `records`.
-pub(super) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
+pub(in crate::share) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
     let Some(first) = records.iter().next().map(|record| record.offset()) else { return Vec::new() };
     let len = Offset::try_from(records.len()).unwrap_or(Offset::MAX);
     if records.next_offset() - first == len {
@@ -92,6 +92,6 @@ pub(super) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
 
 /// Returns the hash of the first record's key, or `None` if it has no key. The hasher is randomly seeded, so producers
 /// cannot choose keys that collide.
-pub(super) fn key_of(records: &Records, hasher: &RandomState) -> Option<u64> {
+pub(in crate::share) fn key_of(records: &Records, hasher: &RandomState) -> Option<u64> {
     Some(hasher.hash_one(records.iter().next()?.key()?))
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use super::reader::{key_of, runs};
 use super::{Round, SharePartition, ShareState, micros};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::share::in_flight::{Change, Hold, InFlight, Micros, Part, Plan};
 use crate::share::isolation::EXCUSES_BEFORE_ISOLATION;
-use crate::share::reading::{key_of, runs};
-use crate::share::rules::Rules;
+use crate::share::settings::rules::Rules;
 use crate::sync::Arc;
 use crate::topic::FetchOptions;
 use crate::types::Offset;

@@ -3,7 +3,7 @@
 
 use super::*;
 
-const RECORDS: &str = include_str!("../../tests/fixtures/kafka-4.2.1-share-records.tsv");
+const RECORDS: &str = include_str!("../../../tests/fixtures/kafka-4.2.1-share-records.tsv");
 
 fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::group::Shared;
 use super::groups::ShareGroups;
-use super::share_partition::SharePartition;
+use super::partition::SharePartition;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::{UnfinishedOffsets, Urgency};

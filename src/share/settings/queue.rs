@@ -1,23 +1,23 @@
 //! The stored settings of a queue, and joining its group with them.
 //!
-//! Queue settings are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored_settings).
+//! Queue settings are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored).
 //! Only values that differ from the defaults are stored, along with a marker key. Without the marker the settings are
 //! unknown, because the queue was created by a release that did not store them.
 
-use super::group::MemberKind;
-use super::groups::ShareGroups;
-use super::member::ShareMember;
-use super::stored_settings::{Known, Settings};
+use super::stored::{Known, Settings};
 use crate::config::ShareConsumerConfig;
 use crate::error::{ErrorKind, Result};
+use crate::share::group::MemberKind;
+use crate::share::groups::ShareGroups;
+use crate::share::member::ShareMember;
 use crate::sync::Arc;
 use crate::topic::{GROUP_CONFIGS_TOPIC, TopicPlace};
 use crate::types::TopicPartition;
 
-pub(super) const PREFIX: &str = "queue:";
+pub(in crate::share) const PREFIX: &str = "queue:";
 
 /// The prefix of the settings that local members had when a remote member joined.
-pub(super) const LOCAL_PREFIX: &str = "local:";
+pub(in crate::share) const LOCAL_PREFIX: &str = "local:";
 
 const MARKER: &str = "queue:stored";
 
@@ -84,7 +84,7 @@ impl ShareGroups {
     }
 
     /// Returns the dead-letter topic in the stored settings of a queue.
-    pub(super) fn stored_dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
+    pub(in crate::share) fn stored_dead_letter_topic(&self, name: &str) -> Result<Option<String>> {
         let stored = decode(name, &self.shared.settings.of(&self.shared, name)?)?;
         Ok(stored.and_then(|config| config.get_dead_letter_topic()))
     }
@@ -108,7 +108,7 @@ fn encode(config: &ShareConsumerConfig) -> Settings {
 }
 
 /// Returns the queue's settings, or `None` if none are stored.
-pub(super) fn decode(name: &str, stored: &Settings) -> Result<Option<ShareConsumerConfig>> {
+pub(in crate::share) fn decode(name: &str, stored: &Settings) -> Result<Option<ShareConsumerConfig>> {
     if !stored.contains_key(MARKER) {
         return Ok(None);
     }

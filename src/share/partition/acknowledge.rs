@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Round, SharePartition, ShareState, micros};
 use crate::error::Result;
 use crate::share::in_flight::{Change, Micros, Next, Part};
-use crate::share::rules::Rules;
+use crate::share::settings::rules::Rules;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 

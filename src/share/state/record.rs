@@ -18,7 +18,7 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use super::notes::{Excuse, Fact, Note};
+use super::annotations::{Excuse, Fact, Note};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::{Offset, Timestamp};
 
@@ -148,7 +148,7 @@ impl RecordState {
 
 impl StateKey {
     /// Returns the string that is hashed, like a group id, to choose this key's partition of the state topic.
-    pub(super) fn place(&self) -> String {
+    pub(in crate::share) fn place(&self) -> String {
         format!("{}:{}:{}", self.group, crate::topic::id_text(self.topic_id), self.partition)
     }
 
@@ -354,8 +354,8 @@ fn decode_notes(bytes: &[u8]) -> Result<Vec<Note>, MalformedState> {
     Ok(notes)
 }
 
-pub(super) const SNAPSHOT: i16 = 0;
-pub(super) const UPDATE: i16 = 1;
+pub(in crate::share) const SNAPSHOT: i16 = 0;
+pub(in crate::share) const UPDATE: i16 = 1;
 const VERSION: i16 = 0;
 const DONE_COUNT: u32 = 0;
 /// The tag of this crate's extension fields, which Kafka ignores.
@@ -366,7 +366,7 @@ const REASON: i8 = 0;
 const EXCUSE: i8 = 1;
 
 #[cfg(test)]
-#[path = "state_record_tests.rs"]
+#[path = "record_tests.rs"]
 mod written_by_kafka;
 
 #[cfg(test)]

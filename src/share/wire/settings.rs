@@ -1,17 +1,17 @@
 //! Group settings that administrators set through the server (Kafka's `GroupConfig`).
 //!
-//! These settings are [stored](crate::share::stored_settings). They can be set before the group exists, and they
+//! These settings are [stored](crate::share::settings::stored). They can be set before the group exists, and they
 //! outlive it. The settings of local members take precedence, because they are part of the application's code.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::super::groups::{ShareGroups, check_dead_letter_topic};
-use super::super::queue_settings::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
-use super::super::rules::Rules;
-use super::super::stored_settings::{Settings, to_text};
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::settings::queue::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
+use crate::share::settings::rules::Rules;
+use crate::share::settings::stored::{Settings, to_text};
 use crate::sync::Arc;
 
 /// The setting that names the group's dead-letter topic.
@@ -155,7 +155,7 @@ impl ShareGroups {
     /// currently has a local member.
     fn with_local(&self, name: &str, stored: &Settings) -> (Settings, bool) {
         let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
-        let of_queue = || Some(Arc::new(Rules::new(&queue_settings::decode(name, stored).ok()??)));
+        let of_queue = || Some(Arc::new(Rules::new(&queue::decode(name, stored).ok()??)));
         let local = local.or_else(of_queue);
         let mut all = stored.clone();
         if let Some(rules) = local {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::spans::{Span, Spans};
+use crate::share::run_map::{Span, Spans};
 use crate::types::Offset;
 
 /// Tracks the unfinished records of each key. The first one is the key's *head*, and blocks the others. Keys are

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use uuid::Uuid;
 
-use super::groups::ShareGroups;
-use super::in_flight::{InFlight, Micros};
-use super::notes::{Note, Notes};
-use super::spans::{Span, Spans};
-use super::state_record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
+use super::annotations::{Note, Notes};
+use super::record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::group::{Coordinator, SharedTopic};
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::share::groups::ShareGroups;
+use crate::share::in_flight::{InFlight, Micros};
+use crate::share::run_map::{Span, Spans};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -32,9 +32,9 @@ const NOTES_MAX: usize = 100;
 
 /// The topic, and how it is made.
 #[derive(Debug)]
-pub(super) struct StateLog {
+pub(in crate::share) struct StateLog {
     topic: InternalTopic,
-    pub(super) durability: Durability,
+    pub(in crate::share) durability: Durability,
     /// Partitions that could not be read as a whole.
     damaged: Mutex<HashMap<i32, Damaged>>,
     /// States that Kafka has made and that say nothing of any record yet: members begin where their rules say.
@@ -57,23 +57,23 @@ struct Damaged {
 
 /// What the log says of a shared partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stored {
-    pub(super) start: Option<Offset>,
+pub(in crate::share) struct Stored {
+    pub(in crate::share) start: Option<Offset>,
     ranges: Spans<StateRange>,
     /// Those behind all of them, as they came: a snapshot has millions in order, which are put there together.
     behind: Vec<StateRange>,
     notes: Notes,
     /// The longest time from the writing of a range until its records were to be free, in milliseconds. They wait no longer
     /// after an open: clocks may have been set meanwhile.
-    pub(super) wait_max: Timestamp,
-    pub(super) place: Place,
+    pub(in crate::share) wait_max: Timestamp,
+    pub(in crate::share) place: Place,
     /// A later snapshot of which parts are missing, and how many.
     unfinished: Option<(Box<Stored>, i32)>,
 }
 
 /// What is to be known of the log to go on with it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Place {
+pub(in crate::share) struct Place {
     snapshot_epoch: i32,
     state_epoch: i32,
     created: Timestamp,
@@ -84,12 +84,12 @@ pub(super) struct Place {
 
 impl Place {
     /// Bytes that count.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::share) fn bytes(&self) -> u64 {
         (self.snapshot_len + self.behind) as u64
     }
 
     /// Returns the size of the latest snapshot.
-    pub(super) fn snapshot_bytes(&self) -> u64 {
+    pub(in crate::share) fn snapshot_bytes(&self) -> u64 {
         self.snapshot_len as u64
     }
 }
@@ -109,14 +109,14 @@ impl Span for StateRange {
 }
 
 impl Stored {
-    pub(super) fn ranges(&self) -> Vec<StateRange> {
+    pub(in crate::share) fn ranges(&self) -> Vec<StateRange> {
         let settled = self.ranges.iter().map(|(first, range)| StateRange { first, ..range });
         settled.chain(self.behind.iter().copied()).collect()
     }
 
     /// What members find, as far as it lies below `end`. A group of which the log does not say where it is begins at the first
     /// record. `now` is the present by both clocks.
-    pub(super) fn in_flight(&self, partition: &Partition, end: Offset, now: (Micros, Timestamp)) -> InFlight {
+    pub(in crate::share) fn in_flight(&self, partition: &Partition, end: Offset, now: (Micros, Timestamp)) -> InFlight {
         let start = self.start.unwrap_or_else(|| partition.log_start().unwrap_or(0));
         let mut ranges = self.ranges();
         ranges.retain(|range| range.first < end);
@@ -127,7 +127,7 @@ impl Stored {
         in_flight
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(in crate::share) fn is_unused(&self) -> bool {
         self.start.is_none() && self.ranges.len() == 0 && self.behind.is_empty()
     }
 
@@ -177,7 +177,7 @@ impl Stored {
 }
 
 impl StateLog {
-    pub(super) fn new(topics: &Arc<Topics>, settings: &BrokerConfig) -> Self {
+    pub(in crate::share) fn new(topics: &Arc<Topics>, settings: &BrokerConfig) -> Self {
         let durability = settings.get_share_coordinator_state_topic_durability();
         // Callers that wait for durability request their own fsync. Otherwise the topic is synced once a second.
         let config = TopicConfig::new()
@@ -202,7 +202,7 @@ impl StateLog {
     /// # Errors
     ///
     /// Why something could not be read that the next open can read: nothing may be appended anywhere before that.
-    pub(super) fn replay(&mut self) -> Result<BTreeMap<StateKey, Stored>> {
+    pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, Stored>> {
         let mut states = BTreeMap::new();
         let Some(topic) = self.topic.existing_for_replay()? else { return Ok(states) };
         for partition in topic.partitions().iter().filter(|partition| partition.is_made()) {
@@ -223,22 +223,22 @@ impl StateLog {
     }
 
     /// Where the state of a partition begins that has none in use. Kafka refuses what goes back behind its own.
-    pub(super) fn first_place(&self, key: &StateKey) -> Place {
+    pub(in crate::share) fn first_place(&self, key: &StateKey) -> Place {
         self.unused.get(key).copied().unwrap_or_default()
     }
 
     /// The state of `key` is going to be written anew, whatever it was.
-    pub(super) fn forgive(&self, key: &StateKey) {
+    pub(in crate::share) fn forgive(&self, key: &StateKey) {
         self.damaged.lock().values_mut().for_each(|damaged| _ = damaged.known.insert(key.clone()));
     }
 
     /// Whether a partition was read as a whole, so that all that counts in it is known.
-    pub(super) fn is_known(&self, number: i32) -> bool {
+    pub(in crate::share) fn is_known(&self, number: i32) -> bool {
         !self.damaged.lock().contains_key(&number)
     }
 
     /// Returns the damage of each partition that has some.
-    pub(super) fn damage(&self) -> Vec<(TopicPartition, Error)> {
+    pub(in crate::share) fn damage(&self) -> Vec<(TopicPartition, Error)> {
         let named = |(number, damaged): (&i32, &Damaged)| {
             (TopicPartition::new(SHARE_STATE_TOPIC, *number), damaged.error.clone())
         };
@@ -266,7 +266,7 @@ impl StateLog {
     }
 
     /// Determines which states the damage has destroyed. Called once, after the replay.
-    pub(super) fn find_lost(&self, coordinator: &Coordinator, may_exist: impl Fn(&Uuid) -> bool) {
+    pub(in crate::share) fn find_lost(&self, coordinator: &Coordinator, may_exist: impl Fn(&Uuid) -> bool) {
         if self.damaged.lock().is_empty() && self.existing_topic().is_ok() {
             return;
         }
@@ -284,12 +284,12 @@ impl StateLog {
     }
 
     /// Returns the lost states with the names of their topics, or `None` if any state may be lost.
-    pub(super) fn lost(&self) -> Option<BTreeMap<StateKey, String>> {
+    pub(in crate::share) fn lost(&self) -> Option<BTreeMap<StateKey, String>> {
         self.lost.lock().clone()
     }
 
     /// Stops counting states as lost, because they were reset or deleted. Returns whether there were any.
-    pub(super) fn forget_lost(&self, is_over: impl Fn(&StateKey, &str) -> bool) -> bool {
+    pub(in crate::share) fn forget_lost(&self, is_over: impl Fn(&StateKey, &str) -> bool) -> bool {
         let mut lost = self.lost.lock();
         let Some(lost) = lost.as_mut() else { return false };
         let count = lost.len();
@@ -298,7 +298,7 @@ impl StateLog {
     }
 
     /// Adds the partitions for which a group has lost its state to `topics`, so that the next open detects the loss again.
-    pub(super) fn add_lost_topics(&self, group: &str, topics: &mut Vec<SharedTopic>) {
+    pub(in crate::share) fn add_lost_topics(&self, group: &str, topics: &mut Vec<SharedTopic>) {
         for (key, name) in self.lost().into_iter().flatten().filter(|(key, _)| key.group == group) {
             match topics.iter_mut().find(|topic| topic.topic_id == key.topic_id) {
                 Some(topic) if topic.partitions.contains(&key.partition) => {}
@@ -313,25 +313,25 @@ impl StateLog {
     /// # Errors
     ///
     /// The damage that has destroyed it.
-    pub(super) fn check(&self, key: &StateKey) -> Result<()> {
+    pub(in crate::share) fn check(&self, key: &StateKey) -> Result<()> {
         let may_be_lost = self.lost.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
         if may_be_lost { self.damage_at(key).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
     /// Keeps the state of a topic whose file cannot be read.
-    pub(super) fn keep_orphan(&self, key: StateKey, stored: Stored) {
+    pub(in crate::share) fn keep_orphan(&self, key: StateKey, stored: Stored) {
         self.orphans.lock().push((key, stored));
     }
 
     /// Returns the size of the orphaned states in a partition.
-    pub(super) fn orphan_bytes(&self, number: i32) -> u64 {
+    pub(in crate::share) fn orphan_bytes(&self, number: i32) -> u64 {
         let orphans = self.orphans.lock();
         let here = orphans.iter().filter(|(key, _)| self.number_of(key).is_ok_and(|found| found == Some(number)));
         here.map(|(_, stored)| stored.place.bytes()).sum()
     }
 
     /// Appends snapshots of the orphaned states in `log`, so that everything before them can be deleted.
-    pub(super) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
+    pub(in crate::share) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.number_of(key)? == Some(log.name().partition()) {
                 let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.place);
@@ -343,17 +343,17 @@ impl StateLog {
     }
 
     /// Sets the groups whose state this is.
-    pub(super) fn set_owner(&self, groups: &Arc<ShareGroups>) {
+    pub(in crate::share) fn set_owner(&self, groups: &Arc<ShareGroups>) {
         let _ = self.owner.set(Arc::downgrade(groups));
     }
 
     /// Returns the groups whose state this is, unless they were dropped.
-    pub(super) fn owner(&self) -> Option<Arc<ShareGroups>> {
+    pub(in crate::share) fn owner(&self) -> Option<Arc<ShareGroups>> {
         self.owner.get()?.upgrade()
     }
 
     /// Gives the topic the settings that it would be made with now: it may come from Kafka.
-    pub(super) fn correct_settings(&self) {
+    pub(in crate::share) fn correct_settings(&self) {
         self.topic.apply_config();
     }
 
@@ -362,33 +362,33 @@ impl StateLog {
     /// # Errors
     ///
     /// Why nobody knows what is recorded there.
-    pub(super) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
+    pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
         self.check(key)?;
         self.topic.partition_for(&key.place())
     }
 
-    pub(super) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
+    pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
         self.topic.existing()
     }
 }
 
 /// Appends the state of one shared partition. One at a time does.
 #[derive(Debug)]
-pub(super) struct StateWriter {
+pub(in crate::share) struct StateWriter {
     key: StateKey,
-    pub(super) log: Arc<Partition>,
-    pub(super) place: Place,
+    pub(in crate::share) log: Arc<Partition>,
+    pub(in crate::share) place: Place,
     batch: BatchBuilder,
     buffers: (Vec<u8>, Vec<u8>),
 }
 
 impl StateWriter {
-    pub(super) fn new(key: StateKey, log: Arc<Partition>, place: Place) -> Self {
+    pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, place: Place) -> Self {
         StateWriter { key, log, place, batch: BatchBuilder::new(), buffers: Default::default() }
     }
 
     /// Appends what has changed. Returns the end of the log behind it.
-    pub(super) fn update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
+    pub(in crate::share) fn update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
         let mut end = 0;
         for mut part in in_parts(update) {
             part.snapshot_epoch = self.place.snapshot_epoch;
@@ -400,12 +400,12 @@ impl StateWriter {
     }
 
     /// Whether it is time for a new snapshot.
-    pub(super) fn wants_snapshot(&self) -> bool {
+    pub(in crate::share) fn wants_snapshot(&self) -> bool {
         self.place.snapshot_len.max(SNAPSHOT_AFTER) <= self.place.behind
     }
 
     /// Appends all of the state. With `is_reset` it has nothing to do with the former one.
-    pub(super) fn snapshot(
+    pub(in crate::share) fn snapshot(
         &mut self,
         (start, ranges, done_count): (Option<Offset>, Vec<StateRange>, i64),
         notes: &[Note],
@@ -444,7 +444,7 @@ impl StateWriter {
     }
 
     /// Says that there is no state any more.
-    pub(super) fn forget(&mut self, now: Timestamp) -> Result<Offset> {
+    pub(in crate::share) fn forget(&mut self, now: Timestamp) -> Result<Offset> {
         self.batch.clear();
         self.buffers.0.clear();
         self.key.encode(SNAPSHOT, &mut self.buffers.0).map_err(too_long)?;
@@ -502,7 +502,7 @@ fn too_long(cause: crate::primitive::TooLong) -> Error {
 /// Reads a partition. Also returns what is damaged in it: then the states are those that were written anew behind that.
 ///
 /// Another process may write it, and delete what it has replaced by new snapshots: then those have all that counts.
-pub(super) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored>, Option<Error>)> {
+pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored>, Option<Error>)> {
     let mut replayed = ReplayedStates::default();
     match topic::replay(partition, &mut 0, &mut replayed) {
         Err(error) if replayed.skipped < DAMAGED_MAX => return Err(error),
@@ -598,5 +598,5 @@ fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usiz
 }
 
 #[cfg(test)]
-#[path = "state_log_tests.rs"]
+#[path = "log_tests.rs"]
 mod tests;

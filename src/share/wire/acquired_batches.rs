@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::reading::runs;
-use super::super::share_partition::Acquired;
 use crate::error::Result;
+use crate::share::partition::Acquired;
+use crate::share::partition::reader::runs;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 

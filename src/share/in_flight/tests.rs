@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::config::{ShareConsumerConfig, ShareOrder};
-use crate::share::rules::Rules;
-use crate::share::state_record::StateRange;
+use crate::share::settings::rules::Rules;
+use crate::share::state::record::StateRange;
 use crate::types::Timestamp;
 
 /// The model's state of an unfinished record.

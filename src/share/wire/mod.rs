@@ -11,13 +11,13 @@
 //! group's [`settings`] are persisted, because remote members cannot supply them.
 
 mod acknowledgement;
+mod acquired_batches;
 mod members;
 mod session;
 mod settings;
-mod taken;
 
 pub(crate) use acknowledgement::Acknowledgement;
+pub(crate) use acquired_batches::Taken;
 pub(crate) use members::{DescribedMember, Heartbeat, RemoteMembers};
 pub(crate) use session::{Demand, MemberName, PartitionKey, Session, SessionRefusal};
 pub(crate) use settings::DEAD_LETTER_KEY;
-pub(crate) use taken::Taken;

@@ -11,6 +11,7 @@
 mod acknowledge;
 mod acquire;
 mod overruns;
+pub(super) mod reader;
 mod timer;
 
 use std::fmt;
@@ -20,12 +21,12 @@ use std::time::Duration;
 pub(crate) use self::acknowledge::Verdict;
 pub(crate) use self::acquire::{Acquired, Want};
 use self::overruns::Overruns;
+use self::reader::Reader;
 use super::group::ShareGroup;
 use super::in_flight::{Change, InFlight, Micros};
-use super::reading::Reader;
-use super::rules::Rules;
-use super::state_log::StateWriter;
-use super::state_record::Update;
+use super::settings::rules::Rules;
+use super::state::log::StateWriter;
+use super::state::record::Update;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
 use crate::topic::{Partition, PendingWrite};

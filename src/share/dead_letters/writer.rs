@@ -8,13 +8,13 @@
 use std::thread;
 use std::time::Duration;
 
-use super::in_flight::InFlight;
-use super::letter_topic::{append_moved, get_or_create};
-use super::reading::Reader;
-use super::rules::Rules;
-use super::share_partition::{SharePartition, micros};
+use super::topic::{append_moved, get_or_create};
 use crate::error::{ErrorKind, Result};
 use crate::record::{BatchBuilder, Record};
+use crate::share::in_flight::InFlight;
+use crate::share::partition::reader::Reader;
+use crate::share::partition::{SharePartition, micros};
+use crate::share::settings::rules::Rules;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -33,7 +33,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Held by the one thread that is writing or redriving the dead letters of a partition. Dropping it schedules the timer
 /// for the remaining dead letters.
-pub(super) struct DeadLetterGuard<'a>(pub(super) &'a SharePartition);
+pub(in crate::share) struct DeadLetterGuard<'a>(pub(in crate::share) &'a SharePartition);
 
 impl Drop for DeadLetterGuard<'_> {
     fn drop(&mut self) {
@@ -51,7 +51,7 @@ impl SharePartition {
     /// # Errors
     ///
     /// Fails if the state change that archives the records cannot be written. It is then attempted again.
-    pub(super) fn write_dead_letters(&self) -> Result<()> {
+    pub(in crate::share) fn write_dead_letters(&self) -> Result<()> {
         let Some(rules) = self.group.rules() else { return Ok(()) };
         {
             let mut state = self.usable()?;
@@ -95,7 +95,7 @@ impl SharePartition {
 
     /// Stops writing dead letters, and waits until a write in progress is recorded in the state log. Otherwise the next
     /// open would write those dead letters again.
-    pub(super) fn end_dead_letters(&self) {
+    pub(in crate::share) fn end_dead_letters(&self) {
         let (mut state, this) = (self.state.lock(), thread::current().id());
         state.is_closing = true;
         while state.buried_by.is_some_and(|other| other != this) {

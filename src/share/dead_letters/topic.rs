@@ -23,7 +23,7 @@ fn dead_letter_settings() -> TopicConfig {
 }
 
 /// Returns the dead-letter topic `name`, and creates it if it does not exist.
-pub(super) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
+pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     match topics.get(name) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
             // `Topics::create` can wait for a backup, which would stall this thread while producers depend on it.

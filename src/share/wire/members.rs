@@ -10,12 +10,12 @@ use uuid::Uuid;
 use super::super::group::{MemberInfo, MemberKind};
 use super::super::groups::ShareGroups;
 use super::super::member::ShareMember;
-use super::super::rules::Rules;
 use super::session::{MemberName, Sessions};
 use super::settings::Timing;
 use crate::config::ServerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
+use crate::share::settings::rules::Rules;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::wait::Task;
 

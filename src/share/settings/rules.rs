@@ -3,34 +3,34 @@
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use super::in_flight::Next;
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
+use crate::share::in_flight::Next;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
-    pub(super) delivery_limit: i16,
-    pub(super) locks_max: usize,
-    pub(super) waiting_max: usize,
-    pub(super) by_key: bool,
-    pub(super) isolation_level: IsolationLevel,
-    pub(super) begins: AutoOffsetReset,
-    pub(super) allows_renewal: bool,
+    pub(in crate::share) delivery_limit: i16,
+    pub(in crate::share) locks_max: usize,
+    pub(in crate::share) waiting_max: usize,
+    pub(in crate::share) by_key: bool,
+    pub(in crate::share) isolation_level: IsolationLevel,
+    pub(in crate::share) begins: AutoOffsetReset,
+    pub(in crate::share) allows_renewal: bool,
     /// The dead-letter topic, or `None` if dead letters are disabled.
-    pub(super) dead_letters: Option<String>,
-    pub(super) copies_dead: bool,
+    pub(in crate::share) dead_letters: Option<String>,
+    pub(in crate::share) copies_dead: bool,
     /// The acquisition lock duration for remote members.
     #[cfg(feature = "server")]
-    pub(super) lock: Duration,
+    pub(in crate::share) lock: Duration,
     backoff: Duration,
     backoff_max: Duration,
     /// All group settings as key and value, for comparing the settings of two members.
-    pub(super) settings: Vec<(&'static str, String)>,
+    pub(in crate::share) settings: Vec<(&'static str, String)>,
 }
 
 impl Rules {
-    pub(super) fn new(config: &ShareConsumerConfig) -> Self {
+    pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
         Rules {
             delivery_limit: i16::try_from(config.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
             locks_max: config.get_share_partition_max_record_locks(),
@@ -50,7 +50,7 @@ impl Rules {
     }
 
     /// Checks that a joining member's settings, `joining`, equal these settings.
-    pub(super) fn check_same(&self, group: &str, others: &Rules) -> Result<()> {
+    pub(in crate::share) fn check_same(&self, group: &str, others: &Rules) -> Result<()> {
         let differs = |((key, own), (_, other)): (&(&'static str, String), &(&'static str, String))| {
             (own != other).then(|| (*key, own.clone(), other.clone()))
         };
@@ -75,18 +75,18 @@ impl Rules {
 
     /// Returns whether a record with this delivery count is delivered on its own, because it may be the record that
     /// makes its batch fail.
-    pub(super) fn makes_alone(&self, count: i16) -> bool {
+    pub(in crate::share) fn makes_alone(&self, count: i16) -> bool {
         0 < count && self.delivery_limit <= count.saturating_mul(2)
     }
 
     /// Returns the state that a rejected or exhausted record enters.
-    pub(super) fn given_up(&self) -> Next {
+    pub(in crate::share) fn given_up(&self) -> Next {
         if self.dead_letters.is_some() { Next::Dead } else { Next::Archived }
     }
 
     /// Returns the retry backoff after `count` deliveries. `seed` selects the jitter, which spreads out records that
     /// failed together.
-    pub(super) fn wait_after(&self, count: i16, seed: u64) -> Duration {
+    pub(in crate::share) fn wait_after(&self, count: i16, seed: u64) -> Duration {
         let count = u32::from(count.unsigned_abs());
         let wait = self.backoff.saturating_mul(count.saturating_pow(4)).min(self.backoff_max);
         let spread = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(count) % 201).unwrap_or(0);

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::broker::{Broker, ReadOnlyBroker};
-use crate::share::state_record::RecordState;
+use crate::share::state::record::RecordState;
 use crate::types::TopicPartition;
 
 #[test]

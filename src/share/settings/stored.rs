@@ -4,28 +4,28 @@
 
 use std::collections::BTreeMap;
 
-use super::group::Shared;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::share::group::Shared;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, Replay, replay};
 use crate::types::{Durability, Offset};
 
-pub(super) type Settings = BTreeMap<String, String>;
+pub(in crate::share) type Settings = BTreeMap<String, String>;
 
 /// The contents of the topic, read on demand.
 #[derive(Debug, Default)]
-pub(super) struct StoredSettings {
+pub(in crate::share) struct StoredSettings {
     /// Held from reading a group's settings until the new ones are durable. Locked before `known`.
-    pub(super) altering: Mutex<()>,
+    pub(in crate::share) altering: Mutex<()>,
     known: Mutex<Known>,
 }
 
 /// The records that were read so far.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(in crate::share) struct Known {
     next_offset: Offset,
     by_group: BTreeMap<String, String>,
     /// The first corrupt batch. It may have held the settings of any group that has no readable record.
@@ -34,7 +34,7 @@ pub(super) struct Known {
 
 impl StoredSettings {
     /// Reads the topic up to its end.
-    pub(super) fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
+    pub(in crate::share) fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
         let mut known = self.known.lock();
         if let Some(topic) = settings_topic(shared).existing()? {
             known.read_to_end(topic.partition(0)?)?;
@@ -42,12 +42,12 @@ impl StoredSettings {
         Ok(known)
     }
 
-    pub(super) fn of(&self, shared: &Shared, name: &str) -> Result<Settings> {
+    pub(in crate::share) fn of(&self, shared: &Shared, name: &str) -> Result<Settings> {
         self.read(shared)?.of(name)
     }
 
     /// Replaces the settings of a group, durably.
-    pub(super) fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
+    pub(in crate::share) fn store(&self, shared: &Shared, name: &str, settings: &Settings) -> Result<()> {
         let text = to_text(settings);
         let partition = settings_topic(shared).partition(0)?;
         let mut batch = BatchBuilder::new();
@@ -60,7 +60,7 @@ impl StoredSettings {
     }
 }
 
-pub(super) fn to_text(settings: &Settings) -> String {
+pub(in crate::share) fn to_text(settings: &Settings) -> String {
     settings.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n")
 }
 
@@ -96,7 +96,7 @@ impl Replay for Known {
 
 impl Known {
     /// Reads the records that were appended since the last call.
-    pub(super) fn read_to_end(&mut self, partition: &Partition) -> Result<()> {
+    pub(in crate::share) fn read_to_end(&mut self, partition: &Partition) -> Result<()> {
         let mut next_offset = self.next_offset;
         let result = replay(partition, &mut next_offset, self);
         self.next_offset = next_offset;
@@ -108,7 +108,7 @@ impl Known {
     /// # Errors
     ///
     /// `CorruptRecord` if the group has no readable record and a batch is corrupt.
-    pub(super) fn of(&self, name: &str) -> Result<Settings> {
+    pub(in crate::share) fn of(&self, name: &str) -> Result<Settings> {
         let Some(text) = self.by_group.get(name) else { return self.damage.clone().map_or(Ok(Settings::new()), Err) };
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         Ok(pairs.map(|(key, value)| (key.into(), value.into())).collect())
@@ -116,7 +116,7 @@ impl Known {
 
     /// Returns each group with the text of its settings.
     #[cfg(feature = "server")]
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub(in crate::share) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
         self.by_group.iter()
     }
 }

@@ -1,7 +1,7 @@
 //! Annotations of unfinished records: failure reasons and crash exemptions. Kafka's share state has no fields for them,
 //! so they are stored in a tagged field.
 
-use super::spans::{Span, Spans};
+use crate::share::run_map::{Span, Spans};
 use crate::sync::Arc;
 use crate::types::Offset;
 
@@ -60,7 +60,7 @@ impl<T: Clone + PartialEq> Span for Run<T> {
 
 /// The failure reasons and crash exemptions of one share-partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Notes {
+pub(in crate::share) struct Notes {
     reasons: Spans<Run<Arc<str>>>,
     excuses: Spans<Run<Excuse>>,
     /// The annotations that were added since the last write to the state log.
@@ -69,7 +69,7 @@ pub(super) struct Notes {
 
 impl Notes {
     /// Applies an annotation that was read from the state log.
-    pub(super) fn apply(&mut self, Note { first, last, fact }: Note) {
+    pub(in crate::share) fn apply(&mut self, Note { first, last, fact }: Note) {
         match fact {
             Fact::Reason(value) => {
                 self.reasons.take(first, last);
@@ -88,43 +88,43 @@ impl Notes {
     }
 
     /// Records why a delivery failed. A long reason is truncated.
-    pub(super) fn set_reason(&mut self, first: Offset, last: Offset, reason: &str) {
+    pub(in crate::share) fn set_reason(&mut self, first: Offset, last: Offset, reason: &str) {
         let len_max = if self.reasons.run_count() < LONG_REASONS_MAX { REASON_LEN_MAX } else { SHORT_REASON_LEN_MAX };
         let reason = (0..=reason.len().min(len_max)).rev().find_map(|end| reason.get(..end)).unwrap_or_default();
         self.add(Note { first, last, fact: Fact::Reason(reason.into()) });
     }
 
     /// Exempts the interrupted delivery number `delivery` from the delivery limit.
-    pub(super) fn excuse(&mut self, first: Offset, last: Offset, delivery: i16) {
+    pub(in crate::share) fn excuse(&mut self, first: Offset, last: Offset, delivery: i16) {
         let crashes = self.excuse_within(first, last).crashes.saturating_add(1);
         self.add(Note { first, last, fact: Fact::Excuse(Excuse { crashes, delivery }) });
     }
 
-    pub(super) fn reason(&self, offset: Offset) -> Option<Arc<str>> {
+    pub(in crate::share) fn reason(&self, offset: Offset) -> Option<Arc<str>> {
         self.reasons.find(offset).map(|(_, run)| run.value)
     }
 
     /// Returns the largest crash exemption in a range of offsets. It applies to all records that are delivered
     /// together.
-    pub(super) fn excuse_within(&self, first: Offset, last: Offset) -> Excuse {
+    pub(in crate::share) fn excuse_within(&self, first: Offset, last: Offset) -> Excuse {
         let from = self.excuses.find(first).map_or(first, |(from, _)| from);
         let excuses = self.excuses.within(from, last).map(|(_, run)| run.value);
         excuses.max_by_key(|excuse| (excuse.crashes, excuse.delivery)).unwrap_or_default()
     }
 
     /// Drops the annotations of records that are finished or deleted.
-    pub(super) fn forget(&mut self, first: Offset, last: Offset) {
+    pub(in crate::share) fn forget(&mut self, first: Offset, last: Offset) {
         self.reasons.take(first, last);
         self.excuses.take(first, last);
     }
 
     /// Removes and returns the annotations that the next state update must store.
-    pub(super) fn take_unwritten(&mut self) -> Vec<Note> {
+    pub(in crate::share) fn take_unwritten(&mut self) -> Vec<Note> {
         std::mem::take(&mut self.unwritten)
     }
 
     /// Returns all annotations, for a snapshot.
-    pub(super) fn all(&self) -> Vec<Note> {
+    pub(in crate::share) fn all(&self) -> Vec<Note> {
         let reasons = self.reasons.iter().map(|(first, run)| (first, run.last, Fact::Reason(run.value)));
         let excuses = self.excuses.iter().map(|(first, run)| (first, run.last, Fact::Excuse(run.value)));
         reasons.chain(excuses).map(|(first, last, fact)| Note { first, last, fact }).collect()

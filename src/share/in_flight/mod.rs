@@ -7,6 +7,7 @@
 //! from other operations. The change is then applied if it was written to the state log, and rolled back if it was not.
 
 mod change;
+mod key_order;
 mod locks;
 mod plan;
 mod ranges;
@@ -17,14 +18,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 pub(super) use self::change::{Change, Next};
+use self::key_order::KeyOrder;
 pub(crate) use self::locks::Part;
 pub(super) use self::plan::{Hold, Plan};
 use self::ready::ReadyQueue;
 use self::runs::{Changing, Dead, Free, Held, Waiting};
-use super::key_order::KeyOrder;
-use super::notes::Notes;
-use super::rules::Rules;
-use super::spans::{Span, Spans};
+use super::run_map::{Span, Spans};
+use super::settings::rules::Rules;
+use super::state::annotations::Notes;
 use crate::types::{Offset, Timestamp};
 
 /// Microseconds since the broker was opened.
@@ -322,5 +323,4 @@ impl InFlight {
 }
 
 #[cfg(test)]
-#[path = "in_flight_tests.rs"]
 mod tests;

@@ -1,0 +1,11 @@
+//! Dead letters: copies of the records that a group has rejected, or that have reached the delivery limit.
+//!
+//! - [`writer`] appends them to the group's dead-letter topic.
+//! - [`topic`] creates and configures those topics.
+//! - [`handled`] tracks which dead letters were redriven or discarded.
+//!
+//! A record is archived only after its dead letter is durable, so a crash can duplicate a dead letter but cannot lose one.
+
+mod handled;
+pub(super) mod topic;
+pub(super) mod writer;
