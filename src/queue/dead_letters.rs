@@ -1,4 +1,4 @@
-//! What a group has given up: to be looked at, tried again, or dropped.
+//! The public API for listing, redriving and discarding dead letters.
 
 use super::delivery::copy_of;
 use super::peek::read_unfinished;
@@ -11,23 +11,24 @@ use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
-/// A record that a share group has given up.
+/// A record that a share group has rejected, or that has reached the delivery limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// Where the record was, and may still be.
+    /// The partition of the original record, which may still be stored there.
     pub origin: TopicPartition,
-    /// Its offset there.
+    /// The offset of the original record.
     pub offset: Offset,
-    /// Its own time.
+    /// The timestamp of the original record.
     pub timestamp: Timestamp,
-    /// The group that has given it up.
+    /// The id of the share group that wrote the dead letter.
     pub group: String,
-    /// How often it was delivered.
+    /// The number of times that the record was delivered.
     pub delivery_count: i32,
-    /// Why the last delivery failed.
+    /// The reason why the last delivery failed.
     pub message: String,
-    /// The dead letter itself, with the record's key, value and headers, and the time at which it was given up.
+    /// The record in the dead-letter topic. It has the original key, value and headers, and its timestamp is the time
+    /// of dead-lettering.
     pub letter: ConsumedRecord,
 }
 
@@ -35,9 +36,9 @@ pub struct DeadLetter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redriven {
-    /// Records that were sent again.
+    /// The number of records that were resent.
     pub sent: usize,
-    /// Dead letters without a copy whose record is gone.
+    /// The number of dead letters that hold no copy of their record, and whose original record no longer exists.
     pub missing: usize,
 }
 
@@ -59,21 +60,22 @@ impl DeadLetter {
         })
     }
 
-    /// Returns whether the letter holds a copy of its record.
+    /// Returns whether the dead letter holds a copy of its record.
     pub(super) fn has_copy(&self) -> bool {
         let is_copied = |(name, _): &(String, _)| name == EMPTY_COPY_HEADER || !name.starts_with(DEAD_LETTER_PREFIX);
         self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
     }
 
-    /// Returns whether a record with this timestamp can be the letter's. Letters of Kafka and of corrupt records state none.
+    /// Returns whether a record with this timestamp can be the original. Dead letters written by Kafka, or for corrupt
+    /// records, store no timestamp and match any.
     pub(super) fn may_have_timestamp(&self, timestamp: Timestamp) -> bool {
         let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
         timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
     }
 }
 
-/// Reads up to `max` unhandled letters that follow `after`. `open` returns a partition, and a function that maps an offset to the
-/// first unhandled one from there on.
+/// Reads up to `max` unhandled dead letters that follow `after`. `open` returns a partition, and a function that maps
+/// an offset to the first unhandled offset at or after it.
 pub(super) fn read_page<F: Fn(Offset) -> Offset>(
     partitions: i32,
     after: Option<&DeadLetter>,
@@ -105,7 +107,7 @@ impl Broker {
     /// # let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
     /// queue.push("to: nobody")?.wait()?;
-    /// queue.take(Duration::from_secs(1))?.expect("there is one").reject("no such address").wait()?;
+    /// queue.take(Duration::from_secs(1))?.expect("a job was pushed").reject("no such address").wait()?;
     /// while !queue.is_empty()? {}
     ///
     /// for letter in broker.dead_letters("mails")? {
@@ -119,8 +121,8 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// [`CorruptRecord`](ErrorKind::CorruptRecord) if a letter is corrupt, or the state that says which letters were handled, and
-    /// other errors from reading the topic.
+    /// [`CorruptRecord`](ErrorKind::CorruptRecord) if a dead letter is corrupt, or the state that tracks handled dead
+    /// letters is. Also other errors from reading the topic.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
         self.dead_letters_page(group, None, usize::MAX)
     }
@@ -156,12 +158,12 @@ impl Broker {
 
     /// Resends the dead letters that `filter` selects, to their original topic or to the topic `to`. The others are kept.
     ///
-    /// The call considers each letter that exists when it begins once, and no later letters. A resent record gets a new offset,
-    /// and its delivery count starts again. It is durable when the call returns, whatever the durability mode of its topic. A crash
-    /// during the call can send a record twice.
+    /// The call considers each dead letter that exists when it starts once, and no later ones. A resent record gets a
+    /// new offset, and its delivery count restarts. It is durable when the call returns, regardless of its topic's
+    /// durability mode. A crash during the call can send a record twice.
     ///
-    /// The original topic takes the record back even if its `max.message.bytes` is lower by now. Other groups that read the topic
-    /// also see the record again. Pass a different topic to avoid that.
+    /// The original topic accepts the record even if its `max.message.bytes` has been lowered since. Other groups that
+    /// read the topic also see the record again. Pass a different topic to avoid that.
     ///
     /// # Errors
     ///
@@ -177,12 +179,12 @@ impl Broker {
 
     /// Discards the dead letters that `filter` selects, and returns their number. The change is durable when the call returns.
     ///
-    /// Like [`redrive`](Broker::redrive), the call considers the letters that exist when it begins.
+    /// Like [`redrive`](Broker::redrive), the call considers the dead letters that exist when it starts.
     ///
     /// # Errors
     ///
-    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) if the state that says which letters were handled is corrupt, or if a letter
-    ///   is. The letters around a corrupt one are still handled.
+    /// - [`CorruptRecord`](ErrorKind::CorruptRecord) if the state that tracks handled dead letters is corrupt, or if a
+    ///   dead letter is. The dead letters around a corrupt one are still handled.
     /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
@@ -193,7 +195,8 @@ impl Broker {
         Ok(count)
     }
 
-    /// Passes the letters that `filter` selects to `handle`, a few at a time, and marks those for which it returns true.
+    /// Passes the dead letters that `filter` selects to `handle` in batches, and marks as handled those for which it
+    /// returns true.
     fn handle_letters(
         &self,
         group: &str,
@@ -208,12 +211,13 @@ impl Broker {
         self.engine().shares.handle_letters(&topic, select, handle)
     }
 
-    /// The topic with the dead letters of a group, if there is one.
+    /// Returns the name of the topic that holds a group's dead letters, if that topic exists.
     fn dead_letter_topic(&self, group: &str) -> Result<Option<String>> {
-        // A queue's own topic has the name of its group: who looked for dead letters there would hold back its space.
+        // The argument may name the dead-letter topic itself. That must not match a queue's own topic, which has the
+        // name of its group: a redrive group on that topic would block its retention.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
         let names = [self.engine().shares.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
-        // A topic that cannot be opened is found, so that the caller gets its error.
+        // A topic that exists but cannot be opened counts as found, so that the caller gets its error.
         let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
         Ok(names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown)))
     }

@@ -1,4 +1,4 @@
-//! Records one by one, for a pool of workers.
+//! Delivery of single records to a pool of workers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -15,8 +15,9 @@ use crate::share::{ShareMember, Want};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, fence};
 use crate::wait::Waiter;
 
-/// Hands out records one by one to any number of threads and tasks: clones share them. Made by
-/// [`ShareConsumer::into_deliveries`](super::ShareConsumer::into_deliveries). It starts no threads.
+/// A source of records for a pool of workers. Each record is delivered to one of any number of threads and tasks, and
+/// clones share the same pool. Created by [`ShareConsumer::into_deliveries`](super::ShareConsumer::into_deliveries). It
+/// starts no threads.
 ///
 /// ```
 /// use std::thread;
@@ -39,7 +40,7 @@ use crate::wait::Waiter;
 ///         scope.spawn(move || {
 ///             jobs.work(|job| {
 ///                 assert_eq!(job.value(), b"to: ann");
-///                 Ok::<_, std::io::Error>(()) // an error has it tried again later
+///                 Ok::<_, std::io::Error>(()) // after an error, the job is retried later
 ///             })
 ///         });
 ///     }
@@ -56,27 +57,27 @@ pub struct Deliveries {
     pool: Arc<Pool>,
 }
 
-/// What the workers share.
+/// The state that all workers of a [`Deliveries`] share.
 #[derive(Debug)]
 pub(super) struct Pool {
     engine: Arc<Engine>,
     member: Arc<ShareMember>,
-    /// `None` if the time limit follows the settings of the queue.
+    /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock: Option<Duration>,
     idle: Idle,
-    /// Whether nothing more is handed out. Set once, before everybody is woken.
+    /// Whether the pool has stopped delivering records. Set once, before all workers are woken.
     is_closing: AtomicBool,
-    /// Deliveries that have not ended.
+    /// The number of live [`Delivery`] values plus acquisitions in progress.
     in_hand: AtomicUsize,
-    /// Who waits for them to end.
+    /// The `close` calls that wait for `active_deliveries` to reach zero.
     closers: Mutex<Vec<Arc<Waiter>>>,
 }
 
-/// The pause of a worker that met an error which can pass.
+/// How long a worker sleeps after a retriable error.
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl Pool {
-    /// How long a worker may have a record.
+    /// Returns the duration of a worker's acquisition lock.
     pub(super) fn lock(&self) -> Duration {
         self.lock.unwrap_or_else(|| self.member.group.job_time_limit())
     }
@@ -107,11 +108,11 @@ impl Deliveries {
         Deliveries { pool: Arc::new(pool) }
     }
 
-    /// The next record, if there is one now.
+    /// Acquires the next record without waiting, or returns `None` if none is available.
     ///
     /// # Errors
     ///
-    /// As [`take`](Deliveries::take).
+    /// The same as [`take`](Deliveries::take).
     pub fn try_take(&self) -> Result<Option<Delivery>> {
         self.acquire(false)
     }
@@ -119,7 +120,7 @@ impl Deliveries {
     /// Acquires one record. With `has_handler`, it skips records that conflict with a handler that is still running.
     fn acquire(&self, has_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
-        // Counted before it is known: whoever closes waits for those who are just taking one.
+        // Increment before checking `is_closing`, so that `close` also waits for acquisitions in progress.
         self.pool.in_hand.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         let want = Want {
@@ -141,12 +142,13 @@ impl Deliveries {
         }
     }
 
-    /// The next record, as soon as there is one; `None` after `timeout`, and once [`close`](Deliveries::close) was called.
+    /// Waits up to `timeout` for the next record and acquires it. Returns `None` if the timeout expires, and after
+    /// [`close`](Deliveries::close).
     ///
     /// # Errors
     ///
-    /// [`Closed`](ErrorKind::Closed) after the broker's close, and what the disk answers: each delivery is written down before it
-    /// begins.
+    /// [`Closed`](ErrorKind::Closed) if the broker is closed. Also disk errors, because each delivery is recorded in
+    /// the state log before it starts.
     pub fn take(&self, timeout: Duration) -> Result<Option<Delivery>> {
         self.acquire_within(timeout, false)
     }
@@ -170,15 +172,15 @@ impl Deliveries {
         }
     }
 
-    /// As [`take`](Deliveries::take) without a limit, for asynchronous code: the task is not blocked while it waits. Dropping the
-    /// future ends the wait, and no record is lost by it.
+    /// Waits for the next record like [`take`](Deliveries::take), but asynchronously and without a timeout. Dropping
+    /// the future cancels the wait and loses no record.
     ///
     /// A future that is not being polled does not delay other workers. Every few calls, the future yields to the runtime once even
     /// if a record is available, so that a loop does not starve other tasks.
     ///
     /// # Errors
     ///
-    /// As [`take`](Deliveries::take).
+    /// The same as [`take`](Deliveries::take).
     pub async fn take_async(&self) -> Result<Option<Delivery>> {
         yield_periodically().await;
         if let Some(delivery) = self.try_take()? {
@@ -186,7 +188,8 @@ impl Deliveries {
         }
         let waiter = Arc::<Waiter>::default();
         loop {
-            // A task may stop polling at any time, so it watches for itself and never on behalf of other workers.
+            // A task may stop polling at any time, so it registers its own waiter and never waits on behalf of other
+            // workers.
             let _watch = self.pool.member.watch(&waiter)?;
             let taken = self.try_take()?;
             if taken.is_some() || self.pool.is_closing() {
@@ -196,23 +199,26 @@ impl Deliveries {
         }
     }
 
-    /// Takes records and handles them on the calling thread, until [`close`](Deliveries::close). A handler that returns `Ok` or
-    /// nothing accepts the record. An error or a panic has it tried again later; [`End`](super::End) says everything else.
+    /// Runs `handler` for each record on the calling thread, until [`close`](Deliveries::close) is called. Returning
+    /// `Ok` or `()` accepts the record. After an error or a panic, the record is retried later. Return an
+    /// [`End`](super::End) for other outcomes.
     ///
-    /// What the handler says is in the log before it gets the next record, and is synced within a second.
+    /// The outcome is appended to the state log before the handler gets the next record, and is synced within a second.
     ///
-    /// A handler that exceeds its time limit is logged. Until it returns, no other handler of this broker starts its record, or
-    /// with `share.order=key` another record with its key. If it succeeds before the record is delivered elsewhere, the record is
-    /// done.
+    /// A handler that exceeds the job timeout is logged. Until it returns, no other handler of this broker starts its
+    /// record, or with `share.order=key` another record with its key. If it succeeds before the record is redelivered
+    /// elsewhere, the record is accepted.
     ///
     /// # Errors
     ///
-    /// As [`take`](Deliveries::take). It goes on after what can pass, such as a full disk.
+    /// The same as [`take`](Deliveries::take). Retriable errors, such as a full disk, are logged and do not stop the
+    /// loop.
     pub fn work<E: IntoEnd>(&self, handler: impl FnMut(&Delivery) -> E) -> Result<()> {
         self.work_until(handler, Duration::MAX, || Ok(false))
     }
 
-    /// The same, until `is_over` as well, which is asked after each `pause` without a record.
+    /// Runs like [`work`](Deliveries::work), but also stops when `is_done` returns true. That is checked after each
+    /// `idle_timeout` without a record.
     pub(super) fn work_until<E: IntoEnd>(
         &self,
         mut handler: impl FnMut(&Delivery) -> E,
@@ -228,7 +234,7 @@ impl Deliveries {
                     Ok(None) if self.pool.is_closing() || is_over()? => return Ok(()),
                     Ok(None) => continue,
                     Err(error) if error.is_retriable() => {
-                        tracing::warn!("a worker goes on after an error: {error}");
+                        tracing::warn!("a worker cannot acquire a record and will retry: {error}");
                         Arc::<Waiter>::default().wait_until(Some(self.pool.engine.clock.instant() + PAUSE));
                         continue;
                     }
@@ -240,17 +246,19 @@ impl Deliveries {
                 Err(panic) => of_panic(&*panic),
             };
             let write = job.end_later(end);
-            next = self.acquire(true).unwrap_or(None); // an error comes again
-            write(); // with the next one, if that is of the same partition
+            next = self.acquire(true).unwrap_or(None); // the next iteration reports an error that persists
+            write(); // no-op if the acquisition above wrote to the same partition
         }
     }
 
-    /// Hands out nothing more, and waits for the records that workers have. What they still have after `grace` is given back,
-    /// without counting as a try, and their number returned: what they say of these records later has no effect.
+    /// Stops delivering records, and waits up to `grace` for the workers to finish their current ones.
+    ///
+    /// Records that are still acquired after that are released without counting as an attempt, and their number is
+    /// returned. Later acknowledgements of these records have no effect.
     ///
     /// # Errors
     ///
-    /// What the disk answers: then the records come again when their time is over.
+    /// A disk error, in which case the records are redelivered when their locks expire.
     pub fn close(&self, grace: Duration) -> Result<u64> {
         let waiter = self.begin_close();
         let deadline = self.pool.engine.clock.instant().checked_add(grace);
@@ -258,12 +266,12 @@ impl Deliveries {
         self.end_close(&waiter)
     }
 
-    /// As [`close`](Deliveries::close), for asynchronous code: the task is not blocked while it waits. Dropping the future
-    /// gives nothing back.
+    /// Closes the pool like [`close`](Deliveries::close), but waits without blocking the task. Dropping the future
+    /// releases no records.
     ///
     /// # Errors
     ///
-    /// As [`close`](Deliveries::close).
+    /// The same as [`close`](Deliveries::close).
     pub async fn close_async(&self, grace: Duration) -> Result<u64> {
         let (waiter, engine) = (self.begin_close(), &self.pool.engine);
         let deadline = engine.clock.instant().checked_add(grace);
@@ -274,12 +282,12 @@ impl Deliveries {
         self.end_close(&waiter)
     }
 
-    /// Lets nothing more be handed out. Returns who is woken when the last delivery has ended.
+    /// Stops new deliveries. Returns a waiter that is woken when the last delivery has ended.
     fn begin_close(&self) -> Arc<Waiter> {
         let waiter = Arc::<Waiter>::default();
         self.pool.closers.lock().push(Arc::clone(&waiter));
         self.pool.is_closing.store(true, Ordering::Release);
-        fence(Ordering::SeqCst); // either this thread sees who is just taking a record, or they see that it closes
+        fence(Ordering::SeqCst); // either this thread sees a worker's increment, or the worker sees `is_closing`
         self.pool.idle.wake_all();
         self.pool.member.wake_watchers();
         waiter
@@ -289,11 +297,11 @@ impl Deliveries {
         0 < self.pool.in_hand.load(Ordering::Acquire)
     }
 
-    /// Gives back what somebody still has.
+    /// Releases the records that are still acquired, and leaves the group.
     fn end_close(&self, waiter: &Arc<Waiter>) -> Result<u64> {
         self.pool.closers.lock().retain(|closer| !Arc::ptr_eq(closer, waiter));
         if self.pool.engine.check_open().is_err() {
-            return Ok(0); // the broker has
+            return Ok(0); // the broker released them when it closed
         }
         let given_back = self.pool.member.give_back(false);
         self.pool.member.leave();

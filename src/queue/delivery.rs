@@ -1,4 +1,4 @@
-//! A record in a worker's hands.
+//! A record that a worker has acquired.
 
 use std::fmt;
 use std::ops::Deref;
@@ -14,10 +14,12 @@ use crate::share::{Acquired, Part, ShareAck, SharePartition, Verdict};
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
-/// A record that one worker has, until it says what becomes of it. Nobody else gets it meanwhile.
+/// A record that a worker has acquired. No other worker receives it until the worker acknowledges it or its lock
+/// expires.
 ///
-/// Dropping it, also by `?`, a panic or a task that is cancelled, [fails](Delivery::fail) it, so that none is forgotten. It
-/// belongs to the worker for `max.poll.interval.ms`, which [`renew`](Delivery::renew) begins anew.
+/// Dropping a delivery without acknowledging it [fails](Delivery::fail) the record, so that it is retried. That
+/// includes an early return with `?`, a panic and a cancelled task. The lock lasts for `max.poll.interval.ms`, and
+/// [`renew`](Delivery::renew) restarts it.
 #[derive(Debug)]
 pub struct Delivery {
     pool: Arc<Pool>,
@@ -28,7 +30,7 @@ pub struct Delivery {
     is_ended: bool,
 }
 
-/// A record that owns what it shows: the bytes stay where they are in the log.
+/// The record of a job. It keeps the log's bytes alive without copying them.
 #[derive(Clone)]
 pub struct JobRecord {
     records: Records,
@@ -40,7 +42,7 @@ impl Delivery {
         Delivery { pool: Arc::clone(pool), share, part, count, record: JobRecord { records }, is_ended: false }
     }
 
-    /// How often the record has been delivered, this time included.
+    /// Returns how often the record has been delivered, including this delivery.
     pub fn delivery_count(&self) -> i16 {
         self.count
     }
@@ -50,38 +52,43 @@ impl Delivery {
         self.end(End::Accept)
     }
 
-    /// The job failed. It is tried again after a while, which grows with each try, or put aside after the last one. `reason` is
-    /// shown in descriptions and in the dead letter, of which it is at most 4 KiB. It includes the causes of an error, as
-    /// described at [`End::from_error`], and survives a restart.
+    /// Marks the job as failed. It is retried after a backoff that grows with each attempt, or moved to the dead-letter
+    /// topic after the last attempt.
+    ///
+    /// `reason` is shown in descriptions and in the dead letter, truncated to 4 KiB. It includes the causes of an
+    /// error, as described at [`End::from_error`], and survives a restart.
     pub fn fail(self, reason: impl fmt::Display) -> ShareAck {
         self.end(End::Fail(describe(&reason)))
     }
 
-    /// The job is to come again after `delay`, and this was no try: for a service that is busy, say.
+    /// Redelivers the job after `delay`, without counting this delivery as an attempt. Use it when a service is busy,
+    /// for example.
     pub fn postpone(self, delay: Duration) -> ShareAck {
         self.end(End::Postpone(delay))
     }
 
-    /// The job can never be done. It is put aside at once.
+    /// Rejects a job that can never succeed. It moves to the dead-letter topic without further attempts.
     pub fn reject(self, reason: impl fmt::Display) -> ShareAck {
         self.end(End::Reject(describe(&reason)))
     }
 
-    /// Has the time for the job begin anew.
+    /// Renews the job's lock, so that the worker has the full timeout again.
     ///
     /// # Errors
     ///
-    /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if it was over: somebody else may have the record.
+    /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the lock has already expired. Another worker may
+    /// have acquired the record.
     pub fn renew(&self) -> Result<()> {
         self.share.renew(self.part, self.pool.lock())
     }
 
-    /// Says what becomes of it.
+    /// Acknowledges the job with the given outcome.
     pub fn end(mut self, end: End) -> ShareAck {
         ShareAck::new(self.mark(end).and_then(|round| round.map(|round| self.share.write(&round)).transpose()))
     }
 
-    /// The same, to be written with what the worker does next.
+    /// Marks the outcome as pending, and returns a closure that writes it. The worker's next acquisition can then share
+    /// the write.
     pub(super) fn end_later(mut self, end: End) -> impl FnOnce() {
         let marked = self.mark(end);
         move || drop(ShareAck::new(marked.and_then(|round| round.map(|round| self.share.write(&round)).transpose())))
@@ -103,7 +110,7 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         if !self.is_ended {
             let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
-            // Where the broker is closed it has been given back.
+            // If the broker is closed, it has already released the record.
             if let Ok(Some(round)) = self.mark(End::Fail(reason.to_owned())) {
                 let _ = self.share.write(&round);
             }
@@ -122,55 +129,56 @@ impl Deref for Delivery {
 
 impl JobRecord {
     fn record(&self) -> Option<Record<'_>> {
-        self.records.iter().next() // there is one
+        self.records.iter().next() // there is exactly one
     }
 
-    /// Topic and partition.
+    /// Returns the record's topic and partition.
     pub fn topic_partition(&self) -> &TopicPartition {
         self.records.partition()
     }
 
-    /// The topic.
+    /// Returns the record's topic.
     pub fn topic(&self) -> &str {
         self.records.partition().topic()
     }
 
-    /// Its number within the partition. With topic and partition it names the job, in every delivery.
+    /// Returns the record's offset. Together with the topic and partition, it identifies the job across deliveries.
     pub fn offset(&self) -> Offset {
         self.record().map_or(-1, |record| record.offset())
     }
 
-    /// When it was sent, or for when it was scheduled: milliseconds since 1970.
+    /// Returns when the job was sent, or the time for which it was scheduled, in milliseconds since the Unix epoch.
     pub fn timestamp(&self) -> Timestamp {
         self.record().map_or(-1, |record| record.timestamp())
     }
 
-    /// The key, if it has one.
+    /// Returns the key, or `None` if the record has none.
     pub fn key(&self) -> Option<&[u8]> {
         self.record()?.key()
     }
 
-    /// The value; empty if it has none.
+    /// Returns the value, or an empty slice if the value is null.
     pub fn value(&self) -> &[u8] {
         self.record().and_then(|record| record.value()).unwrap_or_default()
     }
 
-    /// The value as text, with a mark in the place of what is not UTF-8.
+    /// Returns the value as text. Invalid UTF-8 is replaced with U+FFFD.
     pub fn text(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(self.value())
     }
 
-    /// Whether it has a value at all.
+    /// Returns whether the value is not null.
     pub fn has_value(&self) -> bool {
         self.record().is_some_and(|record| record.value().is_some())
     }
 
-    /// The headers, in their order.
+    /// Returns the headers in order.
     pub fn headers(&self) -> Headers<'_> {
         self.record().map_or_else(Headers::default, |record| record.headers())
     }
 
-    /// A copy that owns its bytes, such as [`ProducerRecord::forward`](crate::ProducerRecord::forward) takes.
+    /// Returns an owned copy of the record, for example for
+    /// [`ProducerRecord::forward`](crate::ProducerRecord::forward).
     pub fn to_consumed(&self) -> ConsumedRecord {
         match self.record() {
             Some(record) => copy_of(self.topic_partition(), &record),
@@ -179,12 +187,12 @@ impl JobRecord {
     }
 }
 
-/// A copy of a record that owns its bytes.
+/// Copies a record into an owned [`ConsumedRecord`].
 pub(super) fn copy_of(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
     ConsumerRecord::new(partition, *record).into()
 }
 
-/// Says where it is, not what is in it.
+/// Prints the record's position and size, but not its content.
 impl fmt::Debug for JobRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JobRecord")

@@ -1,21 +1,23 @@
-//! What becomes of a job.
+//! The outcome of a job.
 
 use std::any::Any;
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-/// What a handler says of a job: see [`Deliveries::work`](super::Deliveries::work). A result is one as well.
+/// The outcome of a job, as a handler returns it to [`Deliveries::work`](super::Deliveries::work). A `Result` converts
+/// to an outcome too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum End {
-    /// It is done.
+    /// The job succeeded.
     Accept,
-    /// It failed, and why: it is tried again later, or put aside after the last try.
+    /// The job failed for the given reason. It is retried later, or moved to the dead-letter topic after the last
+    /// attempt.
     Fail(String),
-    /// It is to come again after this time, and this was no try.
+    /// The job is redelivered after this delay. This delivery does not count as an attempt.
     Postpone(Duration),
-    /// It can never be done, and why: it is put aside at once.
+    /// The job can never succeed, for the given reason. It moves to the dead-letter topic without further attempts.
     Reject(String),
 }
 
@@ -36,7 +38,7 @@ impl End {
     }
 }
 
-/// Most causes in a reason. A faulty `source` can form a cycle.
+/// The maximum number of causes in a failure reason, because a faulty `source` can form a cycle.
 const CAUSES_MAX: usize = 32;
 
 /// Formats a failure with its causes. The alternate format makes `anyhow` and `eyre` print theirs.
@@ -56,13 +58,13 @@ fn with_causes(error: &dyn Error) -> String {
     text
 }
 
-/// What a handler may return.
+/// A type that a job handler can return: `()`, [`End`], or a `Result` of these.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}`",
-    note = "it returns nothing, an `End`, or a `Result` of these: `.map(drop)` lets go of another value"
+    note = "return `()`, an `End`, or a `Result` of these; use `.map(drop)` to discard another value"
 )]
 pub trait IntoEnd {
-    /// What becomes of the job.
+    /// Converts the handler's return value to the job's outcome.
     fn into_end(self) -> End;
 }
 
@@ -78,7 +80,7 @@ impl IntoEnd for () {
     }
 }
 
-/// An error has the job tried again.
+/// An error fails the job, so that it is retried.
 impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
     fn into_end(self) -> End {
         match self {
@@ -88,7 +90,7 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
     }
 }
 
-/// What a panic said.
+/// Converts the payload of a handler's panic to a failure.
 pub(super) fn of_panic(payload: &(dyn Any + Send)) -> End {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));

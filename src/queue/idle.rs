@@ -1,16 +1,16 @@
-//! Worker threads without a job. One of them watches the log; when it leaves, the next one does. So a new record wakes one worker, and not
-//! all.
+//! The queue of idle worker threads. Only the first one waits on the log, and the next one takes over when it leaves. A
+//! new record therefore wakes one worker instead of all.
 
 use std::collections::VecDeque;
 
 use crate::sync::{Arc, Mutex};
 use crate::wait::Waiter;
 
-/// The idle workers of a pool, the one that watches first.
+/// The idle workers of a pool. The first one waits on the log for new records.
 #[derive(Debug, Default)]
 pub(super) struct Idle(Mutex<VecDeque<Arc<Waiter>>>);
 
-/// A place among them. Dropping it gives it up.
+/// A worker's entry in the idle queue. Dropping it removes the worker from the queue.
 #[derive(Debug)]
 pub(super) struct Place<'a> {
     idle: &'a Idle,
@@ -23,7 +23,7 @@ impl Idle {
         Place { idle: self, waiter: Arc::clone(waiter) }
     }
 
-    /// There is something else to know for everybody.
+    /// Wakes all idle workers, so that they notice that the pool is closing.
     pub(super) fn wake_all(&self) {
         let all: Vec<_> = self.0.lock().iter().cloned().collect();
         all.iter().for_each(|waiter| waiter.wake_among_others());
@@ -31,7 +31,7 @@ impl Idle {
 }
 
 impl Place<'_> {
-    /// Whether it is this worker that watches.
+    /// Returns whether this worker is first in the queue, and so must wait on the log.
     pub(super) fn is_first(&self) -> bool {
         self.idle.0.lock().front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
@@ -46,7 +46,7 @@ impl Drop for Place<'_> {
             idle.front().filter(|_| was_first).cloned()
         };
         if let Some(next) = next {
-            next.wake_among_others(); // it looks for what came with this one's, and watches
+            next.wake_among_others(); // it checks for more records, then waits on the log
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Job queues with retries and dead-letter topics.
 //!
-//! Each record goes to one worker, and is acknowledged individually. A failed record is retried, and is set aside if it keeps
-//! failing. [`manual::queue`](crate::manual::queue) starts with an example.
+//! Each record goes to one worker, and is acknowledged individually. A failed record is retried, and moves to a
+//! dead-letter topic if it keeps failing. [`manual::queue`](crate::manual::queue) starts with an example.
 //!
 //! - [`Queue`] is the simplest interface. [`Broker::queue`](crate::Broker::queue) opens one.
 //! - [`Deliveries`] serves a pool of workers from any topics.

@@ -1,4 +1,4 @@
-//! Looking at what is to be done without taking it, whoever has the directory open.
+//! Read-only listing of unfinished jobs and dead letters, also while another process has the directory open.
 
 use super::dead_letters::{DeadLetter, read_page};
 use super::delivery::copy_of;
@@ -10,15 +10,15 @@ use crate::topic::{FetchOptions, Partition};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 impl ReadOnlyBroker {
-    /// The first `max` records of a partition that a share group, or the group of a [`Queue`](super::Queue), is not done with, in
-    /// the order of their offsets. Nothing is taken. Those that workers have in their hands are among them.
+    /// Returns, in offset order, the first `max` records of a partition that a share group or [`Queue`](super::Queue)
+    /// has not finished. The result includes records that workers have acquired. The call itself acquires nothing.
     ///
     /// Scheduled records that are due and not yet in the topic follow those of partition 0, with offset -1. A record that the
     /// owner of the directory has just moved into the topic can be listed twice for about a second.
     ///
-    /// It reads all of the topic `__share_group_state`. A group that has not begun with the partition has all of it to do.
-    /// Records of open and aborted [transactions](crate::manual::transactions) are listed too, until the group has passed them,
-    /// whatever the isolation level of its workers is.
+    /// The call reads the whole topic `__share_group_state`. If the group has no state for the partition, all of its
+    /// records are unfinished. Records of open and aborted [transactions](crate::manual::transactions) are listed too
+    /// until the group has passed them, regardless of its isolation level.
     ///
     /// ```
     /// use thalweg::{Broker, ReadOnlyBroker, TopicPartition};
@@ -39,7 +39,7 @@ impl ReadOnlyBroker {
     /// # Errors
     ///
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound),
-    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and why something cannot be read.
+    /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and errors from reading the directory.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
         // The schedule is read before the topic, so that a record that moves in between is not missed.
         let overdue = if partition.partition() == 0 {
@@ -54,16 +54,18 @@ impl ReadOnlyBroker {
         Ok(found)
     }
 
-    /// As [`Broker::dead_letters`](crate::Broker::dead_letters), of a directory that another process may have open.
+    /// Returns the unhandled dead letters like [`Broker::dead_letters`](crate::Broker::dead_letters), from a directory
+    /// that another process may have open.
     ///
     /// # Errors
     ///
-    /// Why something cannot be read.
+    /// Errors from reading the dead-letter topic or the group's state.
     pub fn dead_letters(&self, group: &str) -> Result<Vec<DeadLetter>> {
         self.dead_letters_page(group, None, usize::MAX)
     }
 
-    /// As [`Broker::dead_letters_page`](crate::Broker::dead_letters_page). Each call reads all of `__share_group_state`.
+    /// Returns a page of dead letters like [`Broker::dead_letters_page`](crate::Broker::dead_letters_page). Each call
+    /// reads the whole topic `__share_group_state`.
     ///
     /// # Errors
     ///
@@ -79,7 +81,8 @@ impl ReadOnlyBroker {
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;
         }
-        // A queue's own topic has the name of its group.
+        // The argument may name the dead-letter topic itself, but must not match a queue's own topic, which has the
+        // name of its group.
         if found.is_none() && !self.groups()?.iter().any(|known| known.group == group) {
             found = partitions(group)?;
         }
@@ -97,8 +100,8 @@ impl ReadOnlyBroker {
     }
 }
 
-/// Reads unfinished records from offset `from` on, until `convert` has accepted `max` of them. `next_unfinished` maps an offset to
-/// the first unfinished one from there on.
+/// Reads unfinished records starting at offset `from`, until `convert` has accepted `max` of them. `next_unfinished`
+/// maps an offset to the first unfinished offset at or after it.
 pub(super) fn read_unfinished<T>(
     partition: &Partition,
     next_unfinished: impl Fn(Offset) -> Offset,

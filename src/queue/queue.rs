@@ -55,7 +55,7 @@ pub struct QueueConfig {
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
 const SETTING_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 
-/// How long there is nothing to do before a worker asks if all is done.
+/// How long an idle worker waits for a job before it checks whether the queue is empty.
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl QueueConfig {
@@ -138,11 +138,11 @@ impl Broker {
     /// # let dir = tempfile::tempdir().unwrap();
     /// let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
-    /// queue.push("to: ann")?.wait()?; // it is on the disk
+    /// queue.push("to: ann")?.wait()?; // the job is durable
     ///
-    /// let job = queue.take(Duration::from_secs(1))?.expect("there is one");
+    /// let job = queue.take(Duration::from_secs(1))?.expect("a job was pushed");
     /// assert_eq!(job.value(), b"to: ann");
-    /// job.accept().wait()?; // dropped instead, it would come again
+    /// job.accept().wait()?; // a job that is dropped instead is retried
     /// assert_eq!(queue.len()?, 0);
     /// # broker.close()
     /// # }
@@ -331,7 +331,7 @@ impl Queue {
 
     fn on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
         if workers == 0 {
-            return Err(Error::illegal_argument("a queue cannot be worked on by 0 workers"));
+            return Err(Error::illegal_argument("cannot run a queue with 0 workers: pass at least 1"));
         }
         let work = || {
             let outcome = work();
@@ -348,7 +348,7 @@ impl Queue {
         })
     }
 
-    /// Stops handing out jobs, and waits up to `grace` for running jobs to finish.
+    /// Stops delivering jobs, and waits up to `grace` for running jobs to finish.
     ///
     /// The result is the number of jobs that were returned to the queue. You can still push jobs afterwards. To work on jobs
     /// again, reopen the queue.
@@ -380,7 +380,7 @@ impl Queue {
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
         self.engine.check_open()?;
-        // The schedule is read first, so that a job which is just being moved is not missed.
+        // The schedule is read first, so that a job that is moving into the topic is not missed.
         let overdue = self.engine.schedule.overdue(&self.name)?.count;
         Ok(overdue + self.engine.shares.queue_backlog(&self.name)?)
     }

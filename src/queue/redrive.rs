@@ -1,4 +1,4 @@
-//! Sending the records of dead letters back to a topic.
+//! Redrive: resending the records of dead letters to a topic.
 
 use super::dead_letters::{DeadLetter, Redriven};
 use super::delivery::copy_of;
@@ -11,7 +11,7 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, check_topic_name};
 use crate::types::{ConsumedRecord, Offset};
 
-/// The state of one call of [`Broker::redrive`](crate::Broker::redrive).
+/// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
 pub(super) struct Redrive<'a> {
     engine: &'a Engine,
     to: Option<&'a str>,
@@ -25,7 +25,8 @@ impl<'a> Redrive<'a> {
         Redrive { engine, to, counts: Redriven::default(), error: None }
     }
 
-    /// Sends the records of `letters`, syncs them in every durability mode, and returns for each letter whether it is done.
+    /// Sends the records of `letters` and syncs them, in every durability mode. Returns for each dead letter whether it
+    /// is handled.
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
         let finish = |appended: Result<Option<(Arc<Partition>, Offset)>>| {
@@ -42,7 +43,8 @@ impl<'a> Redrive<'a> {
         self.error.map_or(Ok(self.counts), Err)
     }
 
-    /// Appends the record of a dead letter. Returns `None` if the letter has no copy and the record is gone.
+    /// Appends the record of a dead letter. Returns `None` if the dead letter holds no copy and the original record no
+    /// longer exists.
     fn append(&self, dead: DeadLetter) -> Result<Option<(Arc<Partition>, Offset)>> {
         let origin = dead.origin.clone();
         let Some(record) = (if dead.has_copy() { Some(dead.letter) } else { self.original(&dead)? }) else {

@@ -14,46 +14,47 @@ use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
 use crate::wait::{Waiter, Waker};
 
-/// Reads records as a member of a share group: members take records of one partition side by side, and each record is acknowledged.
-/// Made by [`Broker::share_consumer`].
+/// A member of a share group. Members consume the same partition concurrently, and acknowledge each record
+/// individually. Created by [`Broker::share_consumer`].
 ///
-/// It is Kafka's, for programs that know it. For a pool of workers [`into_deliveries`](ShareConsumer::into_deliveries) is shorter.
-/// Dropping it releases what was not acknowledged.
+/// The API follows Kafka's `KafkaShareConsumer`. For a pool of workers,
+/// [`into_deliveries`](ShareConsumer::into_deliveries) is simpler. Dropping the consumer releases the records that were
+/// not acknowledged.
 #[derive(Debug)]
 pub struct ShareConsumer {
     engine: Arc<Engine>,
     config: ShareConsumerConfig,
     member: Arc<ShareMember>,
     waiter: Arc<Waiter>,
-    /// What the last poll returned.
+    /// The records that the last poll returned.
     polled: Vec<Polled>,
 }
 
-/// Records that a poll has returned.
+/// The records of one delivery that a poll has returned, with their acknowledgements.
 #[derive(Debug)]
 struct Polled {
     share: Arc<SharePartition>,
     part: Part,
     records: Records,
     count: i16,
-    /// What was said of them, in their order.
+    /// The acknowledgement of each record, in offset order.
     said: Vec<Option<AcknowledgeType>>,
-    /// With which sending each went to the group; 0: with none.
+    /// For each record, the number of the submission that passed its acknowledgement to the group, or 0 if none has.
     sent: Vec<u32>,
     sendings: u32,
 }
 
-/// What becomes of a record, with Kafka's numbers.
+/// The acknowledgement of a record, with Kafka's numeric values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AcknowledgeType {
-    /// 1: it is done.
+    /// 1: the record was processed successfully.
     Accept,
-    /// 2: it is delivered again, at once.
+    /// 2: the record is released for immediate redelivery.
     Release,
-    /// 3: it is never delivered again.
+    /// 3: the record cannot be processed, and is never delivered again.
     Reject,
-    /// 4: its time begins anew, and the next poll returns it once more.
+    /// 4: the record's acquisition lock is renewed, and the next poll returns the record again.
     Renew,
 }
 
@@ -76,35 +77,36 @@ impl Broker {
 }
 
 impl ShareConsumer {
-    /// Takes records of these topics from the next poll on, instead of those subscribed to before. A group begins in a topic
-    /// where `share.auto.offset.reset` says, and that is durable when this returns. A topic that is not there yet is read as
-    /// soon as it is.
+    /// Replaces the subscription, starting with the next poll.
+    ///
+    /// In a topic that is new to the group, `share.auto.offset.reset` determines the start offset, which is durable
+    /// when the call returns. A topic that does not exist yet is consumed as soon as it is created.
     ///
     /// # Errors
     ///
-    /// [`InvalidTopic`](ErrorKind::InvalidTopic), [`IllegalState`](ErrorKind::IllegalState) for the topic of the group's own dead
-    /// letters, and what the disk answers.
+    /// [`InvalidTopic`](ErrorKind::InvalidTopic), [`IllegalState`](ErrorKind::IllegalState) for the group's own
+    /// dead-letter topic, and disk errors.
     pub fn subscribe<S: AsRef<str>>(&mut self, topics: &[S]) -> Result<()> {
         self.engine.check_open()?;
         let topics: Vec<_> = topics.iter().map(AsRef::as_ref).collect();
         self.member.subscribe(&topics)
     }
 
-    /// The topics that it has subscribed to.
+    /// Returns the subscribed topics.
     pub fn subscription(&self) -> Vec<String> {
         self.member.topics().iter().map(ToString::to_string).collect()
     }
 
-    /// Returns records as soon as there are any, or none after `timeout`. They belong to this member for
-    /// `share.record.lock.duration.ms`.
+    /// Waits up to `timeout` for records and acquires them. The result is empty if the timeout expires. The records
+    /// stay locked for `share.record.lock.duration.ms`.
     ///
-    /// In the mode `implicit` it accepts all records of the last poll. In the mode `explicit` each of them has to be
-    /// [acknowledged](ShareConsumer::acknowledge) before.
+    /// In `implicit` mode, the call accepts all records of the previous poll. In `explicit` mode, each of them must
+    /// have been [acknowledged](ShareConsumer::acknowledge).
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) without a subscription, and in the mode `explicit` if a record was not
-    /// acknowledged; [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed), and what the disk answers.
+    /// [`IllegalState`](ErrorKind::IllegalState) without a subscription, and in `explicit` mode if a record was not
+    /// acknowledged. Also [`Wakeup`](ErrorKind::Wakeup), [`Closed`](ErrorKind::Closed) and disk errors.
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         let clock = Arc::clone(&self.engine.clock);
         let deadline = clock.instant().checked_add(timeout);
@@ -123,11 +125,12 @@ impl ShareConsumer {
         }
     }
 
-    /// As [`poll`](ShareConsumer::poll), for asynchronous code. Dropping the future ends the wait, and no record is lost by it.
+    /// Polls like [`poll`](ShareConsumer::poll), but asynchronously. Dropping the future cancels the wait and loses no
+    /// record.
     ///
     /// # Errors
     ///
-    /// As [`poll`](ShareConsumer::poll).
+    /// The same as [`poll`](ShareConsumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         yield_periodically().await;
         let clock = Arc::clone(&self.engine.clock);
@@ -149,21 +152,22 @@ impl ShareConsumer {
         }
     }
 
-    /// Ends the last poll, and looks for records once.
+    /// Submits the acknowledgements of the previous poll, and tries once to acquire records.
     fn begin_poll(&mut self) -> Result<Option<ConsumerRecords>> {
         self.engine.check_open()?;
         if !self.member.is_subscribed() {
-            return Err(Error::illegal_state("the share consumer has subscribed to no topic"));
+            return Err(Error::illegal_state("cannot poll: the share consumer has not subscribed to any topic"));
         }
         if self.is_explicit() && self.polled.iter().any(|polled| polled.said.iter().any(Option::is_none)) {
             let reason =
-                "a record of the last poll was not acknowledged, which share.acknowledgement.mode=explicit asks for";
+                "cannot poll: a record of the last poll was not acknowledged, which \
+                 share.acknowledgement.mode=explicit requires";
             return Err(Error::illegal_state(reason));
         }
         if self.waiter.take_interruption() {
             return Err(Error::new(ErrorKind::Wakeup));
         }
-        // They are written together with what is taken next.
+        // The acknowledgements are written together with the next acquisition.
         let sent = self.send();
         let (looked, former) = match self.take_renewed() {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
@@ -181,7 +185,7 @@ impl ShareConsumer {
         let failed = written.iter().find_map(|(_, outcome)| outcome.as_ref().err().filter(|error| !is_over(error)));
         match (looked, failed) {
             (Ok(None) | Err(_), Some(error)) => {
-                // The records are in its hands as before: the next call sends that again.
+                // The records are still acquired, so the next call submits their acknowledgements again.
                 self.polled = former;
                 self.take_back(&written);
                 self.polled.retain(|polled| polled.sent.contains(&0));
@@ -211,7 +215,7 @@ impl ShareConsumer {
             let acquired = match self.member.acquire(want) {
                 Ok(acquired) => acquired,
                 Err(error) if self.polled.is_empty() => return Err(error),
-                Err(_) => None, // it comes again
+                Err(_) => None, // the next poll reports an error that persists
             };
             let Some(acquired) = acquired else { break };
             left = left.saturating_sub(acquired.records.len());
@@ -232,20 +236,22 @@ impl ShareConsumer {
         self.config.get_share_acknowledgement_mode() == AcknowledgementMode::Explicit
     }
 
-    /// Says what becomes of a record of the last poll. It takes effect with the next poll or commit.
+    /// Acknowledges a record of the last poll. The acknowledgement takes effect with the next poll or commit.
     ///
     /// # Errors
     ///
-    /// [`IllegalState`](ErrorKind::IllegalState) in the mode `implicit`, and for a record that the last poll did not return.
+    /// [`IllegalState`](ErrorKind::IllegalState) in `implicit` mode, and for a record that the last poll did not
+    /// return.
     pub fn acknowledge(&mut self, record: &ConsumerRecord<'_>, acknowledgement: AcknowledgeType) -> Result<()> {
         self.acknowledge_offset(record.topic_partition(), record.offset(), acknowledgement)
     }
 
-    /// As [`acknowledge`](ShareConsumer::acknowledge), for a record whose bytes are gone already.
+    /// Acknowledges a record like [`acknowledge`](ShareConsumer::acknowledge), but by its partition and offset, so that
+    /// the record need not be kept.
     ///
     /// # Errors
     ///
-    /// As [`acknowledge`](ShareConsumer::acknowledge).
+    /// The same as [`acknowledge`](ShareConsumer::acknowledge).
     pub fn acknowledge_offset(
         &mut self,
         partition: &TopicPartition,
@@ -253,7 +259,8 @@ impl ShareConsumer {
         acknowledgement: AcknowledgeType,
     ) -> Result<()> {
         if !self.is_explicit() {
-            let reason = "share.acknowledgement.mode is implicit: the next poll accepts all records";
+            let reason = "cannot acknowledge a single record: share.acknowledgement.mode is implicit, so the next poll \
+             accepts all records";
             return Err(Error::illegal_state(reason));
         }
         let unknown = || {
@@ -274,9 +281,11 @@ impl ShareConsumer {
         Ok(())
     }
 
-    /// Sends what was acknowledged, or in the mode `implicit` accepts all of the last poll, and waits until that is durable.
-    /// Returns the outcome for each partition: one wrong record in it has none of them take effect. What the disk had no room
-    /// for is sent again by the next call, or by the next poll.
+    /// Commits the acknowledgements and waits until they are durable. In `implicit` mode, it accepts all records of the
+    /// last poll.
+    ///
+    /// Returns the result for each partition. If one acknowledgement is invalid, none of that partition's take effect.
+    /// Acknowledgements that failed because the disk was full are retried by the next commit or poll.
     ///
     /// # Errors
     ///
@@ -286,11 +295,11 @@ impl ShareConsumer {
         Ok(acks.into_iter().map(|(partition, ack)| (partition, ack.wait())).collect())
     }
 
-    /// As [`commit_sync`](ShareConsumer::commit_sync), without waiting.
+    /// Commits like [`commit_sync`](ShareConsumer::commit_sync), without waiting for durability.
     ///
     /// # Errors
     ///
-    /// As [`commit_sync`](ShareConsumer::commit_sync).
+    /// The same as [`commit_sync`](ShareConsumer::commit_sync).
     pub fn commit_async(&mut self) -> Result<Vec<(TopicPartition, ShareAck)>> {
         self.engine.check_open()?;
         let sent = self.send();
@@ -299,7 +308,7 @@ impl ShareConsumer {
         Ok(written.into_iter().map(|(partition, outcome)| (partition, ShareAck::new(outcome))).collect())
     }
 
-    /// Marks what was said and not sent yet, each partition as a whole.
+    /// Marks the unsubmitted acknowledgements as pending in their share-partitions, atomically for each partition.
     fn send(&mut self) -> Vec<Sent> {
         let is_explicit = self.is_explicit();
         let mut by_partition: Vec<(Arc<SharePartition>, Vec<_>)> = Vec::new();
@@ -314,7 +323,7 @@ impl ShareConsumer {
         sent.map(|(share, verdicts)| (Arc::clone(&share), share.end(verdicts))).collect()
     }
 
-    /// What could not be written counts as not sent.
+    /// Resets the acknowledgements that could not be written to unsubmitted, so that they are retried.
     fn take_back(&mut self, written: &[(TopicPartition, Outcome)]) {
         let failed = written.iter().filter(|(_, outcome)| outcome.as_ref().is_err_and(|error| !is_over(error)));
         for (partition, _) in failed {
@@ -325,7 +334,8 @@ impl ShareConsumer {
         }
     }
 
-    /// The records of the last poll whose time is to begin anew, if that was in time.
+    /// Renews the locks of the records that were acknowledged with `Renew`, and returns those whose locks had not
+    /// expired.
     fn take_renewed(&mut self) -> Option<ConsumerRecords> {
         let lock = self.config.get_share_record_lock_duration();
         let mut renewed = Vec::new();
@@ -335,7 +345,7 @@ impl ShareConsumer {
                 let Some(part) = polled.part_at(at) else { continue };
                 match polled.share.renew(part, lock) {
                     Ok(()) => renewed.push(polled.one(at, part)),
-                    Err(error) => tracing::warn!("a record cannot be renewed, and comes again: {error}"),
+                    Err(error) => tracing::warn!("cannot renew the lock of a record; it will be redelivered: {error}"),
                 }
             }
         }
@@ -347,23 +357,24 @@ impl ShareConsumer {
         Some(records)
     }
 
-    /// What ends a wait from another thread: the poll fails with [`Wakeup`](ErrorKind::Wakeup), and no record is lost.
+    /// Returns a handle with which another thread can interrupt a poll. The poll fails with
+    /// [`Wakeup`](ErrorKind::Wakeup), and no record is lost.
     pub fn waker(&self) -> Waker {
         Waker::new(&self.waiter)
     }
 
-    /// Hands the subscription over to a pool of workers, each of which takes one record at a time. What the last poll returned
-    /// and was not acknowledged is released.
+    /// Converts the consumer into a source for a pool of workers, each of which takes one record at a time.
+    /// Unacknowledged records of the last poll are released.
     pub fn into_deliveries(mut self) -> Deliveries {
         self.release_or_log();
         Deliveries::new(Arc::clone(&self.engine), Arc::clone(&self.member), Some(self.config.get_max_poll_interval()))
     }
 
-    /// Sends what was acknowledged, releases the other records, and leaves the group.
+    /// Commits the acknowledgements, releases the other records, and leaves the group.
     ///
     /// # Errors
     ///
-    /// The first acknowledgement's that failed.
+    /// The error of the first acknowledgement that failed.
     pub fn close(mut self) -> Result<()> {
         self.release()
     }
@@ -371,14 +382,15 @@ impl ShareConsumer {
     fn release_or_log(&mut self) {
         if let Err(error) = self.release() {
             tracing::warn!(
-                "records of a share consumer were not released, and come again when their time is over: {error}"
+                "cannot release the records of a share consumer; they are redelivered when their locks expire: \
+                 {error}"
             );
         }
     }
 
     fn release(&mut self) -> Result<()> {
         if self.engine.check_open().is_err() {
-            self.polled.clear(); // the broker has given them back
+            self.polled.clear(); // the broker released them when it closed
             return Ok(());
         }
         let sent = if self.is_explicit() { self.send() } else { Vec::new() };
@@ -395,12 +407,12 @@ impl Drop for ShareConsumer {
     }
 }
 
-/// What was marked in a partition, and is to be written.
+/// A share-partition, and the round that must be written for its pending acknowledgements.
 type Sent = (Arc<SharePartition>, Result<Option<Arc<Round>>>);
 
 type Outcome = Result<Option<crate::topic::PendingWrite>>;
 
-/// Whether an acknowledgement that has failed would do so again.
+/// Returns whether a failed acknowledgement would fail again if it were retried.
 fn is_over(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidRecordState { .. } | ErrorKind::UnknownTopicOrPartition { .. })
 }
@@ -420,13 +432,13 @@ impl Polled {
         Polled { share, part, records, count, said: vec![None; len], sent: vec![0; len], sendings: 0 }
     }
 
-    /// The place of a record.
+    /// Returns the index of the record at `offset`.
     fn find(&self, offset: Offset) -> Option<usize> {
         if offset < self.part.first || self.part.last < offset {
             return None;
         }
         if self.part.last - self.part.first + 1 == self.part.len {
-            return usize::try_from(offset - self.part.first).ok(); // no hole is before it
+            return usize::try_from(offset - self.part.first).ok(); // the offsets have no gaps
         }
         self.records.iter().position(|record| record.offset() == offset)
     }
@@ -436,7 +448,7 @@ impl Polled {
         Some(Part { first: offset, last: offset, len: 1, delivery: self.part.delivery })
     }
 
-    /// One of the records by itself.
+    /// Returns a copy that holds only the record at `index`.
     fn one(&self, at: usize, part: Part) -> Polled {
         let mut records = self.records.clone();
         if 0 < at {
@@ -447,7 +459,8 @@ impl Polled {
         Polled { share, part, records, count: self.count, said: vec![None], sent: vec![0], sendings: 0 }
     }
 
-    /// What is to be sent: in the mode `implicit` that all is accepted.
+    /// Marks the unsubmitted acknowledgements as submitted, and returns them. In `implicit` mode, all records are
+    /// accepted.
     fn take_said(&mut self, is_explicit: bool) -> Vec<(Part, Verdict)> {
         self.sendings += 1;
         if !is_explicit {
@@ -471,7 +484,7 @@ impl Polled {
             }
             *sent = self.sendings;
             match verdicts.last_mut() {
-                // Neighbours that are accepted are one part.
+                // Consecutive accepted records are merged into one range.
                 Some((last, Verdict::Accept)) if matches!(verdict, Verdict::Accept) && last.last + 1 == offset => {
                     (last.last, last.len) = (offset, last.len + 1);
                 }

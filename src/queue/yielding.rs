@@ -4,14 +4,15 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
 
-/// Calls on one thread from one yield to the next.
+/// The number of calls on one thread between two yields.
 const CALLS_PER_YIELD: u8 = 8;
 
 thread_local! {
     static CALLS: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Yields to the runtime on every few calls. With a backlog, a record is always ready, so a loop would otherwise never yield.
+/// Yields to the runtime once every few calls. With a backlog, a record is always ready, so a loop would otherwise
+/// never yield.
 pub(super) async fn yield_periodically() {
     CALLS.set((CALLS.get() + 1) % CALLS_PER_YIELD);
     let mut must_yield = CALLS.get() == 0;

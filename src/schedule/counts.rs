@@ -1,21 +1,21 @@
-//! What has become of scheduled records, in numbers.
+//! Statistics of scheduled records.
 
 use crate::sync::{AtomicU64, Ordering};
 
-/// What has become of scheduled records since the broker was opened.
+/// Counts of the outcomes of scheduled records since the broker was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScheduleStats {
-    /// Records that entered their topic.
+    /// The number of records that were appended to their topic.
     pub sent: u64,
-    /// Records that were dropped when their time came, because their topic or partition was gone.
+    /// The number of records that were dropped when due, because their topic or partition no longer existed.
     pub without_topic: u64,
-    /// Records that were lost because their topic refused them: its settings had changed. The log says why.
+    /// The number of records that were lost because their topic's settings had changed and it rejected them. The reason
+    /// is logged.
     pub refused: u64,
-    /// Records that wait for another hour, because their partition takes nothing until the broker is opened again or the
-    /// partition is repaired. One that waits for several hours counts each time.
+    /// Same as [`deferred`](Self::deferred).
     pub put_off: u64,
-    /// Damaged places that were passed over in the schedule. The log says where.
+    /// The number of times that corrupt data in the schedule was skipped. Its location is logged.
     pub unreadable: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Entries whose topic was deleted, and which a new topic of the same name must not receive.
+//! Invalidation of scheduled entries whose topic was deleted, so that a new topic with the same name does not receive
+//! them.
 //!
 //! Entries name their topic but do not carry its id. So a deletion commits the current end of every slot that has entries, as
 //! the metadata of the pseudo-partition `__schedule.deleted.<topic>-0` in the schedule's group. An entry for that topic below
@@ -11,10 +12,10 @@ use crate::types::{Offset, TopicPartition};
 
 const KEY_PREFIX: &str = "__schedule.deleted.";
 
-/// End offsets by slot number.
+/// The end offset of each slot, by slot number.
 pub(super) type SlotEnds = BTreeMap<i32, Offset>;
 
-/// The slot ends at the last deletion of each topic.
+/// For each deleted topic, the end offsets of the slots at its most recent deletion.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deletions(HashMap<String, SlotEnds>);
 
@@ -45,7 +46,8 @@ impl Deletions {
         (key(topic), 0, text.join(" "))
     }
 
-    /// Lowers ends that lie past the end of a truncated slot, where new entries will go. Returns the commits that store this.
+    /// Lowers the end offsets that lie past the end of a truncated slot, because new entries will reuse those offsets.
+    /// Returns the commits that store the change.
     pub(super) fn clamp(&mut self, log_end: impl Fn(i32) -> Option<Offset>) -> Vec<(TopicPartition, Offset, String)> {
         let mut commits = Vec::new();
         for (topic, ends) in self.0.clone() {
@@ -58,7 +60,7 @@ impl Deletions {
         commits
     }
 
-    /// Removes the deletions whose entries are all gone, and returns the keys of their commits.
+    /// Removes the deletions whose entries have all been deleted, and returns the keys of their commits.
     pub(super) fn prune(&mut self, log_start: impl Fn(i32) -> Option<Offset>) -> Vec<TopicPartition> {
         let is_past = |(slot, end): (&i32, &Offset)| log_start(*slot).is_some_and(|start| *end <= start);
         self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| key(&topic)).collect()

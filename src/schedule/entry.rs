@@ -1,4 +1,4 @@
-//! Scheduled records as they are stored: as they are, with headers that say what is to become of them.
+//! The stored form of scheduled records: the original record, preceded by headers that describe its destination.
 
 use std::borrow::Cow;
 
@@ -7,37 +7,37 @@ use crate::client::ProducerRecord;
 use crate::record::Record;
 use crate::types::{Durability, Timestamp};
 
-/// What the names of our headers begin with. Records of applications have none of these.
+/// The prefix of the schedule's own header names. Applications may not use it.
 pub(super) const PREFIX: &str = "__schedule.";
 
-/// The topic that the record is for. Always the first header, so that a look at it is enough.
+/// The header with the target topic. It always comes first, so that the first header identifies the kind of entry.
 const TOPIC: &str = "__schedule.topic";
 
-/// The partition, if it is known already, as a decimal number.
+/// The header with the target partition as a decimal number, if the partition is already known.
 const PARTITION: &str = "__schedule.partition";
 
-/// What the record is to survive, where that is more than its topic promises.
+/// The header with the durability that the record requests in addition to its topic's.
 const DURABILITY: &str = "__schedule.durability";
 
-/// The id, once the record is not where it was first.
+/// The header with the record's id. It is added when the entry is moved from its original offset.
 const ID: &str = "__schedule.id";
 
-/// The id of a record that is cancelled: the entry is nothing but that.
+/// The only header of a cancellation entry. It holds the id of the cancelled record.
 const CANCELLED: &str = "__schedule.cancelled";
 
 pub(super) type HeaderList<'a> = Vec<(&'a str, Option<Cow<'a, [u8]>>)>;
 
-/// A record, and what is to become of it.
+/// The decoded headers of a scheduled record.
 pub(super) struct Scheduled<'a> {
     pub(super) topic: &'a str,
     pub(super) partition: Option<i32>,
     pub(super) durability: Durability,
     pub(super) id: ScheduledId,
-    /// Those of the application.
+    /// The application's own headers.
     pub(super) headers: Vec<(&'a str, Option<&'a [u8]>)>,
 }
 
-/// The headers of a record that is scheduled.
+/// Returns the headers with which a new scheduled record is stored.
 pub(super) fn headers_of<'a>(record: &ProducerRecord<'a>, partition: Option<i32>) -> HeaderList<'a> {
     let text = |text: String| Some(Cow::Owned(text.into_bytes()));
     let mut headers: HeaderList<'a> = vec![(TOPIC, Some(Cow::Borrowed(record.get_topic().as_bytes())))];
@@ -55,12 +55,12 @@ pub(super) fn headers_of<'a>(record: &ProducerRecord<'a>, partition: Option<i32>
 const INTERVAL: &[u8] = b"interval";
 const FSYNC: &[u8] = b"fsync";
 
-/// The headers of an entry that cancels a record.
+/// Returns the headers of an entry that cancels the record `id`.
 pub(super) fn cancellation(id: ScheduledId) -> HeaderList<'static> {
     vec![(CANCELLED, Some(Cow::Owned(id.to_string().into_bytes())))]
 }
 
-/// The headers of an entry that goes to another place: with the id, if it is a record that has been nowhere else.
+/// Returns the headers for moving an entry to a new offset. The first move of a record adds its id.
 pub(super) fn headers_moved<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a> {
     let mut headers: HeaderList<'a> = headers(entry).map(|(name, value)| (name, value.map(Cow::Borrowed))).collect();
     let has_id = headers.iter().any(|(name, _)| *name == ID || *name == CANCELLED);
@@ -71,12 +71,12 @@ pub(super) fn headers_moved<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a>
     headers
 }
 
-/// For a batch.
+/// Returns the headers as the borrowed pairs that a batch builder takes.
 pub(super) fn borrowed<'a>(headers: &'a HeaderList<'_>) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
     headers.iter().map(|(name, value)| (*name, value.as_deref()))
 }
 
-/// The id of the record that an entry cancels, if that is what it does.
+/// Returns the id of the record that `entry` cancels, or `None` if it is not a cancellation.
 pub(super) fn cancelled(entry: &Record<'_>) -> Option<ScheduledId> {
     let (name, value) = headers(entry).next()?;
     if name == CANCELLED { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
@@ -89,7 +89,7 @@ pub(super) fn topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
 }
 
 impl<'a> Scheduled<'a> {
-    /// The record in `entry`, which lies in partition `slot`; `None` if there is none.
+    /// Decodes `entry`, which is stored in partition `slot`. Returns `None` if it is not a valid scheduled record.
     pub(super) fn read(entry: &Record<'a>, slot: i32) -> Option<Self> {
         let id = ScheduledId::new(entry.timestamp(), slot, entry.offset());
         let mut scheduled =
@@ -109,12 +109,13 @@ impl<'a> Scheduled<'a> {
     }
 }
 
-/// Names that are no text cannot have been sent.
+/// Returns the headers of an entry. Names that are not UTF-8 are skipped, because the producer API cannot create them.
 fn headers<'a>(entry: &Record<'a>) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> {
     entry.headers().filter_map(|header| Some((str::from_utf8(header.key_bytes()).ok()?, header.value())))
 }
 
-/// Whether an entry can be what `id` is the id of: the record at its first place.
+/// Returns whether `entry` can be the original entry of the record `id`: it has the id's due time and is not a
+/// cancellation.
 pub(super) fn is_first_place_of(entry: &Record<'_>, id: ScheduledId) -> bool {
     let at: Timestamp = entry.timestamp();
     at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC)

@@ -1,4 +1,4 @@
-//! What a scheduled record is known by.
+//! The identifier of a scheduled record.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,8 +6,8 @@ use std::str::FromStr;
 use crate::error::Error;
 use crate::types::{Offset, Timestamp};
 
-/// What a scheduled record is known by, to [cancel](crate::Broker::cancel_scheduled) it. It stays the same however long the
-/// record waits. An application that wants to keep it turns it into text and back:
+/// The identifier of a scheduled record, with which it can be [cancelled](crate::Broker::cancel_scheduled). It stays
+/// the same however long the record waits. To store it, convert it to a string and parse it later:
 ///
 /// ```
 /// use thalweg::producer::ScheduledId;
@@ -19,9 +19,9 @@ use crate::types::{Offset, Timestamp};
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ScheduledId {
-    // In this order, by which those of the first records come first.
+    // The due time comes first, so that the derived order sorts ids by due time.
     at: Timestamp,
-    /// Where the record was first: it may move.
+    /// The slot and offset at which the record was first stored. The entry may have moved since.
     slot: i32,
     offset: Offset,
 }
@@ -31,7 +31,7 @@ impl ScheduledId {
         ScheduledId { at, slot, offset }
     }
 
-    /// The time that the record is scheduled for, in milliseconds since 1970.
+    /// Returns the time for which the record is scheduled, in milliseconds since the Unix epoch.
     pub fn at(&self) -> Timestamp {
         self.at
     }
@@ -64,11 +64,11 @@ impl FromStr for ScheduledId {
 
     /// # Errors
     ///
-    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a text that is not one of an id.
+    /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if the text is not a valid id.
     fn from_str(text: &str) -> Result<Self, Error> {
         ScheduledId::parse(text).ok_or_else(|| {
             Error::illegal_argument(
-                "the text is not the id of a scheduled record: three numbers with \"-\" between them",
+                "invalid id of a scheduled record: expected three numbers separated by \"-\"",
             )
         })
     }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_becomes_text_and_back() {
+    fn id_round_trips_through_text_and_rejects_malformed_text() {
         for id in [ScheduledId::new(0, 0, 0), ScheduledId::new(Timestamp::MAX, 255, Offset::MAX)] {
             assert_eq!(id.to_string().parse::<ScheduledId>().unwrap(), id);
         }

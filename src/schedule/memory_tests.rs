@@ -1,4 +1,4 @@
-//! An hour with more records than there is memory for.
+//! Tests of an hour that has more scheduled records than fit in memory.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn turn(broker: &Broker) {
     (0..200).for_each(|_| Background::of(broker).run_timers());
 }
 
-/// Timestamps of all records in topic `t`.
+/// Returns the timestamps of all records in topic `t`.
 fn sent(broker: &Broker) -> Vec<Timestamp> {
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
     let (mut offset, mut found): (Offset, _) = (0, Vec::new());
@@ -27,7 +27,7 @@ fn sent(broker: &Broker) -> Vec<Timestamp> {
 }
 
 #[test]
-fn an_hour_that_does_not_fit_into_memory_is_sent_in_order() {
+fn hour_larger_than_the_memory_limit_is_sent_in_order() {
     const COUNT: i64 = 2000;
     for is_reopened in [false, true] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
@@ -50,7 +50,7 @@ fn an_hour_that_does_not_fit_into_memory_is_sent_in_order() {
             assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings());
             broker.close().unwrap();
             broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
-            assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings(), "which is not written anew");
+            assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings(), "the settings are unchanged after reopening");
             broker.engine().schedule.limit_memory(150);
         }
         disk.clock().advance(Duration::from_millis(1500));

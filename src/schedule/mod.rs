@@ -1,33 +1,33 @@
-//! Records for later: a timing wheel whose slots are the partitions of the internal topic `__schedule`.
+//! Scheduled records: a timing wheel whose slots are the partitions of the internal topic `__schedule`.
 //!
-//! # What is stored
+//! # Storage
 //!
-//! A record that is due in hour `h` since 1970 lies in partition `h` modulo 256, with its time as its timestamp, and with
-//! headers in front of its own:
+//! A record that is due in hour `h` since the Unix epoch is stored in partition `h` modulo 256. Its timestamp is its
+//! due time, and these headers precede its own:
 //!
 //! | header | value |
 //! |---|---|
-//! | `__schedule.topic` | the topic that it is for |
-//! | `__schedule.partition` | the partition, if it is not the key that chooses it when the time comes |
-//! | `__schedule.durability` | `interval` or `fsync`, if the record asks for it |
-//! | `__schedule.id` | time, partition and offset that it had first, once it has moved |
-//! | `__schedule.cancelled` | instead of all others: the same of a record that is cancelled |
+//! | `__schedule.topic` | the target topic |
+//! | `__schedule.partition` | the target partition, unless it is chosen when the record is due |
+//! | `__schedule.durability` | `interval` or `fsync`, if the record requests it |
+//! | `__schedule.id` | the due time, original partition and original offset, once the entry has moved |
+//! | `__schedule.cancelled` | instead of all other headers: the id of a cancelled record |
 //!
-//! How far the hour has come is committed by the group `__schedule`, see [`progress`].
+//! The progress within the current hour is committed as an offset of the group `__schedule`. See [`progress`].
 //!
-//! # What always holds
+//! # Invariants
 //!
-//! - An entry that is not done with lies in the slot of its hour, or in that of the [position](schedule::Position) if its hour is
-//!   over. The wheel passes each slot once in 256 hours, and leaves nothing behind that is due.
-//! - Whatever is committed as sent is durable in its topic, whatever the mode of that topic. Whatever
-//!   is deleted was sent or is durable elsewhere.
-//! - No entry enters a topic that was created after the entry: see [`deletions`].
-//! - No entry is sent before its time by the wall clock.
+//! - An unsent entry is in the slot of its hour, or in the slot of the wheel's [position](schedule::Position) if its
+//!   hour has passed. The wheel visits each slot once every 256 hours, and leaves no due entry in it.
+//! - A record that is committed as sent is durable in its topic, regardless of that topic's durability mode. An entry
+//!   is deleted only after it was sent or is durable elsewhere.
+//! - No entry is sent to a topic that was created after the entry. See [`deletions`].
+//! - No entry is sent before its due time by the wall clock.
 //!
-//! # A crash
+//! # After a crash
 //!
-//! leaves the last commit, and what has been sent since then, at most 1000 records, is sent again. An hour that was ending goes on
-//! to end: at most as many entries are in the slot twice then.
+//! The wheel resumes at the last commit, so up to 1000 records that were sent since then are sent again. If it was
+//! moving entries out of a finished hour, it continues, and up to 1000 entries are stored twice.
 
 mod ack;
 mod counts;

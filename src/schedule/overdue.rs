@@ -1,7 +1,8 @@
 //! Counts of the records that are due and not yet in their topics.
 //!
-//! The counts must be right while the wheel is behind or stuck, so they come from a separate pass over the slots. That pass runs
-//! only when a caller asks, and continues where the previous call stopped. The wheel reports each entry that it is done with.
+//! The counts must be correct even while the wheel is lagging or stuck, so they come from a separate scan of the slots.
+//! That scan runs only on request, and resumes where the previous call stopped. The wheel reports each entry that it
+//! has processed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -20,7 +21,8 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, Timestamp};
 
-/// Most entries of one slot that are held in memory before they are due. The slot is read again for later ones.
+/// The maximum number of entries of one slot that are held in memory before they are due. The slot is reread for later
+/// ones.
 const UPCOMING_MAX: usize = 1 << 18;
 
 /// The records for one topic that are due and not yet visible in it.
@@ -38,26 +40,26 @@ impl Overdue {
     }
 }
 
-/// The counts of all slots that callers have asked about.
+/// The overdue counts of the slots that have been scanned so far.
 #[derive(Debug)]
 pub(super) struct OverdueIndex {
-    /// What the wheel last reported.
+    /// The progress that the wheel last reported.
     progress: Progress,
-    /// Slot and offset of the entries that the wheel is done with, and that `progress` does not cover yet.
+    /// The slot and offset of each entry that the wheel has processed and that `progress` does not cover yet.
     settled: HashSet<(i32, Offset)>,
-    /// Batches that are in their topics and may not be visible yet, with their end offsets.
+    /// Batches that were appended to their topics and may not be visible yet, with their end offsets.
     appended: Vec<(Arc<Partition>, Offset, Overdue)>,
     slots: HashMap<i32, SlotCounts>,
 }
 
 #[derive(Debug, Default)]
 struct SlotCounts {
-    /// The offsets that were read.
+    /// The first offset that was scanned. `read_to` is the end of the scanned range.
     start: Offset,
     read_to: Offset,
     /// Entries that are due by this time are in `due`.
     counted_until: Timestamp,
-    /// Later entries up to this time are in `upcoming`.
+    /// Entries that are due after `counted_until` and up to this time are in `upcoming`.
     horizon: Timestamp,
     upcoming: BTreeMap<ScheduledId, Uuid>,
     due: HashMap<Uuid, TopicCounts>,
@@ -77,7 +79,7 @@ impl OverdueIndex {
         OverdueIndex { progress, settled: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
     }
 
-    /// Records the wheel's progress. Everything that it covers is durable in its new place.
+    /// Records the wheel's progress. All entries that it covers are durable at their destination.
     pub(super) fn advance(&mut self, progress: Progress) {
         if progress.hour != self.progress.hour {
             self.slots.remove(&slot_of(self.progress.hour));
@@ -101,7 +103,7 @@ impl OverdueIndex {
         }
     }
 
-    /// Counts entries that were appended to `partition` below `end` only until they are visible there.
+    /// Stops counting entries in `slot`, and counts them as appended until `partition` is visible up to `end`.
     pub(super) fn settle_appended(&mut self, slot: i32, keys: &[Key], partition: &Arc<Partition>, end: Offset) {
         self.settle(slot, keys, Some(partition.topic_id()));
         let mut batch = Overdue::default();
@@ -116,7 +118,7 @@ impl OverdueIndex {
         self.slots.remove(&slot);
     }
 
-    /// Counts one fetch of `slot`. Returns whether the counts are now complete.
+    /// Scans one fetch from `slot`. Returns whether the slot's counts are now complete.
     fn read_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
         let number = slot.name().partition();
         // The wheel skips a slot that cannot be opened, and logs that.
@@ -179,7 +181,8 @@ impl SlotCounts {
         SlotCounts { start, read_to: start, counted_until: now, horizon: end_of(hour_of(now)), ..SlotCounts::default() }
     }
 
-    /// Returns false if the clock has left the counted range, or counted entries may have moved to another slot.
+    /// Returns false if the clock has left the counted time range, or if counted entries may have moved to another
+    /// slot.
     fn is_valid(&self, start: Offset, now: Timestamp) -> bool {
         let is_empty = self.due.is_empty() && self.upcoming.is_empty();
         (self.counted_until..=self.horizon).contains(&now) && (start <= self.start || is_empty)
@@ -243,7 +246,8 @@ impl SlotCounts {
 impl Schedule {
     /// Counts the records for `topic` that are due and not yet visible in it, in amortised constant time.
     ///
-    /// A caller that asks here first and the topic second sees a record that is being sent in at least one of them.
+    /// A caller that calls this first and then inspects the topic sees a record that is being sent in at least one of
+    /// the two.
     pub(crate) fn overdue(&self, topic: &str) -> Result<Overdue> {
         let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else { return Ok(Overdue::default()) };
         loop {
@@ -256,7 +260,8 @@ impl Schedule {
     }
 }
 
-/// Reads entries from `offset` on. Corrupt entries are logged. They and deleted ones read as none.
+/// Reads entries starting at `offset`. Corrupt entries are logged. Corrupt and deleted entries yield an empty result
+/// whose next offset skips them.
 pub(super) fn read_past_damage(slot: &Partition, offset: Offset) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {

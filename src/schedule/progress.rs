@@ -1,35 +1,35 @@
-//! How far the records of an hour have been sent.
+//! The wheel's progress in sending the records of one hour.
 
 use super::slot::Hour;
 use crate::types::{Offset, Timestamp};
 
-/// Where an entry is in the order in which those of an hour are sent.
+/// The due time and offset of an entry, which determine the order in which an hour's entries are sent.
 pub(super) type Key = (Timestamp, Offset);
 
-/// How far an hour has come. What was added in time is sent by its time; what came when its time was over already, in the order
-/// in which it came.
+/// The wheel's progress within one hour. Entries that were added in time are sent in order of due time. Entries that
+/// were added after the wheel had passed their due time are sent in offset order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) hour: Hour,
-    /// Of the entries below `late`, those before this key were sent.
+    /// Among the entries below offset `late`, those that sort before this key were sent.
     pub(super) sent: Key,
     pub(super) late: Offset,
-    /// All entries below it are done with: they were sent, or are somewhere else by now.
+    /// All entries below this offset were sent or moved to another slot.
     pub(super) moved: Offset,
 }
 
 impl Progress {
-    /// Nothing of the hour has been sent.
+    /// Returns the progress of an hour in which nothing has been sent.
     pub(super) fn begin(hour: Hour) -> Self {
         Progress { hour, sent: (Timestamp::MIN, 0), late: 0, moved: 0 }
     }
 
-    /// Whether an entry is done with.
+    /// Returns whether the entry with this key was already sent or moved.
     pub(super) fn covers(&self, (time, offset): Key) -> bool {
         offset < self.moved || (offset < self.late && (time, offset) < self.sent)
     }
 
-    /// As it is committed, with `late` as the offset.
+    /// Formats the progress as commit metadata. `late` is stored as the committed offset.
     pub(super) fn to_text(self) -> String {
         let Progress { hour, sent: (time, offset), moved, .. } = self;
         format!("hour={hour} time={time} offset={offset} moved={moved}")
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_becomes_text_and_back() {
+    fn progress_round_trips_through_commit_metadata() {
         let begun = Progress::begin(485_000);
         for progress in [begun, Progress { sent: (1_746_000_000_000, 17), late: 23, moved: 5, ..begun }] {
             assert_eq!(Progress::from_text(&progress.to_text(), progress.late), Some(progress));
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_late_is_not_taken_for_sent() {
+    fn late_entries_are_not_covered_by_progress() {
         let progress = Progress { sent: (100, 7), late: 20, moved: 3, ..Progress::begin(0) };
         assert!(progress.covers((100, 6)) && progress.covers((99, 19)) && progress.covers((500, 2)));
         assert!(!progress.covers((100, 7)) && !progress.covers((101, 5)) && !progress.covers((99, 20)));

@@ -16,7 +16,8 @@ use crate::record::Record;
 use crate::topic::{Partition, SCHEDULE_TOPIC, TopicPlace};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
-/// Counts the overdue records of each topic. A record counts until the owner has committed that it was sent.
+/// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
+/// as sent.
 pub(crate) fn recorded_overdue(place: &TopicPlace) -> Result<HashMap<String, Overdue>> {
     let mut counts = HashMap::<String, Overdue>::new();
     for_each_overdue(place, |scheduled, _| {
@@ -25,7 +26,7 @@ pub(crate) fn recorded_overdue(place: &TopicPlace) -> Result<HashMap<String, Ove
     Ok(counts)
 }
 
-/// Returns up to `max` overdue records of the topic of `partition`, the earliest first, with offset -1.
+/// Returns up to `max` overdue records for the topic of `partition`, earliest first, with offset -1.
 pub(crate) fn recorded_overdue_records(
     place: &TopicPlace,
     partition: &TopicPartition,

@@ -1,4 +1,4 @@
-//! Entries of an hour on their way into their topics.
+//! Appending due entries to their target topics.
 
 use std::collections::HashSet;
 
@@ -16,22 +16,23 @@ use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, Topic};
 use crate::types::{Compression, Durability, Offset};
 
-/// Some entries that are due. What the disk has no room for stays here, and nothing that comes behind it is begun.
+/// A set of due entries that are being sent. If the disk is full, the unsent entries stay here, and no later entries
+/// are started.
 #[derive(Debug)]
 pub(super) struct Sending {
-    /// Those that are in no topic yet, in their order.
+    /// The entries that have not been appended to their topics yet, in sending order.
     left: Vec<Key>,
-    /// Those that are, and may not be durable yet.
+    /// The batches that were appended and may not be durable yet.
     appended: Vec<Appended>,
-    /// What is to be noted when all of them are durable.
+    /// The wheel's progress once all of these entries are durable.
     pub(super) after: Progress,
-    /// Chooses the partition of records that nothing else chooses it for.
+    /// A round-robin counter that chooses the partition of records with neither a key nor a partition.
     turn: usize,
-    /// Whether each record is to have a batch of its own: a topic has refused several at once.
+    /// Whether each record gets its own batch, because a topic has rejected a batch of several.
     alone: bool,
 }
 
-/// Records for one partition.
+/// A batch of records that is being built for one target partition.
 struct Parcel {
     partition: Arc<Partition>,
     batch: BatchBuilder,
@@ -46,16 +47,17 @@ struct Appended {
     keys: Vec<Key>,
 }
 
-/// What becomes of records that could not be appended.
+/// The action to take for records that could not be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// They are tried again soon, before all others.
+    /// The records are retried soon, before all others.
     Wait,
-    /// Their topic is gone, and so are they.
+    /// The records are dropped, because their topic no longer exists.
     Drop,
-    /// Their topic does not take them.
+    /// The records are dropped, because their topic rejects them.
     Refuse,
-    /// Their partition takes nothing until somebody opens the broker again, or repairs it: they come with the next hour.
+    /// The records are moved to the next hour, because their partition accepts no writes until the broker is reopened
+    /// or the partition is repaired.
     PutOff,
 }
 
@@ -74,13 +76,13 @@ impl Fate {
     }
 }
 
-/// Most bytes that are packed before they are appended, but for a single record.
+/// The maximum number of bytes that are buffered before they are appended. A single record may exceed it.
 const PACKED_BYTES_MAX: usize = 4 << 20;
 
-/// Most bytes of a batch with several records.
+/// The maximum size in bytes of a batch with several records.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// A queue partition below this size takes due jobs regardless of `store.max.bytes`.
+/// A queue partition below this size accepts due jobs regardless of `store.max.bytes`.
 const DRAINED_BYTES_MAX: u64 = 64 << 10;
 
 impl Sending {
@@ -88,17 +90,17 @@ impl Sending {
         Sending { left, appended: Vec::new(), after, turn, alone: false }
     }
 
-    /// Whether some of them are in no topic yet, though nothing keeps them from it.
+    /// Returns whether some entries have not been appended yet.
     pub(super) fn goes_on(&self) -> bool {
         !self.left.is_empty()
     }
 
-    /// Appends the records to their topics and makes them durable there. Those of a partition that takes nothing go
-    /// to the slot of `next`. The caller holds no lock.
+    /// Appends the records to their topics and syncs them. Records for a failed partition are moved to the slot of hour
+    /// `next`. The caller must not hold a lock.
     ///
     /// # Errors
     ///
-    /// Why some of them have to wait. The same call goes on with them.
+    /// The error that prevents sending some of the records for now. Call this method again to resume.
     pub(super) fn run(
         &mut self,
         schedule: &Schedule,
@@ -124,7 +126,7 @@ impl Sending {
         for key in self.left.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
                 schedule.overdue.lock().invalidate(slot.name().partition());
-                settled.insert(key); // which was counted
+                settled.insert(key); // already counted as unreadable
                 continue;
             };
             let first = entries.iter().next();
@@ -168,7 +170,7 @@ impl Sending {
         parcels.into_iter().try_for_each(|parcel| self.append(schedule, (slot, next), parcel, settled))
     }
 
-    /// Where a record goes now that its time has come.
+    /// Returns the topic and partition to which a due record is appended.
     fn destination(
         &self,
         topic: Arc<Topic>,
@@ -205,7 +207,7 @@ impl Sending {
                 self.appended.push(Appended { partition, end, keys });
                 Ok(())
             }
-            // Perhaps they are only too many.
+            // The batch may only be too large, so retry its records one by one.
             Err(error) if Fate::of(&error) == Fate::Refuse && parcel.keys.len() > 1 => {
                 self.alone = true;
                 Ok(())
@@ -218,7 +220,7 @@ impl Sending {
         }
     }
 
-    /// Does what there is to be done with records that could not be appended.
+    /// Retries, drops or defers records that could not be appended, depending on the error.
     fn give_up(
         &mut self,
         schedule: &Schedule,
@@ -232,7 +234,7 @@ impl Sending {
             Fate::Wait => return Err(error.clone()),
             Fate::Drop => without_topic,
             Fate::Refuse => {
-                tracing::error!("{} scheduled records were refused by their topic and are lost: {error}", keys.len());
+                tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
                 refused
             }
             Fate::PutOff => {
@@ -241,7 +243,8 @@ impl Sending {
                     let Some((partition, end)) = schedule.move_entries((slot, next), &entries, 1)? else { continue };
                     self.appended.push(Appended { partition, end, keys: Vec::new() });
                 }
-                tracing::error!("{} scheduled records wait for another hour: {error}", keys.len());
+                tracing::error!("deferred {} scheduled records to the next hour, because their partition cannot be written: \
+                 {error}", keys.len());
                 put_off
             }
         };
@@ -265,7 +268,7 @@ impl Sending {
                 if Fate::of(&error) == Fate::Wait || appended.keys.is_empty() {
                     return Err(error);
                 }
-                // Nobody knows whether the records are there.
+                // The sync failed, so the records may or may not be stored.
                 let keys = appended.keys.clone();
                 self.give_up(schedule, place, &keys, &error, &mut HashSet::new())?;
                 self.appended.retain(|appended| appended.keys != keys);
@@ -283,7 +286,7 @@ impl Parcel {
         Parcel { partition, batch, keys: Vec::new(), durability: Durability::Os }
     }
 
-    /// Adds a record, unless the batch has others and would be longer than `len_max`.
+    /// Adds a record and returns true, unless the batch is not empty and would exceed `len_max` bytes.
     fn push(
         &mut self,
         len_max: usize,
@@ -305,7 +308,8 @@ impl Parcel {
         let Parcel { partition, batch, durability, keys } = self;
         let log = partition.log()?;
         log.check_failure()?;
-        // A slot is freed only after its jobs have entered their queue, so a drained queue takes them even in a full store.
+        // A slot is freed only after its jobs have entered their queue, so a drained queue accepts them even beyond
+        // `store.max.bytes`.
         let is_drained_queue = log.config().get_retention_share_hold() && partition.size()? < DRAINED_BYTES_MAX;
         if !is_drained_queue {
             schedule.make_room(batch.len() as u64)?;
@@ -331,7 +335,7 @@ impl Parcel {
     }
 }
 
-/// The error of a record that cannot be written as a batch.
+/// Converts the failure to encode a batch into the error that the caller sees.
 pub(super) fn unwritable(malformed: &Malformed, limit: usize) -> Error {
     match malformed {
         Malformed::TooLarge { limit } => Error::new(ErrorKind::RecordTooLarge { size: *limit + 1, limit: *limit }),
@@ -340,18 +344,18 @@ pub(super) fn unwritable(malformed: &Malformed, limit: usize) -> Error {
     }
 }
 
-/// How a topic stores what comes uncompressed.
+/// Returns the compression type and level with which a topic stores uncompressed input.
 pub(super) fn codec(config: &TopicConfig) -> (Compression, Option<i32>) {
     let compression = config.get_compression_type().target(Compression::None);
     (compression, config.get_compression_level(compression))
 }
 
-/// Bytes of the largest batch that a topic takes.
+/// Returns the size in bytes of the largest batch that a topic accepts.
 pub(super) fn batch_len_max(config: &TopicConfig) -> usize {
     config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX))
 }
 
-/// Refuses a record without a key for a topic that needs one.
+/// Rejects a record without a key if the topic is compacted.
 pub(super) fn check_key(config: &TopicConfig, key: Option<&[u8]>) -> Result<()> {
     if key.is_none() && config.get_cleanup_policy().compacts() {
         return Err(Error::new(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }));

@@ -1,12 +1,12 @@
-//! Which partition has the records of an hour, and which hour comes next.
+//! The mapping from hours to slots (partitions of `__schedule`), and the order in which the wheel visits hours.
 
 use crate::topic::SCHEDULE_PARTITIONS;
 use crate::types::Timestamp;
 
-/// An hour, counted from 1970.
+/// An hour, counted from the Unix epoch.
 pub(super) type Hour = i64;
 
-/// Hours after which the wheel has gone round.
+/// The number of hours in one revolution of the wheel.
 const ROUND: Hour = SCHEDULE_PARTITIONS as Hour;
 
 const HOUR_MS: Timestamp = 60 * 60 * 1000;
@@ -15,7 +15,7 @@ pub(super) fn hour_of(time: Timestamp) -> Hour {
     time.div_euclid(HOUR_MS)
 }
 
-/// The partition for what is due in `hour`.
+/// Returns the slot that stores the records due in `hour`.
 pub(super) fn slot_of(hour: Hour) -> i32 {
     hour.rem_euclid(ROUND) as i32 // below SCHEDULE_PARTITIONS
 }
@@ -25,24 +25,25 @@ pub(super) fn end_of(hour: Hour) -> Timestamp {
     hour.saturating_mul(HOUR_MS).saturating_add(HOUR_MS - 1)
 }
 
-/// Returns the slots that can hold due entries while the wheel is at `hour`. Entries that a failed partition could not take wait
-/// up to two hours ahead.
+/// Returns the slots that can hold due entries while the wheel is at `hour`. Entries that were deferred because of a
+/// failed partition can be up to two hours ahead.
 pub(super) fn pending_slots(hour: Hour, wall: Hour) -> impl Iterator<Item = i32> + Clone {
     let distance = wall.saturating_sub(hour);
     let count = if distance <= -ROUND { ROUND } else { distance.clamp(0, ROUND - 3) + 3 };
     (0..count).map(move |ahead| slot_of(hour.saturating_add(ahead)))
 }
 
-/// Where the wheel begins that has come to nowhere yet: it goes round once, and so past everything that may be there.
+/// Returns the hour at which a wheel without committed progress starts. It is one revolution before `wall`, so that
+/// every slot is visited.
 pub(super) fn first_hour(wall: Hour) -> Hour {
     wall - (ROUND - 1)
 }
 
-/// The hour behind `hour`, once that is over by the wall clock; `None` while it is not.
+/// Returns the hour that the wheel visits after `hour`, or `None` if `hour` has not ended by the wall clock.
 ///
-/// Hours that have passed come one after the other, but for what is more than a round ago: then all slots are passed once, which
-/// finds what was due in any of them. A clock that was set back is waited for, unless it is by more than a round: what is sent
-/// for the time before would all go to one slot until then.
+/// Past hours are visited in order. If the wheel lags by more than one revolution, it visits each slot once, which
+/// finds all due entries. If the clock was set back, the wheel waits for it. It restarts instead if the clock was set
+/// back by a revolution or more, because all newly scheduled records would otherwise pile up in one slot.
 pub(super) fn next_hour(hour: Hour, wall: Hour) -> Option<Hour> {
     if hour < wall {
         Some(first_hour(wall).max(hour + 1))
@@ -58,20 +59,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_hour_has_its_slot() {
+    fn hours_map_to_slots_modulo_the_slot_count() {
         assert_eq!((hour_of(0), hour_of(3_599_999), hour_of(3_600_000), hour_of(-1)), (0, 0, 1, -1));
         assert_eq!([0, 1, 255, 256, 257 + 512, -1].map(slot_of), [0, 1, 255, 0, 1, 255]);
         assert_eq!(slot_of(hour_of(Timestamp::MAX)), slot_of(Timestamp::MAX / HOUR_MS));
     }
 
     #[test]
-    fn the_wheel_goes_on_by_the_hour_and_at_most_once_round() {
+    fn wheel_advances_hourly_and_catches_up_within_one_revolution() {
         assert_eq!(next_hour(1000, 1000), None);
         assert_eq!(next_hour(1000, 1001), Some(1001));
         assert_eq!(next_hour(1000, 1256), Some(1001));
         assert_eq!(next_hour(1000, 1257), Some(1002));
         assert_eq!(next_hour(0, 500_000), Some(500_000 - 255));
-        assert_eq!(next_hour(1000, 745), None, "a clock that was set back is waited for");
+        assert_eq!(next_hour(1000, 745), None, "the wheel waits for a clock that was set back");
         assert_eq!(next_hour(1000, 744), Some(744 - 255));
     }
 }

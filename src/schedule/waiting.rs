@@ -1,4 +1,4 @@
-//! What is in memory of an hour: when each entry is due, and where it is.
+//! The in-memory index of the current hour: the due time and offset of each unsent entry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -7,19 +7,19 @@ use super::id::ScheduledId;
 use super::progress::Key;
 use crate::types::{Offset, Timestamp};
 
-/// Most entries of an hour that are in memory, with 16 bytes each.
+/// The maximum number of entries of an hour that are held in memory, at 16 bytes each.
 pub(super) const IN_MEMORY_MAX: usize = 4 << 20;
 
-/// The entries of an hour that were not sent yet. Where there are too many of them, the later ones are left where they are, and
-/// the hour is read again for them.
+/// The unsent entries of the current hour. If there are too many, the latest ones are evicted from memory, and the slot
+/// is reread for them later.
 #[derive(Debug)]
 pub(super) struct Waiting {
     max: usize,
     due: BinaryHeap<Reverse<Key>>,
-    /// Those that came when their time was over already, by offset.
+    /// The entries that were added after the wheel had passed their due time, by offset.
     late: BTreeMap<Offset, Timestamp>,
     cancelled: BTreeSet<ScheduledId>,
-    /// From this key on entries are not here.
+    /// Entries at or after this key were evicted, and are not in memory.
     left_out: Option<Key>,
 }
 
@@ -52,7 +52,7 @@ impl Waiting {
         self.cancelled.contains(id)
     }
 
-    /// Forgets the last quarter: so each entry is looked at a few times, however many there are.
+    /// Evicts the latest quarter of the entries, so that the cost of eviction stays constant for each entry.
     fn leave_out(&mut self) {
         let mut keys = std::mem::take(&mut self.due).into_vec();
         let kept = keys.len() / 4 * 3;
@@ -64,22 +64,23 @@ impl Waiting {
         self.cancelled.retain(|id| id.at() <= first.0);
     }
 
-    /// Whether nobody waits who is here.
+    /// Returns whether no entry is in memory.
     pub(super) fn is_empty(&self) -> bool {
         self.due.is_empty() && self.late.is_empty()
     }
 
-    /// Whether there are so many late ones that they have to go before more is read.
+    /// Returns whether so many late entries are in memory that they must be sent before more of the slot is read.
     pub(super) fn is_full(&self) -> bool {
         self.max <= self.late.len()
     }
 
-    /// Whether the hour has to be read again. Then whatever is left out counts as unread.
+    /// Returns whether the slot must be reread, because only evicted entries remain. If so, it clears the eviction
+    /// boundary.
     pub(super) fn read_again(&mut self) -> bool {
         self.due.is_empty() && self.left_out.take().is_some()
     }
 
-    /// The first entries that are due at `now`, up to `count`: the late ones first.
+    /// Removes and returns up to `count` entries that are due at `now`, the late ones first.
     pub(super) fn take(&mut self, now: Timestamp, count: usize) -> Taken {
         let late = self.late.iter().filter(|(_, time)| **time <= now).take(count);
         let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
@@ -95,21 +96,21 @@ impl Waiting {
         Taken { keys, last }
     }
 
-    /// The first of those that are late and still here.
+    /// Returns the offset of the first unsent late entry.
     pub(super) fn first_late(&self) -> Option<Offset> {
         self.late.first_key_value().map(|(offset, _)| *offset)
     }
 
-    /// When the next entry is due that is not late.
+    /// Returns the due time of the next entry that is not late.
     pub(super) fn next(&self) -> Option<Timestamp> {
         self.due.peek().map(|Reverse((time, _))| *time)
     }
 }
 
-/// What is to be sent next.
+/// The due entries to send next.
 pub(super) struct Taken {
     pub(super) keys: Vec<Key>,
-    /// The last of those that are not late.
+    /// The last of the entries that are not late.
     pub(super) last: Option<Key>,
 }
 
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_by_time_and_late_ones_as_they_came() {
+    fn entries_are_ordered_by_due_time_and_late_entries_by_offset() {
         let mut waiting = Waiting::new(100);
         [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)].into_iter().for_each(|key| waiting.add(key));
         [(9, 6), (8, 5), (95, 7)].into_iter().for_each(|key| waiting.add_late(key));
@@ -129,9 +130,9 @@ mod tests {
         assert_eq!((waiting.next(), waiting.first_late()), (Some(90), Some(7)), "after the clock was set back");
     }
 
-    /// As the wheel does it: an hour that does not fit is read again, and every entry comes once, in order.
+    /// Rereads the hour as the wheel does, and checks that every entry is returned once, in order.
     #[test]
-    fn an_hour_that_does_not_fit_is_read_in_parts() {
+    fn hour_larger_than_the_limit_is_read_in_several_passes() {
         let hour: Vec<Key> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
         let mut waiting = Waiting::new(1000);
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));

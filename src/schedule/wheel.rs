@@ -1,14 +1,14 @@
-//! The wheel: one slot after the other, as their hours come.
+//! The timing wheel, which processes one slot after another as their hours arrive.
 //!
-//! An hour goes like this:
+//! Each hour has three phases:
 //!
-//! 1. Its slot is read once, front to back. What is due in it is in memory then, as time and offset.
-//! 2. Entries are sent when they are due, and what is added meanwhile is read as it comes.
-//! 3. When the hour is over, what was added goes to the next one. What belongs to a later round is appended again, and all before
-//!    it deleted.
+//! 1. Its slot is read once from start to end, and the due time and offset of each entry are kept in memory.
+//! 2. Entries are sent when they are due. Entries that are added meanwhile are read as they arrive.
+//! 3. When the hour ends, new entries go to the next hour's slot. Entries for a later revolution are appended again,
+//!    and everything before them is deleted.
 //!
-//! How far it has come is committed after a second or 1000 records, whichever is first, and never before the records are
-//! durable in their topics. So after a crash at most 1000 of them are sent twice.
+//! Progress is committed after a second or 1000 records, whichever comes first, and never before the records are
+//! durable in their topics. After a crash, at most 1000 records are therefore sent twice.
 
 use std::time::{Duration, Instant};
 
@@ -26,59 +26,63 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
 use crate::types::{Offset, TopicPartition};
 
-/// The group whose commits say how far the wheel has come.
+/// The group whose committed offsets store the wheel's progress.
 pub(super) const GROUP: &str = "__schedule";
 
-/// Most records that are sent between two commits.
+/// The maximum number of records that are sent between two commits.
 const BETWEEN_COMMITS: usize = 1000;
 
-/// Fetches of up to a MiB between which others have no turn at the timer.
+/// The number of fetches, of up to 1 MiB each, after which the wheel yields the timer thread to other tasks.
 const READS_AT_A_TIME: usize = 8;
 
-/// Records that are appended again in one batch: few, because each of them is looked up by itself later.
+/// The maximum number of entries that are moved in one batch. It is small, because each entry is later read
+/// individually.
 const MOVED_TOGETHER: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Wheel {
     progress: Progress,
-    /// Whether that is a guess, and the first record has said where the wheel begins.
+    /// Whether `progress` is only a guess, because nothing was committed. The first scheduled record then sets the
+    /// starting hour.
     is_new: bool,
-    /// What the last commit says.
+    /// The progress in the last commit.
     noted: Option<Progress>,
     noted_at: Option<Instant>,
-    /// Records that were sent since then.
+    /// The number of records that were sent since the last commit.
     unnoted: usize,
-    /// End of what has been read of the slot; `None` while the hour has not begun.
+    /// The offset up to which the slot has been read, or `None` if reading has not started.
     read_to: Option<Offset>,
-    /// What was there at the last look, all of which is read before anything is sent: what cancels a record comes behind it.
+    /// The slot's end offset at the last check. Nothing is sent until the slot is read up to here, because a
+    /// cancellation follows the record that it cancels.
     goal: Offset,
     waiting: Waiting,
     sending: Option<Sending>,
-    /// Whether the slot has entries for a later round.
+    /// Whether the slot has entries for a later revolution.
     has_later: bool,
-    /// Once the hour is over.
+    /// Set once the current hour has ended.
     ending: Option<Ending>,
-    /// Where entries were moved to, until that is durable.
+    /// The slots and end offsets to which entries were moved, until those writes are durable.
     moved_to: Vec<(Arc<Partition>, Offset)>,
-    /// Slots that cannot be cleared, with the end of what is done with in them: to be noted with the progress.
+    /// The slots whose processed entries cannot be deleted, with the end offsets of those entries. They are stored with
+    /// the next commit.
     uncleared: Vec<(TopicPartition, Offset, String)>,
-    /// Number of parts that were sent.
+    /// The number of sends so far, which drives the round-robin choice of partitions.
     parts: usize,
     in_memory_max: usize,
-    /// Whether the log has been told what keeps it from going on.
+    /// Whether the error that currently blocks the wheel has been logged.
     has_told: bool,
 }
 
-/// The end of an hour.
+/// The state of an hour that has ended and whose slot is being cleared.
 #[derive(Clone, Copy, Debug)]
 struct Ending {
     next: Hour,
-    /// End of the slot when new entries began to go to the next one.
+    /// The slot's end offset at the moment when new entries were redirected to the next hour.
     end: Offset,
 }
 
 impl Wheel {
-    /// One that goes on behind what was noted, or else looks for what is there from `first` on.
+    /// Creates a wheel that resumes at the committed progress, or starts at hour `first` if there is none.
     pub(super) fn new(noted: Option<Progress>, first: Hour) -> Self {
         Wheel {
             progress: noted.unwrap_or(Progress::begin(first)),
@@ -100,7 +104,7 @@ impl Wheel {
         }
     }
 
-    /// What the broker before has noted, if it was anything.
+    /// Returns the progress that was committed before the broker was opened, if any.
     pub(super) fn committed(coordinator: &Coordinator) -> Option<Progress> {
         let slots: Vec<_> = (0..SCHEDULE_PARTITIONS).map(slot_name).collect();
         let committed = coordinator.committed(GROUP, &slots).ok()?;
@@ -122,13 +126,13 @@ impl Wheel {
         self.progress
     }
 
-    /// One that begins again with what is known to be right, whatever this one was at.
+    /// Returns a new wheel that restarts from the last commit, discarding all other state.
     pub(super) fn anew(&self) -> Self {
         Wheel { is_new: self.is_new, ..Wheel::new(self.noted, self.progress.hour) }
     }
 
-    /// Does what is due, or a part of it. Returns when to go on; `None` if nothing was ever scheduled, or nothing will come any
-    /// more. The caller holds no lock.
+    /// Does a bounded amount of due work, and returns the delay until the next call. Returns `None` if nothing was ever
+    /// scheduled or the broker is closed. The caller must not hold a lock.
     pub(super) fn turn(&mut self, schedule: &Schedule) -> Option<Duration> {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.go_on(schedule, &topic)).transpose());
         if self.sending.is_none() && self.moved_to.is_empty() && self.uncleared.is_empty() {
@@ -145,7 +149,7 @@ impl Wheel {
             return None;
         }
         if !std::mem::replace(&mut self.has_told, true) {
-            tracing::error!("scheduled records wait, and are tried again every second: {error}");
+            tracing::error!("cannot send scheduled records; retrying every second: {error}");
         }
         Some(LOOK_INTERVAL)
     }
@@ -182,10 +186,10 @@ impl Wheel {
         Ok(self.pause(schedule))
     }
 
-    /// Looks at the clock, and at what has been added. Hours that are over and had nothing to send are passed.
+    /// Reads the clock and the slot's end offset, and skips past hours whose slots are empty.
     fn look(&mut self, schedule: &Schedule, topic: &Topic) -> Result<()> {
         if self.ending.is_some() || self.read_to.is_some_and(|read_to| read_to < self.goal) {
-            return Ok(()); // first things first
+            return Ok(()); // finish the work in progress first
         }
         let now = schedule.clock.now();
         self.find_hour(schedule);
@@ -198,10 +202,10 @@ impl Wheel {
                 (Ok(start), Ok(end)) => (start, end),
                 (Err(error), _) | (_, Err(error)) => {
                     let Some(next) = next else { return Err(error) };
-                    // Its records are there when it is repaired, and come with the next round.
+                    // After a repair, the slot's records are sent in the next revolution.
                     position.hour = Some(next);
                     drop(position);
-                    tracing::error!("an hour of the schedule cannot be read and is passed over: {error}");
+                    tracing::error!("skipping an hour of the schedule whose partition cannot be read: {error}");
                     self.begin(next);
                     continue;
                 }
@@ -229,7 +233,7 @@ impl Wheel {
         }
     }
 
-    /// A wheel that is new begins with the hour that the first record has found.
+    /// Moves a wheel without committed progress to the hour that the first scheduled record has chosen.
     fn find_hour(&mut self, schedule: &Schedule) {
         if std::mem::replace(&mut self.is_new, false)
             && let Some(hour) = schedule.position.read().hour
@@ -238,7 +242,7 @@ impl Wheel {
         }
     }
 
-    /// The first entry of a slot that is not done with.
+    /// Returns the offset of the first entry in a slot that has been neither deleted nor moved.
     fn first_offset(&self, slot: &Partition) -> Result<Offset> {
         Ok(slot.log_start()?.max(self.progress.moved))
     }
@@ -250,7 +254,7 @@ impl Wheel {
         (self.has_later, self.ending) = (false, None);
     }
 
-    /// Reads what is there up to the goal. False if there is more to read.
+    /// Reads the slot towards `read_target`. Returns false if more must be read before records can be sent.
     fn read_on(&mut self, schedule: &Schedule, slot: &Arc<Partition>) -> Result<bool> {
         if slot.high_watermark()? < self.goal
             && let Err(error) = slot.sync_to(self.goal)
@@ -258,7 +262,8 @@ impl Wheel {
             if Fate::of(&error) != Fate::PutOff {
                 return Err(error);
             }
-            // What is behind that was never acknowledged, and nobody can see it before the broker is opened again.
+            // Entries above the high watermark were never acknowledged, and stay invisible until the broker is
+            // reopened.
             self.goal = slot.high_watermark()?;
             self.ending.iter_mut().for_each(|ending| ending.end = self.goal);
         }
@@ -271,7 +276,7 @@ impl Wheel {
             let entries = schedule.read(slot, from, &FetchOptions::new())?;
             entries.iter().take_while(|entry| entry.offset() < goal).for_each(|entry| self.note_entry(&entry));
             let next = entries.next_offset().min(goal);
-            self.read_to = Some(if next <= read_to { goal } else { next }); // there is nothing else to be seen
+            self.read_to = Some(if next <= read_to { goal } else { next }); // without progress, no more entries are visible
         }
         Ok(false)
     }
@@ -283,7 +288,7 @@ impl Wheel {
         } else if let Some(id) = cancelled(entry) {
             self.waiting.cancel(id);
         } else if self.progress.covers(key) {
-            // It has been sent.
+            // The entry was already sent.
         } else if key < self.progress.sent {
             self.waiting.add_late(key);
         } else {
@@ -291,7 +296,7 @@ impl Wheel {
         }
     }
 
-    /// Begins to send what is due.
+    /// Starts sending the entries that are due.
     fn take_due(&mut self, schedule: &Schedule) -> Result<()> {
         if BETWEEN_COMMITS <= self.unnoted {
             self.commit(schedule)?;
@@ -314,10 +319,10 @@ impl Wheel {
         Ok(())
     }
 
-    /// Does the next thing that the end of an hour asks for.
+    /// Performs the next step of clearing the slot of an hour that has ended.
     fn end_hour(&mut self, schedule: &Schedule, slot: &Arc<Partition>, ending: Ending) -> Result<()> {
         let from = self.first_offset(slot)?;
-        // Something waits that is due in it only if the clock was set back.
+        // Entries of this hour can only be unsent if the clock was set back.
         if from < ending.end && (self.has_later || !self.waiting.is_empty()) {
             return self.move_some(schedule, slot, from, ending);
         }
@@ -327,15 +332,15 @@ impl Wheel {
             if Fate::of(error) != Fate::PutOff {
                 return cleared;
             }
-            // It takes no changes. The other hours do not wait for somebody to repair it.
-            tracing::error!("an hour of the schedule is over and stays on the disk: {error}");
+            // The slot's partition has failed. Later hours must not wait for its repair.
+            tracing::error!("cannot delete the records of a finished hour of the schedule; they stay on disk: {error}");
             self.uncleared.push((slot.name().clone(), ending.end, DONE.to_owned()));
         }
         self.begin(ending.next);
         cleared.or_else(|_| self.commit(schedule))
     }
 
-    /// Makes durable what was moved. Until then it is not done with where it was.
+    /// Syncs the moved entries. Until then they must not count as moved in their old slot.
     fn sync_moved(&mut self, schedule: &Schedule) -> Result<()> {
         let synced = schedule.topics.flusher().committer.sync_to(&self.moved_to);
         synced.into_iter().collect::<Result<()>>()?;
@@ -343,10 +348,10 @@ impl Wheel {
         Ok(())
     }
 
-    /// Appends some entries again that are still to be sent, to the slots of their hours.
+    /// Moves a bounded number of unsent entries to the slots of their hours, and commits.
     fn move_some(&mut self, schedule: &Schedule, slot: &Arc<Partition>, from: Offset, ending: Ending) -> Result<()> {
         if 0 < self.unnoted {
-            self.commit(schedule)?; // a crash repeats what was sent or what was moved, and not both
+            self.commit(schedule)?; // so that a crash repeats sends or moves, but not both
         }
         let now = schedule.position.read().looked_at;
         let mut records = schedule.read(slot, from, &FetchOptions::new())?;
@@ -376,21 +381,21 @@ impl Wheel {
         self.commit(schedule)
     }
 
-    /// When to look again.
+    /// Returns the delay until the wheel must run again.
     fn pause(&self, schedule: &Schedule) -> Duration {
         let next = self.waiting.next().map(|next| next.saturating_sub(schedule.clock.now()).max(1));
         let next = next.and_then(|next| u64::try_from(next).ok()).map(Duration::from_millis);
         next.unwrap_or(LOOK_INTERVAL).min(LOOK_INTERVAL)
     }
 
-    /// Notes how far it has come, if that was not done for a while.
+    /// Commits the progress if it has changed and the last commit is at least a second old.
     fn note_at_times(&mut self, schedule: &Schedule) -> Result<()> {
         let has_moved = self.noted.is_none_or(|noted| noted != self.progress);
         let is_over = |noted_at: Instant| LOOK_INTERVAL <= schedule.clock.instant().saturating_duration_since(noted_at);
         if has_moved && self.noted_at.is_none_or(is_over) { self.commit(schedule) } else { Ok(()) }
     }
 
-    /// Notes how far it has come; durable when it returns.
+    /// Commits the progress. The commit is durable on return.
     pub(super) fn commit(&mut self, schedule: &Schedule) -> Result<()> {
         if schedule.topic()?.is_none() {
             return Ok(());
@@ -404,7 +409,7 @@ impl Wheel {
         let (slot, late) = offset_of(self.progress);
         let former = self.noted.map(offset_of).filter(|(former, _)| *former != slot);
         let former = former.map(|(former, late)| (former, late, String::new()));
-        let mut offsets: Vec<_> = former.into_iter().chain(self.uncleared.iter().cloned()).collect(); // the last one counts
+        let mut offsets: Vec<_> = former.into_iter().chain(self.uncleared.iter().cloned()).collect(); // a later entry for the same slot wins
         offsets.push((slot, late, self.progress.to_text()));
         schedule.coordinator.note_progress(GROUP, &offsets)?;
         self.uncleared.clear();
@@ -413,12 +418,12 @@ impl Wheel {
     }
 }
 
-/// End of what is done with in a slot that could not be cleared when its hour was over.
+/// Returns the end offset of the processed entries in a slot that could not be cleared when its hour ended, or 0.
 pub(super) fn done_with(schedule: &Schedule, slot: &Partition) -> Offset {
     let committed = schedule.coordinator.committed(GROUP, std::slice::from_ref(slot.name())).unwrap_or_default();
     let done = committed.into_iter().flatten().find(|committed| committed.metadata() == DONE);
     done.map_or(0, |done| done.offset())
 }
 
-/// What is committed with that.
+/// The commit metadata that marks the offset as the end of a slot's processed entries.
 pub(super) const DONE: &str = "done";
