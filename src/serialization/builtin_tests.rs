@@ -1,11 +1,11 @@
-//! What comes out is what Kafka's own make, and what they make goes in.
+//! Tests that the built-in serializers and deserializers are byte-compatible with Kafka's.
 
 use uuid::Uuid;
 
 use super::*;
 use crate::record::Headers;
 
-/// What `deserializer` makes of a key or a value.
+/// Deserializes `bytes` and returns an owned value, or the error's text.
 pub(super) fn read<T: ToOwned + ?Sized>(deserializer: &impl Deserializer<T>, bytes: &[u8]) -> Result<T::Owned, String> {
     fn lend<'a, T: ?Sized, D: Deserializer<T>>(_: &D, kept: &'a D::Kept, bytes: &'a [u8]) -> &'a T {
         D::lend(kept, bytes)
@@ -18,7 +18,7 @@ pub(super) fn bytes_of(hex: &str) -> Vec<u8> {
     (0..hex.len() / 2).map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).unwrap()).collect()
 }
 
-/// The bytes in hexadecimal, as the program that printed Kafka's shows them.
+/// Serializes `value` and returns the bytes in hexadecimal.
 fn hex<T: ?Sized>(serializer: impl Serializer<T>, value: &T) -> String {
     let mut out = b"before".to_vec();
     let mut headers = AddedHeaders::new();
@@ -32,7 +32,8 @@ fn hex<T: ?Sized>(serializer: impl Serializer<T>, value: &T) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// `value` is written so, and so it is read; where all values have one length no other is.
+/// Asserts that `value` serializes to `expected` and back. For a fixed-length type, also asserts that other lengths are
+/// rejected.
 #[track_caller]
 fn both<T, D>(serializer: impl Serializer<T>, deserializer: D, value: &T, expected: &str)
 where
@@ -52,9 +53,9 @@ where
     }
 }
 
-/// What the serializers of Kafka 4.2.1 made of the same values.
+/// The expected bytes were produced by the serializers of Kafka 4.2.1.
 #[test]
-fn bytes_are_those_of_kafkas_serializers() {
+fn encodings_match_kafka_serializers() {
     both(ShortSerializer, ShortDeserializer, &-2, "fffe");
     both(ShortSerializer, ShortDeserializer, &0x1234, "1234");
     both(IntegerSerializer, IntegerDeserializer, &0x1234_5678, "12345678");
@@ -79,7 +80,7 @@ fn bytes_are_those_of_kafkas_serializers() {
 }
 
 #[test]
-fn what_is_not_a_number_is_written_as_in_java() {
+fn nan_is_encoded_as_in_java() {
     let (float, double) = (f32::from_bits(0xffc0_0001), f64::from_bits(0xfff8_0000_0000_0001));
     assert_eq!(
         (hex(FloatSerializer, &float), hex(DoubleSerializer, &double)),
@@ -90,7 +91,7 @@ fn what_is_not_a_number_is_written_as_in_java() {
 }
 
 #[test]
-fn what_no_serializer_writes_is_refused() {
+fn malformed_input_is_rejected() {
     assert_eq!(read(&LongDeserializer, &[0; 4]).unwrap_err(), "4 bytes instead of 8");
     assert_eq!(read(&BooleanDeserializer, &[2]).unwrap_err(), "byte 2 is neither 0 nor 1");
     assert_eq!(read(&BooleanDeserializer, &[]).unwrap_err(), "0 bytes instead of 1");
@@ -103,7 +104,7 @@ fn what_no_serializer_writes_is_refused() {
 }
 
 #[test]
-fn what_is_borrowed_lies_in_the_bytes() {
+fn borrowed_values_point_into_the_input() {
     let bytes = b"as it lies";
     let text: &str = <StringDeserializer as Deserializer<str>>::lend(&(), bytes);
     let shown: &[u8] = <BytesDeserializer as Deserializer<[u8]>>::lend(&(), bytes);
@@ -111,7 +112,7 @@ fn what_is_borrowed_lies_in_the_bytes() {
 }
 
 #[test]
-fn none_is_null() {
+fn none_serializes_as_null() {
     let nullable = NullableSerializer::new(IntegerSerializer);
     assert_eq!(hex(nullable, &None), "null");
     both(nullable, NullableDeserializer::new(IntegerDeserializer), &Some(1), "00000001");
@@ -119,7 +120,7 @@ fn none_is_null() {
 }
 
 #[test]
-fn closures_write_and_read() {
+fn closures_work_as_serializers_and_deserializers() {
     let write = |_: &str, headers: &mut AddedHeaders, value: &i32, out: &mut Vec<u8>| {
         headers.add("sign", None);
         out.extend_from_slice(value.to_string().as_bytes());

@@ -1,4 +1,4 @@
-//! The trait.
+//! The [`Deserializer`] trait.
 
 use std::error::Error as StdError;
 
@@ -7,12 +7,12 @@ use crate::record::Headers;
 use crate::sync::Arc;
 use crate::types::RecordPart;
 
-/// Why a deserializer cannot read a key or a value. Any error type becomes one by `?`, and so does text by `into()`.
+/// The error of a deserializer. Any error type converts to it with `?`, and a string with `into()`.
 pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 
 /// Reads keys or values of type `T` from bytes.
 ///
-/// A function that returns a `T` is one:
+/// Any function with a matching signature is a deserializer:
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -33,7 +33,8 @@ pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 /// # }
 /// ```
 ///
-/// One that copies nothing checks the bytes when they come, keeps nothing, and shows them as a `T` when they are asked for:
+/// A zero-copy deserializer validates the bytes once, stores nothing, and borrows the `T` from the bytes on each
+/// access:
 ///
 /// ```
 /// use thalweg::Headers;
@@ -56,33 +57,34 @@ pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 /// }
 /// ```
 pub trait Deserializer<T: ?Sized>: Send + Sync {
-    /// What is kept with the record: the `T`, or `()` where the bytes can be shown as one.
+    /// The data that is stored with the record: the `T` itself, or `()` if the `T` can be borrowed from the bytes.
     type Kept: Send + Sync + 'static;
 
-    /// Reads `bytes`, the key or the value of a record of `topic` that has these headers. Null is not read: the record has no
-    /// key or no value then.
+    /// Deserializes `bytes`, which are the key or the value of a record in `topic` with the given headers. It is not
+    /// called for a null key or value.
     ///
     /// # Errors
     ///
-    /// Whatever is wrong with the bytes. `poll` returns it as the source of an error of kind
-    /// [`RecordDeserialization`](crate::ErrorKind::RecordDeserialization). So it does with a panic.
+    /// Fails if the bytes are invalid. `poll` returns the error as the source of a
+    /// [`RecordDeserialization`](crate::ErrorKind::RecordDeserialization) error. A panic is reported in the same way.
     fn deserialize(&self, topic: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<Self::Kept, DeserializerError>;
 
-    /// The key or value, out of what was kept of it or out of its bytes. It is called each time that a record is asked for it.
+    /// Borrows the key or value from the stored data or from the record's bytes. It is called on every access.
     fn lend<'a>(kept: &'a Self::Kept, bytes: &'a [u8]) -> &'a T;
 
-    /// What stands for null among the elements of a list. By default nothing does, and a list with a null in it is refused.
+    /// Returns the value that represents a null element of a list. The default is `None`, which makes a list with a
+    /// null element an error.
     fn null(&self) -> Option<Self::Kept> {
         None
     }
 
-    /// Hands over where the schemas of records are kept, before the first record: [`typed::Consumer`](crate::typed::Consumer)
-    /// does when it is made of this deserializer. By default nothing is done with it. One that has another inside passes it on.
+    /// Receives the schema store before the first record. [`typed::Consumer`](crate::typed::Consumer) calls this when
+    /// it is created. The default does nothing. A deserializer that wraps another one must forward the call.
     fn use_schemas(&mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) {
         let _ = (part, schemas);
     }
 
-    /// As [`Serializer::fixed_len`](super::Serializer::fixed_len).
+    /// Returns the fixed length of every value. See [`Serializer::fixed_len`](super::Serializer::fixed_len).
     fn fixed_len(&self) -> Option<usize> {
         None
     }

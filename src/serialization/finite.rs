@@ -1,4 +1,4 @@
-//! Looks through a value for floats that JSON cannot say.
+//! Detection of NaN and infinite floats, which JSON cannot represent.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -6,25 +6,26 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::SerializerError;
 
-/// Refuses a value that has NaN or an infinity in it, and says where. It looks at what serde would write, and writes nothing.
+/// Fails if `value` contains NaN or an infinity, and reports its path. It traverses the value through serde without
+/// writing anything.
 pub(super) fn check_finite<T: Serialize + ?Sized>(value: &T) -> Result<(), SerializerError> {
     match value.serialize(Finite) {
         Err(Found::Number { number, path }) => {
             let place = path.iter().rev().map(String::as_str).collect::<String>();
             let place = place.trim_start_matches('.');
-            let place = if place.is_empty() { String::new() } else { format!(": it is at {place}") };
+            let place = if place.is_empty() { String::new() } else { format!(": found one at {place}") };
             let number = if number.is_nan() { "NaN" } else { "infinity" };
             Err(format!("JSON has no {number}{place}").into())
         }
-        // It has been written without this error.
+        // Other errors are ignored, because the value has already been serialized successfully.
         Ok(()) | Err(Found::Other) => Ok(()),
     }
 }
 
-/// Why the look has ended early.
+/// The reason why the traversal stopped early.
 #[derive(Debug)]
 enum Found {
-    /// A number, and the way to it from inside.
+    /// A non-finite number, with its path from the innermost element outwards.
     Number {
         number: f64,
         path: Vec<String>,
@@ -43,7 +44,7 @@ impl Found {
 
 impl Display for Found {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("the value cannot be looked through")
+        f.write_str("the check for non-finite floats stopped early")
     }
 }
 
@@ -59,7 +60,7 @@ type Outcome = Result<(), Found>;
 
 struct Finite;
 
-/// A list, struct or map on whose elements it looks. The name is that of an enum's variant.
+/// The traversal state of a sequence, struct or map. `variant` is the name of the enclosing enum variant, or empty.
 struct Elements {
     variant: &'static str,
     count: usize,
@@ -86,7 +87,7 @@ fn field(name: &str) -> String {
     format!(".{name}")
 }
 
-/// What has no float in it.
+/// Implements the serializer methods for types that cannot contain a float.
 macro_rules! fine {
     ($($method:ident: $type:ty,)*) => {
         $(fn $method(self, _: $type) -> Outcome {
@@ -192,7 +193,7 @@ impl Serializer for Finite {
     }
 }
 
-/// The elements of something that has no names for them.
+/// Implements the serializer traits for compound types with unnamed elements.
 macro_rules! unnamed {
     ($($trait:ident::$method:ident,)*) => {
         $(impl ser::$trait for Elements {
@@ -238,7 +239,7 @@ impl ser::SerializeMap for Elements {
     type Ok = ();
     type Error = Found;
 
-    /// Keys are text, and were written.
+    /// Ignores the key, because JSON keys are strings and have already been written successfully.
     fn serialize_key<T: Serialize + ?Sized>(&mut self, _: &T) -> Outcome {
         Ok(())
     }

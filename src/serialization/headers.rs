@@ -2,17 +2,17 @@
 
 use std::ops::Range;
 
-/// The headers that the serializers of a record add to it, in their order. Its memory is used again for the next record.
+/// The headers that serializers add to a record, in order. The buffer is reused for the next record.
 #[derive(Debug, Default)]
 pub struct AddedHeaders {
-    /// Names and values, one behind the other.
+    /// The concatenated names and values.
     bytes: Vec<u8>,
-    /// Where each name and value is in `bytes`.
+    /// The ranges of each header's name and value in `bytes`.
     places: Vec<(Range<usize>, Option<Range<usize>>)>,
 }
 
 impl AddedHeaders {
-    /// None so far.
+    /// Creates an empty list of headers.
     pub fn new() -> Self {
         AddedHeaders::default()
     }
@@ -36,21 +36,21 @@ impl AddedHeaders {
         start..self.bytes.len()
     }
 
-    /// Names and values.
+    /// Returns the name and value of each header.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, Option<&[u8]>)> {
         let bytes = |place: &Range<usize>| self.bytes.get(place.clone()).unwrap_or_default();
-        // Every name was a `str` when it came.
+        // Every name was added as a `str`, so it is valid UTF-8.
         let name = move |place| str::from_utf8(bytes(place)).unwrap_or_default();
         self.places.iter().map(move |(place, value)| (name(place), value.as_ref().map(bytes)))
     }
 
-    /// Takes all away and keeps the memory.
+    /// Removes all headers, and keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.places.clear();
     }
 
-    /// Bytes of memory that it holds.
+    /// Returns the allocated capacity in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity() + self.places.capacity() * size_of::<(Range<usize>, Option<Range<usize>>)>()
     }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_come_back_in_their_order() {
+    fn headers_are_returned_in_insertion_order() {
         let mut headers = AddedHeaders::new();
         assert_eq!(headers.iter().len(), 0);
         for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! JSON by way of serde.
+//! JSON serialization through serde.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -11,15 +11,16 @@ use super::finite::check_finite;
 use super::{AddedHeaders, Deserializer, DeserializerError, Serializer, SerializerError};
 use crate::record::Headers;
 
-/// Anything that is [`serde::Serialize`], as JSON without spaces. With cargo feature `serde`.
+/// Serializes any [`serde::Serialize`] value as compact JSON. Requires the feature `serde`.
 ///
-/// What it writes a [`JsonDeserializer`] reads as the same value, floats to the last bit; only a `Some(None)` is `None` then.
-/// JSON has no NaN and no infinity: a value with one in it is refused, and the error says where. (A [`serde_json::Value`] that
-/// is made of one holds null instead, and nobody can tell.)
+/// A [`JsonDeserializer`] reads the output back as the same value, including every bit of a float. The exception is
+/// `Some(None)`, which becomes `None`. JSON cannot represent NaN or infinity, so a value that contains one is rejected
+/// with an error that gives its path. A [`serde_json::Value`] built from such a float already holds null, which cannot
+/// be detected.
 ///
-/// Whole numbers come back as well, up to those of 128 bits; but serde reads none of these in a flattened struct or an enum
-/// without a tag. Readers elsewhere that know doubles alone, such as JavaScript, round what is larger than 2^53. Bytes are an
-/// array of numbers.
+/// Integers of up to 128 bits also round-trip, but serde cannot read 128-bit integers in a flattened struct or an
+/// untagged enum. Readers that only have doubles, such as JavaScript, round integers above 2^53. Bytes are written as
+/// an array of numbers.
 ///
 /// ```
 /// use thalweg::serialization::{AddedHeaders, JsonSerializer, Serializer};
@@ -36,18 +37,19 @@ impl<T: Serialize + ?Sized> Serializer<T> for JsonSerializer {
     fn serialize(&self, _: &str, _: &mut AddedHeaders, value: &T, out: &mut Vec<u8>) -> Result<(), SerializerError> {
         let has_null = Cell::new(false);
         value.serialize(&mut serde_json::Serializer::with_formatter(out, Exact { has_null: &has_null }))?;
-        // serde_json writes null for what is not finite. Most values have no null, and are not looked at twice.
+        // serde_json writes non-finite floats as null, so only values whose output has a null need a second pass.
         if has_null.get() { check_finite(value) } else { Ok(()) }
     }
 }
 
-/// More than the text of any `f32` takes.
+/// An upper bound for the length of a formatted `f32`.
 const F32_LEN_MAX: usize = 32;
 
-/// Length of a text with 12 decimals at most: `0.` is in front of them.
+/// The length of a number with at most 12 decimals, including the leading `0.`.
 const F32_LEN_SURE: usize = 14;
 
-/// Writes as serde_json does, but for the rare `f32` that would not come back.
+/// A compact JSON formatter that records whether it wrote a null, and writes more digits for the rare `f32` that would
+/// not round-trip.
 struct Exact<'a> {
     has_null: &'a Cell<bool>,
 }
@@ -58,8 +60,9 @@ impl Formatter for Exact<'_> {
         CompactFormatter.write_null(writer)
     }
 
-    /// In enums without a tag and in flattened structs serde reads every number as an `f64` first. The shortest digits of an
-    /// `f32`, such as 7.038531e-26, may then round to its neighbour; those of the same number as an `f64` do not.
+    /// In untagged enums and flattened structs, serde first reads every number as an `f64`. The shortest digits of an
+    /// `f32`, such as 7.038531e-26, may then round to an adjacent `f32`. The digits of the same number as an `f64` do
+    /// not.
     fn write_f32<W: Write + ?Sized>(&mut self, writer: &mut W, value: f32) -> io::Result<()> {
         let mut text = [0; F32_LEN_MAX];
         let mut free = &mut text[..];
@@ -70,8 +73,8 @@ impl Formatter for Exact<'_> {
             let read = str::from_utf8(shortest).ok().and_then(|text| text.parse::<f64>().ok());
             read.is_some_and(|read| read as f32 == value)
         };
-        // A text without an exponent and with up to 12 decimals is never so near to the middle between two `f32`s that its
-        // `f64` is that middle: the distance is at least 1 / 5^12 of the last of 25 bits, and an `f64` has 28 more.
+        // A number without an exponent and with up to 12 decimals never parses to the `f64` midway between two `f32`s:
+        // its distance from that midpoint is at least 1 / 5^12 of the 25th bit, and an `f64` has 28 more bits.
         if (len <= F32_LEN_SURE && !shortest.contains(&b'e')) || comes_back() {
             return writer.write_all(shortest);
         }
@@ -79,10 +82,10 @@ impl Formatter for Exact<'_> {
     }
 }
 
-/// Reads JSON as anything that is [`serde::de::DeserializeOwned`]. With cargo feature `serde`.
+/// Deserializes JSON into any [`serde::de::DeserializeOwned`] type. Requires the feature `serde`.
 ///
-/// A type that borrows from the JSON is read by the application: from the bytes that a [`BytesDeserializer`] shows. More than
-/// 127 arrays and objects in one another are refused, though they can be written.
+/// To read a type that borrows from the JSON, use a [`BytesDeserializer`] and parse the bytes yourself. More than 127
+/// nested arrays and objects are rejected, although they can be written.
 ///
 /// [`BytesDeserializer`]: super::BytesDeserializer
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,7 +119,9 @@ mod tests {
     }
 
     #[track_caller]
-    fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone + Send + Sync + 'static>(value: T) {
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone + Send + Sync + 'static>(
+        value: T,
+    ) {
         let bytes = write(&value).unwrap();
         assert_eq!(read::<T>(&JsonDeserializer, &bytes), Ok(value), "{}", String::from_utf8_lossy(&bytes));
     }
@@ -143,11 +148,11 @@ mod tests {
 
     fn numbers(single: f32, double: f64) {
         let inner = Inner { single, double };
-        comes_back(inner.clone());
-        comes_back(Flat { name: String::new(), inner: inner.clone() });
-        comes_back(Untagged::Inner(inner));
-        comes_back(Untagged::Other(double));
-        // Equal are also 0.0 and -0.0.
+        assert_round_trip(inner.clone());
+        assert_round_trip(Flat { name: String::new(), inner: inner.clone() });
+        assert_round_trip(Untagged::Inner(inner));
+        assert_round_trip(Untagged::Other(double));
+        // Compare the bits, because 0.0 equals -0.0.
         let (singles, doubles) = (write(&single).unwrap(), write(&double).unwrap());
         assert_eq!(read::<f32>(&JsonDeserializer, &singles).unwrap().to_bits(), single.to_bits());
         assert_eq!(read::<f64>(&JsonDeserializer, &doubles).unwrap().to_bits(), double.to_bits());
@@ -155,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_come_back_to_the_last_bit(single in any::<u32>(), double in any::<u64>(), price in 0..1_000_000_000_u64) {
+        fn random_floats_round_trip_bit_for_bit(single in any::<u32>(), double in any::<u64>(), price in 0..1_000_000_000_u64) {
             let (single, double) = (f32::from_bits(single), f64::from_bits(double));
             if single.is_finite() && double.is_finite() {
                 numbers(single, double);
@@ -165,23 +170,23 @@ mod tests {
     }
 
     #[test]
-    fn floats_at_the_edges_come_back() {
-        numbers(f32::from_bits(0x15ae_43fd), f64::from_bits(1)); // 7.038531e-26 is its neighbour when read as an f64
+    fn extreme_floats_round_trip() {
+        numbers(f32::from_bits(0x15ae_43fd), f64::from_bits(1)); // 7.038531e-26 rounds differently via f64
         numbers(-0.0, -0.0);
         numbers(f32::MAX, f64::MAX);
         numbers(f32::from_bits(1), f64::MIN_POSITIVE);
     }
 
     #[test]
-    fn whole_numbers_and_bytes_come_back() {
-        comes_back((u64::MAX, i64::MIN, (1_u64 << 53) + 1));
-        comes_back((u128::MAX, i128::MIN));
-        comes_back(BTreeMap::from([(u64::MAX, vec![0_u8, 255])]));
-        comes_back(serde_json::json!({ "count": u64::MAX, "price": 0.1, "none": null }));
+    fn large_integers_and_bytes_round_trip() {
+        assert_round_trip((u64::MAX, i64::MIN, (1_u64 << 53) + 1));
+        assert_round_trip((u128::MAX, i128::MIN));
+        assert_round_trip(BTreeMap::from([(u64::MAX, vec![0_u8, 255])]));
+        assert_round_trip(serde_json::json!({ "count": u64::MAX, "price": 0.1, "none": null }));
     }
 
     #[test]
-    fn what_is_not_finite_is_refused_wherever_it_is() {
+    fn non_finite_floats_are_rejected_with_their_path() {
         #[derive(Serialize)]
         struct Newtype(f32);
         #[derive(Serialize)]
@@ -214,18 +219,18 @@ mod tests {
                 "{error}: {place}"
             );
         }
-        comes_back((None::<f64>, (), Some(1.5)));
+        assert_round_trip((None::<f64>, (), Some(1.5)));
     }
 
     #[test]
-    fn what_json_cannot_say_is_an_error() {
+    fn non_string_map_keys_are_rejected() {
         let keys_are_lists = BTreeMap::from([(vec![1], 2)]);
         let error = write(&keys_are_lists).unwrap_err();
         assert!(error.contains("string"), "{error}");
     }
 
     #[test]
-    fn json_is_read_to_its_end() {
+    fn trailing_input_and_wrong_types_are_rejected() {
         assert_eq!(read::<(String, i32)>(&JsonDeserializer, br#" ["pears",2] "#), Ok(("pears".to_owned(), 2)));
         assert!(read::<i32>(&JsonDeserializer, b"1 2").unwrap_err().contains("trailing"));
         assert!(read::<i32>(&JsonDeserializer, b"\"1\"").unwrap_err().contains("string"));

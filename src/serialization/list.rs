@@ -1,16 +1,16 @@
-//! Lists.
+//! Serialization of lists, in the format of Kafka's `ListSerializer`.
 
 use super::{AddedHeaders, Deserializer, DeserializerError, Schemas, Serializer, SerializerError};
 use crate::record::Headers;
 use crate::sync::Arc;
 use crate::types::RecordPart;
 
-/// A list of values, which another serializer writes: Kafka's `ListSerializer`.
+/// Serializes a list of values with an inner serializer, like Kafka's `ListSerializer`.
 ///
 /// | elements | bytes, all numbers big-endian |
 /// |---|---|
-/// | numbers but `bool`, UUIDs | byte 0; i32 number of nulls; the place of each, i32; i32 number of elements; the elements that are not null |
-/// | others | byte 1; i32 number of elements; for each its length, i32, or -1 for null, and its bytes |
+/// | numbers and UUIDs | byte 0; i32 number of nulls; the index of each, i32; i32 number of elements; the elements that are not null |
+/// | others, including `bool` | byte 1; i32 number of elements; for each its length, i32, or -1 for null, and its bytes |
 ///
 /// ```
 /// use thalweg::serialization::{AddedHeaders, IntegerSerializer, ListSerializer, Serializer};
@@ -24,7 +24,7 @@ use crate::types::RecordPart;
 pub struct ListSerializer<S>(S);
 
 impl<S> ListSerializer<S> {
-    /// Writes elements with `inner`. For lists with nulls in them it is a
+    /// Creates a serializer that writes elements with `inner`. For lists that contain nulls, pass a
     /// [`NullableSerializer`](super::NullableSerializer).
     pub fn new(inner: S) -> Self {
         ListSerializer(inner)
@@ -88,7 +88,7 @@ impl<S> ListSerializer<S> {
         })
     }
 
-    /// The length is known when the bytes are there, so its room is left free before them.
+    /// Writes an element with a length prefix. The prefix is filled in afterwards, once the length is known.
     fn put_with_len<T>(
         &self,
         topic: &str,
@@ -105,7 +105,10 @@ impl<S> ListSerializer<S> {
             return Ok(());
         }
         self.0.serialize(topic, headers, value, out)?;
-        let len = out.len().checked_sub(at + NULL_LEN.len()).ok_or("the serializer of an element took bytes away")?;
+        let len = out
+            .len()
+            .checked_sub(at + NULL_LEN.len())
+            .ok_or("the element serializer removed bytes from the output buffer")?;
         if let Some(place) = out.get_mut(at..at + NULL_LEN.len()) {
             place.copy_from_slice(&int(len)?);
         }
@@ -128,7 +131,7 @@ impl<S> ListSerializer<S> {
 pub struct ListDeserializer<D>(D);
 
 impl<D> ListDeserializer<D> {
-    /// Reads elements with `inner`. For lists with nulls in them it is a
+    /// Creates a deserializer that reads elements with `inner`. For lists that contain nulls, pass a
     /// [`NullableDeserializer`](super::NullableDeserializer).
     pub fn new(inner: D) -> Self {
         ListDeserializer(inner)
@@ -145,7 +148,7 @@ where
     fn deserialize(&self, topic: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<Vec<T>, DeserializerError> {
         let read = |element: Option<&[u8]>| match element {
             Some(bytes) => self.0.deserialize(topic, headers, bytes),
-            None => self.0.null().ok_or_else(|| "there is a null in the list".into()),
+            None => self.0.null().ok_or_else(|| "the list contains a null element; use a NullableDeserializer".into()),
         };
         elements(bytes, self.0.fixed_len())?.into_iter().map(read).collect()
     }
@@ -159,14 +162,15 @@ where
     }
 }
 
-/// The bytes of each element; `None` for null. No count that the bytes announce is allocated before what it counts is there.
+/// Splits a list into the bytes of its elements, with `None` for null. It never preallocates from a count in the input.
 fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u8]>>, DeserializerError> {
     let rest = &mut bytes;
     let mut elements = Vec::new();
     match take(rest, 1)? {
         [CONSTANT_SIZE] => {
-            let len =
-                fixed_len.filter(|len| 0 < *len).ok_or("a list of elements of one length, which these have not")?;
+            let len = fixed_len
+                .filter(|len| 0 < *len)
+                .ok_or("the list has fixed-length elements, but the element type has no fixed length")?;
             let mut nulls = Vec::new();
             for _ in 0..take_count(rest)? {
                 nulls.push(take_count(rest)?);
@@ -177,7 +181,7 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
                 elements.push(if is_null { None } else { Some(take(rest, len)?) });
             }
             if nulls.next().is_some() {
-                return Err("the list has no element in the place of a null".into());
+                return Err("the list has a null index that is out of order or out of bounds".into());
             }
         }
         [VARIABLE_SIZE] => {
@@ -191,36 +195,37 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
                 });
             }
         }
-        other => return Err(format!("a list does not begin with byte {other:?}").into()),
+        other => return Err(format!("a list must start with byte 0 or 1, not byte {other:?}").into()),
     }
-    if rest.is_empty() { Ok(elements) } else { Err(format!("{} bytes behind the list", rest.len()).into()) }
+    if rest.is_empty() { Ok(elements) } else { Err(format!("{} trailing bytes after the list", rest.len()).into()) }
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
-    let (taken, behind) = rest.split_at_checked(len).ok_or("the list is longer than its bytes")?;
+    let (taken, behind) = rest.split_at_checked(len).ok_or("the list is truncated")?;
     *rest = behind;
     Ok(taken)
 }
 
-/// A number that is not negative.
+/// Reads a big-endian `i32` that must not be negative.
 fn take_count(rest: &mut &[u8]) -> Result<usize, DeserializerError> {
     let count = i32::from_be_bytes(take(rest, size_of::<i32>())?.try_into()?);
     Ok(usize::try_from(count)?)
 }
 
-/// A number as Kafka writes it.
+/// Encodes a count, index or length as a big-endian `i32`.
 fn int(number: usize) -> Result<[u8; 4], SerializerError> {
-    let number = i32::try_from(number).map_err(|_| "a list or an element has more than 2147483647 of something")?;
+    let number = i32::try_from(number)
+        .map_err(|_| "a list has more than 2147483647 elements, or an element has more than that many bytes")?;
     Ok(number.to_be_bytes())
 }
 
-/// First byte of a list of elements of one length (Serdes.ListSerde.SerializationStrategy).
+/// The first byte of a list of fixed-length elements (`Serdes.ListSerde.SerializationStrategy`).
 const CONSTANT_SIZE: u8 = 0;
 
-/// First byte of other lists.
+/// The first byte of a list of variable-length elements.
 const VARIABLE_SIZE: u8 = 1;
 
-/// In place of the length of a null (Serdes.ListSerde.NULL_ENTRY_VALUE).
+/// The length prefix of a null element (`Serdes.ListSerde.NULL_ENTRY_VALUE`).
 const NULL_LEN: [u8; 4] = (-1_i32).to_be_bytes();
 
 #[cfg(test)]
@@ -234,7 +239,7 @@ mod tests {
         out[3..].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Lists of these elements are written so, and so they are read.
+    /// Asserts that `list` serializes to `expected` and back, and that truncated or extended input is rejected.
     #[track_caller]
     fn both<T, D>(serializer: impl Serializer<T>, deserializer: D, list: &[T], expected: &str)
     where
@@ -248,12 +253,15 @@ mod tests {
         for len in 0..bytes.len() {
             read::<Vec<T>>(&deserializer, &bytes[..len]).unwrap_err();
         }
-        assert_eq!(read::<Vec<T>>(&deserializer, &[&bytes[..], &[0]].concat()).unwrap_err(), "1 bytes behind the list");
+        assert_eq!(
+            read::<Vec<T>>(&deserializer, &[&bytes[..], &[0]].concat()).unwrap_err(),
+            "1 trailing bytes after the list"
+        );
     }
 
-    /// What the `ListSerializer` of Kafka 4.2.1 made of the same lists.
+    /// The expected bytes were produced by the `ListSerializer` of Kafka 4.2.1.
     #[test]
-    fn bytes_are_those_of_kafkas_serializer() {
+    fn encoding_matches_kafka_list_serializer() {
         both(IntegerSerializer, IntegerDeserializer, &[1, -1], "00000000000000000200000001ffffffff");
         let (serializer, deserializer) =
             (NullableSerializer::new(IntegerSerializer), NullableDeserializer::new(IntegerDeserializer));
@@ -284,26 +292,28 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_list_are_refused() {
+    fn malformed_lists_are_rejected() {
         let refused =
             |hex: &str| read::<Vec<i32>>(&ListDeserializer::new(IntegerDeserializer), &bytes_of(hex)).unwrap_err();
         assert!(refused("02").contains("byte [2]"));
         assert!(refused("00000000010000000000000001").contains("null"), "integers are not nullable");
-        assert!(refused("00000000010000000100000001aaaaaaaa").contains("in the place of a null"));
-        assert!(refused("007fffffff").contains("longer than its bytes"), "nothing is allocated for it");
-        assert!(refused("00000000007fffffff").contains("longer than its bytes"));
-        assert!(refused("017fffffff").contains("longer than its bytes"));
+        assert!(refused("00000000010000000100000001aaaaaaaa").contains("null index"));
+        assert!(refused("007fffffff").contains("is truncated"), "a huge count must not be allocated");
+        assert!(refused("00000000007fffffff").contains("is truncated"));
+        assert!(refused("017fffffff").contains("is truncated"));
         assert!(refused("0100000001fffffffe").contains("out of range"), "a length of -2");
         assert!(
             refused("010000000100000003aaaaaa").contains("3 bytes instead of 4"),
-            "what the element's deserializer says"
+            "the element deserializer's error is passed on"
         );
         let strings = ListDeserializer::new(StringDeserializer);
-        assert!(read::<Vec<String>>(&strings, &bytes_of("000000000000000000")).unwrap_err().contains("one length"));
+        assert!(
+            read::<Vec<String>>(&strings, &bytes_of("000000000000000000")).unwrap_err().contains("no fixed length")
+        );
     }
 
     #[test]
-    fn lists_of_lists_and_failing_elements() {
+    fn nested_lists_round_trip_and_element_errors_propagate() {
         let inner = ListSerializer::new(ShortSerializer);
         let expected = format!("01000000010000000b{}", "0000000000000000010007");
         both(inner, ListDeserializer::new(ShortDeserializer), &[vec![7_i16]], &expected);
@@ -325,6 +335,6 @@ mod tests {
         let mut out = Vec::new();
         let mut serialize = |value: i32| list.serialize("t", &mut AddedHeaders::new(), &[value][..], &mut out);
         assert_eq!(serialize(1).unwrap_err().to_string(), "not that one");
-        assert!(serialize(0).unwrap_err().to_string().contains("took bytes away"));
+        assert!(serialize(0).unwrap_err().to_string().contains("removed bytes"));
     }
 }

@@ -14,7 +14,7 @@
 //! | [`Float`](FloatSerializer), [`Double`](DoubleSerializer) | `f32`, `f64` | the same | IEEE 754, big-endian |
 //! | [`Boolean`](BooleanSerializer) | `bool` | the same | one byte, 1 or 0 |
 //! | [`Uuid`](UuidSerializer) | [`uuid::Uuid`] | the same | 36 characters, such as `123e4567-e89b-12d3-a456-426614174000` |
-//! | [`List`](ListSerializer) | slices and `Vec`s | `Vec`s | see there |
+//! | [`List`](ListSerializer) | slices and `Vec`s | `Vec`s | Kafka's list format |
 //! | [`Void`](VoidSerializer) | `()` | the same | null |
 //! | [`Nullable`](NullableSerializer) | `Option`s | the same | those of the value, or null |
 //! | `Json`, with feature `serde` | `serde::Serialize` | `serde::de::DeserializeOwned` | JSON |

@@ -1,11 +1,11 @@
-//! Null.
+//! Serializers and deserializers for null keys, values and list elements.
 
 use super::{AddedHeaders, Deserializer, DeserializerError, Schemas, Serializer, SerializerError};
 use crate::record::Headers;
 use crate::sync::Arc;
 use crate::types::RecordPart;
 
-/// Nothing, which is null: Kafka's `VoidSerializer`. For records without keys, or that are keys only.
+/// Serializes `()` as null, like Kafka's `VoidSerializer`. Use it for records without a key or without a value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VoidSerializer;
 
@@ -19,7 +19,7 @@ impl Serializer<()> for VoidSerializer {
     }
 }
 
-/// Expects null, which comes to no deserializer, and refuses all else: Kafka's `VoidDeserializer`.
+/// Accepts only null, like Kafka's `VoidDeserializer`. A deserializer is never called for null, so every call fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VoidDeserializer;
 
@@ -39,15 +39,15 @@ impl Deserializer<()> for VoidDeserializer {
     }
 }
 
-/// `None` is null, and what is in a `Some` is written by another serializer. For elements of a [`ListSerializer`] above
-/// all: a record that has no value is a [`tombstone`](crate::typed::Record::tombstone).
+/// Serializes `None` as null, and the content of a `Some` with an inner serializer. It is mainly for the elements of a
+/// [`ListSerializer`]. For a record without a value, use [`tombstone`](crate::typed::Record::tombstone).
 ///
 /// [`ListSerializer`]: super::ListSerializer
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NullableSerializer<S>(S);
 
 impl<S> NullableSerializer<S> {
-    /// Writes what is there with `inner`.
+    /// Creates a serializer that writes non-null values with `inner`.
     pub fn new(inner: S) -> Self {
         NullableSerializer(inner)
     }
@@ -77,15 +77,15 @@ impl<T, S: Serializer<T>> Serializer<Option<T>> for NullableSerializer<S> {
     }
 }
 
-/// Reads what [`NullableSerializer`] writes: another deserializer reads what is there. Only for elements of a
-/// [`ListDeserializer`]: a record without a key or a value says so by itself.
+/// Deserializes the output of a [`NullableSerializer`], with an inner deserializer for non-null values. It is only
+/// needed for the elements of a [`ListDeserializer`], because a record already returns a null key or value as `None`.
 ///
 /// [`ListDeserializer`]: super::ListDeserializer
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NullableDeserializer<D>(D);
 
 impl<D> NullableDeserializer<D> {
-    /// Reads what is there with `inner`.
+    /// Creates a deserializer that reads non-null values with `inner`.
     pub fn new(inner: D) -> Self {
         NullableDeserializer(inner)
     }

@@ -1,9 +1,9 @@
-//! Numbers and `bool`.
+//! Serializers and deserializers for numbers and `bool`.
 
 use super::{AddedHeaders, Deserializer, DeserializerError, Serializer, SerializerError};
 use crate::record::Headers;
 
-/// Numbers, whose bytes are those of an array.
+/// Defines a serializer and a deserializer for each fixed-length numeric type.
 macro_rules! numbers {
     ($($(#[$doc:meta])+ $serializer:ident, $deserializer:ident, $type:ty, $bytes:expr;)+) => {$(
         $(#[$doc])+
@@ -27,7 +27,7 @@ macro_rules! numbers {
             }
         }
 
-        #[doc = concat!("Reads what [`", stringify!($serializer), "`] writes, and refuses any other number of bytes.")]
+        #[doc = concat!("Reads what [`", stringify!($serializer), "`] writes, and rejects input of any other length.")]
         #[derive(Clone, Copy, Debug, Default)]
         pub struct $deserializer;
 
@@ -50,23 +50,23 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// An `i16` in 2 bytes, big-endian: Kafka's `ShortSerializer`.
+    /// Serializes an `i16` as 2 big-endian bytes, like Kafka's `ShortSerializer`.
     ShortSerializer, ShortDeserializer, i16, i16::to_be_bytes;
-    /// An `i32` in 4 bytes, big-endian: Kafka's `IntegerSerializer`.
+    /// Serializes an `i32` as 4 big-endian bytes, like Kafka's `IntegerSerializer`.
     IntegerSerializer, IntegerDeserializer, i32, i32::to_be_bytes;
-    /// An `i64` in 8 bytes, big-endian: Kafka's `LongSerializer`.
+    /// Serializes an `i64` as 8 big-endian bytes, like Kafka's `LongSerializer`.
     LongSerializer, LongDeserializer, i64, i64::to_be_bytes;
-    /// An `f32` in 4 bytes, IEEE 754 and big-endian: Kafka's `FloatSerializer`.
+    /// Serializes an `f32` as 4 big-endian IEEE 754 bytes, like Kafka's `FloatSerializer`.
     FloatSerializer, FloatDeserializer, f32, f32::to_be_bytes;
-    /// An `f64` in 8 bytes, IEEE 754 and big-endian: Kafka's `DoubleSerializer`. All values that are not a number are
-    /// written as the same one, as there.
+    /// Serializes an `f64` as 8 big-endian IEEE 754 bytes, like Kafka's `DoubleSerializer`. As in Kafka, every NaN is
+    /// written as the canonical NaN.
     DoubleSerializer, DoubleDeserializer, f64, |value: f64| if value.is_nan() { NAN } else { value.to_be_bytes() };
 }
 
-/// The one value that Java's `Double.doubleToLongBits` has for all that are not a number.
+/// The canonical NaN that Java's `Double.doubleToLongBits` returns for every NaN.
 const NAN: [u8; 8] = 0x7ff8_0000_0000_0000_u64.to_be_bytes();
 
-/// A `bool` in one byte, 1 or 0: Kafka's `BooleanSerializer`.
+/// Serializes a `bool` as one byte, 1 or 0, like Kafka's `BooleanSerializer`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BooleanSerializer;
 
@@ -77,7 +77,7 @@ impl Serializer<bool> for BooleanSerializer {
     }
 }
 
-/// Reads what [`BooleanSerializer`] writes, and refuses all else.
+/// Reads what [`BooleanSerializer`] writes, and rejects any other input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BooleanDeserializer;
 
@@ -97,7 +97,7 @@ impl Deserializer<bool> for BooleanDeserializer {
     }
 }
 
-/// The bytes, if there are `LEN`.
+/// Converts `bytes` to an array, and fails unless there are exactly `LEN` bytes.
 fn exactly<const LEN: usize>(bytes: &[u8]) -> Result<[u8; LEN], DeserializerError> {
     bytes.try_into().map_err(|_| format!("{} bytes instead of {LEN}", bytes.len()).into())
 }

@@ -1,33 +1,34 @@
-//! Where schemas are kept.
+//! The interface of the schema store.
 
 use std::fmt::Debug;
 
 use super::{DeserializerError, SerializerError};
 use crate::sync::Arc;
 
-/// The schemas by which records were written, kept where the records are: in a topic of their data directory. A record names
-/// its schema in a header, so that who reads it finds the one that it was written by.
+/// The store of the schemas with which records were written. It is a topic in the same data directory as the records. A
+/// record carries its schema's id in a header, so that readers can look up the writer schema.
 ///
-/// Serializers and deserializers are handed them by [`typed::Producer::new`](crate::typed::Producer::new) and
-/// [`typed::Consumer::new`](crate::typed::Consumer::new); others get them from
-/// [`Broker::schemas`](crate::Broker::schemas) and [`ReadOnlyBroker::schemas`](crate::ReadOnlyBroker::schemas).
+/// [`typed::Producer::new`](crate::typed::Producer::new) and [`typed::Consumer::new`](crate::typed::Consumer::new) pass
+/// the store to serializers and deserializers. Other code gets it from [`Broker::schemas`](crate::Broker::schemas) or
+/// [`ReadOnlyBroker::schemas`](crate::ReadOnlyBroker::schemas).
 pub trait Schemas: Debug + Send + Sync {
-    /// The schema with this id.
+    /// Returns the schema with this id, or `None` if it is not stored.
     ///
     /// # Errors
     ///
-    /// Why they cannot be read.
+    /// Fails if the store cannot be read.
     fn find(&self, id: &[u8]) -> Result<Option<Arc<str>>, DeserializerError>;
 
-    /// Keeps a schema, for good: durable when it returns. `allow` is shown all that there are, the oldest first, and may refuse;
-    /// nobody adds another one meanwhile, so it must not ask for schemas itself. One that is there already is not added again,
-    /// and `allow` is not asked.
+    /// Stores a schema permanently. It is durable when the call returns.
+    ///
+    /// `allow` receives all stored schemas, oldest first, and can reject the new one. The store is locked meanwhile, so
+    /// `allow` must not access it. If the schema is already stored, it is not added again and `allow` is not called.
     ///
     /// # Errors
     ///
-    /// What `allow` returns, that the id is another schema's, and what the disk answers.
+    /// Fails if `allow` does, if the id belongs to a different schema, or on a disk error.
     fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> Result<(), SerializerError>;
 }
 
-/// Says whether a schema may be added to these.
+/// A check that decides whether a new schema may be added, given the schemas that are already stored.
 pub type Allow<'a> = dyn Fn(&[Arc<str>]) -> Result<(), SerializerError> + 'a;

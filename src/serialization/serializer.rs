@@ -1,4 +1,4 @@
-//! The trait.
+//! The [`Serializer`] trait.
 
 use std::error::Error as StdError;
 
@@ -6,7 +6,7 @@ use super::{AddedHeaders, Schemas};
 use crate::sync::Arc;
 use crate::types::RecordPart;
 
-/// Why a serializer cannot write a value. Any error type becomes one by `?`, and so does text by `into()`.
+/// The error of a serializer. Any error type converts to it with `?`, and a string with `into()`.
 pub type SerializerError = Box<dyn StdError + Send + Sync>;
 
 /// Writes keys or values of type `T` as bytes.
@@ -34,13 +34,13 @@ pub type SerializerError = Box<dyn StdError + Send + Sync>;
 /// }
 /// ```
 pub trait Serializer<T: ?Sized>: Send + Sync {
-    /// Appends the bytes of `value`, of a record for `topic`, to `out`, which may hold other bytes. The memory is used again
-    /// for the next record. Headers that it adds come behind those of the record.
+    /// Serializes `value` for a record in `topic`, and appends the bytes to `out`. The buffer may already hold other
+    /// bytes, and is reused for the next record. Added headers follow the record's own headers.
     ///
     /// # Errors
     ///
-    /// Whatever makes the value impossible to write. `send` returns it as the source of an error of kind
-    /// [`Serialization`](crate::ErrorKind::Serialization), and the record is not sent.
+    /// Fails if the value cannot be serialized. `send` returns the error as the source of a
+    /// [`Serialization`](crate::ErrorKind::Serialization) error, and the record is not sent.
     fn serialize(
         &self,
         topic: &str,
@@ -49,32 +49,34 @@ pub trait Serializer<T: ?Sized>: Send + Sync {
         out: &mut Vec<u8>,
     ) -> Result<(), SerializerError>;
 
-    /// Whether `value` stands for null: then the record has no key or no value, and
-    /// [`serialize`](Serializer::serialize) is not called. By default nothing does.
+    /// Returns whether `value` represents null. If so, the record's key or value is null, and
+    /// [`serialize`](Serializer::serialize) is not called. The default returns false.
     fn is_null(&self, value: &T) -> bool {
         let _ = value;
         false
     }
 
-    /// Hands over where the schemas of records are kept, before the first record: [`typed::Producer`](crate::typed::Producer)
-    /// does when it is made of this serializer. By default nothing is done with it. One that has another inside passes it on.
+    /// Receives the schema store before the first record. [`typed::Producer`](crate::typed::Producer) calls this when
+    /// it is created. The default does nothing. A serializer that wraps another one must forward the call.
     ///
     /// # Errors
     ///
-    /// Why nothing can be written, such as a schema that does not fit the earlier ones. Every record is refused for it, too.
+    /// Fails if the serializer cannot be used, for example because its schema is incompatible with earlier ones. Every
+    /// record then fails for the same reason.
     fn use_schemas(&mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Result<(), SerializerError> {
         let _ = (part, schemas);
         Ok(())
     }
 
-    /// Number of bytes of every value, for the types of which Kafka's lists know it: numbers and UUIDs. By default, and for
-    /// all others, none: [`ListSerializer`](super::ListSerializer) writes a length in front of each element.
+    /// Returns the length in bytes of every value, for the types that Kafka's lists treat as fixed-length: numbers and
+    /// UUIDs. The default is `None`, for which [`ListSerializer`](super::ListSerializer) writes a length before each
+    /// element.
     fn fixed_len(&self) -> Option<usize> {
         None
     }
 }
 
-/// A function is a serializer.
+/// Any function with a matching signature is a serializer.
 impl<T, F> Serializer<T> for F
 where
     T: ?Sized,

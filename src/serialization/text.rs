@@ -1,11 +1,11 @@
-//! Bytes, text and UUIDs.
+//! Serializers and deserializers for bytes, strings and UUIDs.
 
 use uuid::Uuid;
 
 use super::{AddedHeaders, Deserializer, DeserializerError, Serializer, SerializerError};
 use crate::record::Headers;
 
-/// Bytes, as they are: Kafka's `ByteArraySerializer`, `BytesSerializer` and `ByteBufferSerializer`.
+/// Writes bytes unchanged, like Kafka's `ByteArraySerializer`, `BytesSerializer` and `ByteBufferSerializer`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BytesSerializer;
 
@@ -16,7 +16,7 @@ impl<T: AsRef<[u8]> + ?Sized> Serializer<T> for BytesSerializer {
     }
 }
 
-/// Bytes, as they are. As `[u8]` they are not copied: a record shows them where they lie.
+/// Returns bytes unchanged. As `[u8]`, they are borrowed from the record without a copy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BytesDeserializer;
 
@@ -44,7 +44,7 @@ impl Deserializer<Vec<u8>> for BytesDeserializer {
     }
 }
 
-/// Text in UTF-8: Kafka's `StringSerializer`.
+/// Serializes a string as UTF-8, like Kafka's `StringSerializer`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StringSerializer;
 
@@ -55,10 +55,10 @@ impl<T: AsRef<str> + ?Sized> Serializer<T> for StringSerializer {
     }
 }
 
-/// Reads text in UTF-8. As `str` it is not copied: a record shows it where it lies.
+/// Deserializes a UTF-8 string. As `str`, it is borrowed from the record without a copy.
 ///
-/// Other bytes are refused. Kafka's `StringDeserializer` puts U+FFFD in their place; a closure with
-/// [`String::from_utf8_lossy`] does so, too.
+/// Invalid UTF-8 is rejected. Kafka's `StringDeserializer` replaces it with U+FFFD instead. For that behaviour, use a
+/// closure that calls [`String::from_utf8_lossy`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StringDeserializer;
 
@@ -71,7 +71,7 @@ impl Deserializer<str> for StringDeserializer {
     }
 
     fn lend<'a>((): &'a (), bytes: &'a [u8]) -> &'a str {
-        str::from_utf8(bytes).unwrap_or_default() // it was UTF-8 when it came
+        str::from_utf8(bytes).unwrap_or_default() // validated by `deserialize`
     }
 }
 
@@ -87,7 +87,7 @@ impl Deserializer<String> for StringDeserializer {
     }
 }
 
-/// A UUID as its 36 characters, in lower case: Kafka's `UUIDSerializer` with its default, UTF-8.
+/// Serializes a UUID as 36 lower-case characters, like Kafka's `UUIDSerializer` with its default encoding, UTF-8.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UuidSerializer;
 
@@ -103,7 +103,7 @@ impl Serializer<Uuid> for UuidSerializer {
     }
 }
 
-/// Reads what [`UuidSerializer`] writes, also in upper case.
+/// Reads what [`UuidSerializer`] writes. Upper case is accepted too.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UuidDeserializer;
 
@@ -126,5 +126,5 @@ impl Deserializer<Uuid> for UuidDeserializer {
     }
 }
 
-/// Characters of a UUID with its hyphens.
+/// The length of a hyphenated UUID.
 const UUID_LEN: usize = 36;

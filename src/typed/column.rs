@@ -1,29 +1,30 @@
-//! Keys or values of the records of a poll.
+//! Storage for the deserialized keys or values of one poll.
 
 use crate::record::Headers;
 use crate::serialization::{Deserializer, DeserializerError};
 use crate::sync::Arc;
 
-/// What a deserializer has made of keys or of values, one behind the other, and the deserializer. Null has no place in it.
+/// A deserializer together with the keys or values that it has produced, in record order. Null keys and values are not
+/// stored.
 ///
-/// It is a trait because what is kept of a value is up to its deserializer: nothing, where the value lies in the log.
+/// This is a trait because the stored type depends on the deserializer. A zero-copy deserializer stores nothing.
 pub(super) trait Column<T: ?Sized>: Send + Sync {
-    /// Has the deserializer read `bytes`, and keeps what it makes of them.
+    /// Deserializes `bytes` and appends the result.
     fn push(&mut self, topic: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<(), DeserializerError>;
 
-    /// Forgets the last one.
+    /// Removes the last element.
     fn pop(&mut self);
 
     fn len(&self) -> usize;
 
-    /// The one with this number, whose bytes these are.
+    /// Returns the element at `index`. `bytes` must be the bytes that it was deserialized from.
     fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> Option<&'a T>;
 
-    /// Takes all that was read out of it.
+    /// Moves all elements into a new column, and leaves this one empty.
     fn take(&mut self) -> Box<dyn Column<T>>;
 }
 
-/// A column for `deserializer`, with nothing in it.
+/// Creates an empty column for `deserializer`.
 pub(super) fn column<T, D>(deserializer: D) -> Box<dyn Column<T>>
 where
     T: ?Sized + 'static,

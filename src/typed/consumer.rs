@@ -1,4 +1,4 @@
-//! A consumer of types.
+//! A consumer that deserializes keys and values.
 
 use std::any::Any;
 use std::fmt;
@@ -20,21 +20,21 @@ use crate::types::RecordPart;
 
 /// Polls records with keys of type `K` and values of type `V`, which may be unsized: `Consumer<str, Order>`.
 ///
-/// It adds the deserializers and nothing else. For all but polling and closing it dereferences to the
-/// [`Consumer`](crate::Consumer) that it was made of: subscribing, seeking, committing and so on. What that one polls is not
-/// lost either, it only comes in bytes. Interceptors see bytes, too.
+/// This type only adds deserializers. For everything except polling and closing, such as subscribing, seeking and
+/// committing, it dereferences to the underlying [`Consumer`](crate::Consumer). Polling the underlying consumer
+/// directly loses no records, but returns them as bytes. Interceptors also see bytes.
 ///
-/// Keys and values are read inside `poll`, on the thread that polls. Those that are shown where they lie, such as `[u8]` and
-/// `str`, are not copied, and no record costs an allocation for them.
+/// Keys and values are deserialized inside `poll`, on the calling thread. Borrowed types such as `[u8]` and `str` are
+/// not copied, and need no allocation for each record.
 pub struct Consumer<K: ?Sized, V: ?Sized> {
     raw: RawConsumer,
-    /// Empty between two polls.
+    /// The deserialized keys of the current poll. Empty between polls.
     keys: Box<dyn Column<K>>,
     values: Box<dyn Column<V>>,
 }
 
 impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
-    /// Polls by way of `consumer`.
+    /// Wraps `consumer` with a key deserializer and a value deserializer.
     pub fn new(
         consumer: RawConsumer,
         mut key: impl Deserializer<K> + 'static,
@@ -48,28 +48,29 @@ impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
 }
 
 impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
-    /// [Polls](crate::Consumer::poll), and has keys and values read.
+    /// [Polls](crate::Consumer::poll) for records and deserializes their keys and values.
     ///
-    /// A record that cannot be read comes after those before it, as an error, and the position stays on it: no commit of
-    /// positions goes past it. Its partition waits, and the others go on.
+    /// If a record cannot be deserialized, the records before it are returned first, and then an error. The position
+    /// stays on that record, so committing the positions does not skip it. Its partition is blocked, and the other
+    /// partitions continue.
     ///
-    /// Rule: Kafka's CompletedFetch.fetchRecords.
+    /// This follows Kafka's `CompletedFetch.fetchRecords`.
     ///
     /// # Errors
     ///
-    /// [`RecordDeserialization`](ErrorKind::RecordDeserialization) if a deserializer refuses a key or a value, or panics: at
-    /// each poll, but for those that return records of other partitions, until the application seeks past the record or its
-    /// deserializer takes it. Otherwise as [`poll`](crate::Consumer::poll) of the consumer below.
+    /// [`RecordDeserialization`](ErrorKind::RecordDeserialization) if a deserializer rejects a key or a value, or
+    /// panics. Every poll that has no records from other partitions repeats the error, until the application seeks past
+    /// the record or the deserializer accepts it. Also the errors of the underlying [`poll`](crate::Consumer::poll).
     pub fn poll(&mut self, timeout: Duration) -> Result<ConsumerRecords<K, V>> {
         let records = self.raw.poll(timeout)?;
         self.read_all(records)
     }
 
-    /// As [`poll`](Consumer::poll), for [asynchronous code](crate::Consumer::poll_async).
+    /// Polls like [`poll`](Consumer::poll), but [asynchronously](crate::Consumer::poll_async).
     ///
     /// # Errors
     ///
-    /// As [`poll`](Consumer::poll).
+    /// The same as [`poll`](Consumer::poll).
     pub async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords<K, V>> {
         let records = self.raw.poll_async(timeout).await?;
         self.read_all(records)
@@ -93,12 +94,13 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
         Ok(records)
     }
 
-    /// Reads keys and values of `records` up to the first that is refused, on which it leaves the position. Returns how many
-    /// records were read, and why not all.
+    /// Deserializes `records` up to the first failure, and seeks back to the failed record. Returns the number of
+    /// deserialized records, and the error if there was one.
     fn read(&mut self, records: &Records) -> (usize, Option<Error>) {
         let topic = records.partition().topic();
         let (mut count, mut part) = (0, RecordPart::Key);
-        // Unwind safe: what a panic leaves half done is the deserializer's own. Nothing was kept of what it read.
+        // Unwind safety: a panic can only corrupt the deserializer's own state, because its result is stored after it
+        // returns.
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             for record in records {
                 part = RecordPart::Key;
@@ -118,37 +120,37 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
         if part == RecordPart::Value && record.key().is_some() {
             self.keys.pop();
         }
-        // Only a record that an interceptor made up can be in a partition that is not assigned.
+        // The seek fails only for an unassigned partition, and only an interceptor can produce such a record.
         let _ = self.raw.seek(records.partition(), record.offset());
-        (count, Some(refused(part, RawRecord::new(records.partition(), record), source)))
+        (count, Some(deserialization_error(part, RawRecord::new(records.partition(), record), source)))
     }
 
-    /// [Closes](crate::Consumer::close) the consumer below.
+    /// [Closes](crate::Consumer::close) the underlying consumer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Consumer::close`](crate::Consumer::close).
     pub fn close(self) -> Result<()> {
         self.raw.close()
     }
 
-    /// As [`close`](Consumer::close), for [asynchronous code](crate::Consumer::close_async).
+    /// Closes the consumer like [`close`](Consumer::close), but [asynchronously](crate::Consumer::close_async).
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Consumer::close`](crate::Consumer::close).
     pub async fn close_async(self) -> Result<()> {
         self.raw.close_async().await
     }
 
-    /// The consumer below, which goes on where this one is.
+    /// Returns the underlying consumer, which keeps its subscription and positions.
     pub fn into_raw(self) -> RawConsumer {
         self.raw
     }
 }
 
 #[cold]
-fn refused(origin: RecordPart, record: RawRecord<'_>, source: DeserializerError) -> Error {
+fn deserialization_error(origin: RecordPart, record: RawRecord<'_>, source: DeserializerError) -> Error {
     let kind = ErrorKind::RecordDeserialization { origin, record: Box::new(record.into()) };
     Error::new(kind).in_partition(record.topic_partition()).caused_by_boxed(source)
 }
@@ -156,7 +158,7 @@ fn refused(origin: RecordPart, record: RawRecord<'_>, source: DeserializerError)
 #[cold]
 fn panicked(panic: &(dyn Any + Send)) -> DeserializerError {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("the deserializer panicked: {}", text.unwrap_or("it did not say why")).into()
+    format!("the deserializer panicked: {}", text.unwrap_or("no message")).into()
 }
 
 impl<K: ?Sized, V: ?Sized> Deref for Consumer<K, V> {
@@ -173,7 +175,7 @@ impl<K: ?Sized, V: ?Sized> DerefMut for Consumer<K, V> {
     }
 }
 
-/// As that of the [consumer below](crate::Consumer), with keys and values read.
+/// Streams records like the [underlying consumer](crate::Consumer), with keys and values deserialized.
 #[cfg(feature = "async")]
 impl<K: ?Sized, V: ?Sized> futures_core::Stream for Consumer<K, V> {
     type Item = Result<ConsumerRecords<K, V>>;

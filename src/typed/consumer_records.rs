@@ -1,4 +1,4 @@
-//! What a poll returns, in types.
+//! The deserialized records that a typed poll returns.
 
 use std::fmt;
 use std::ops::Deref;
@@ -7,11 +7,11 @@ use super::column::Column;
 use crate::consumer::{ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::types::TopicPartition;
 
-/// The records of one poll, with keys and values that have been read. As those of a
-/// [`Consumer`](crate::Consumer), it borrows nothing: it can be kept, or sent to another thread, while polling goes on.
+/// The records of one poll, with deserialized keys and values. Like the records of a [`Consumer`](crate::Consumer),
+/// they borrow nothing, so they can be kept or sent to another thread while polling continues.
 pub struct ConsumerRecords<K: ?Sized, V: ?Sized> {
     raw: RawRecords,
-    /// For each partition, how many keys and values those before it have.
+    /// For each partition, the indexes of its first key and first value in `keys` and `values`.
     starts: Vec<(usize, usize)>,
     keys: Box<dyn Column<K>>,
     values: Box<dyn Column<V>>,
@@ -27,17 +27,17 @@ impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
         ConsumerRecords { raw, starts, keys, values }
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.raw.len()
     }
 
-    /// Whether the poll returned nothing.
+    /// Returns whether the poll returned no records.
     pub fn is_empty(&self) -> bool {
         self.raw.is_empty()
     }
 
-    /// The partitions that have records, each with its records in offset order.
+    /// Returns the partitions that have records, each with its records in offset order.
     pub fn partitions(
         &self,
     ) -> impl Iterator<Item = (&TopicPartition, impl Iterator<Item = ConsumerRecord<'_, K, V>>)> {
@@ -53,12 +53,12 @@ impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
         })
     }
 
-    /// All records, partition by partition. The order between partitions means nothing.
+    /// Returns all records, partition by partition. The order of the partitions is unspecified.
     pub fn iter(&self) -> impl Iterator<Item = ConsumerRecord<'_, K, V>> {
         self.partitions().flat_map(|(_, records)| records)
     }
 
-    /// The same records in bytes.
+    /// Returns the same records as bytes.
     pub fn raw(&self) -> &RawRecords {
         &self.raw
     }
@@ -70,28 +70,28 @@ impl<K: ?Sized, V: ?Sized> fmt::Debug for ConsumerRecords<K, V> {
     }
 }
 
-/// A record with its key and value. Offset, time, headers and the rest are those of the record in bytes, to which it
-/// dereferences.
+/// A record with a deserialized key and value. It dereferences to the raw record for the offset, timestamp, headers and
+/// other fields.
 pub struct ConsumerRecord<'a, K: ?Sized, V: ?Sized> {
     raw: RawRecord<'a>,
     of: &'a ConsumerRecords<K, V>,
-    /// The places of key and value in their columns, if there are any.
+    /// The indexes of the key and the value in their columns. They are unused for a null key or value.
     key: usize,
     value: usize,
 }
 
 impl<'a, K: ?Sized, V: ?Sized> ConsumerRecord<'a, K, V> {
-    /// The key, if it has one.
+    /// Returns the key, or `None` if the record has none.
     pub fn key(&self) -> Option<&'a K> {
         self.of.keys.get(self.key, self.raw.key()?)
     }
 
-    /// The value; `None` for a tombstone.
+    /// Returns the value, or `None` for a tombstone.
     pub fn value(&self) -> Option<&'a V> {
         self.of.values.get(self.value, self.raw.value()?)
     }
 
-    /// The record in bytes.
+    /// Returns the record as bytes.
     pub fn raw(&self) -> RawRecord<'a> {
         self.raw
     }

@@ -19,8 +19,8 @@
 //! # }
 //! ```
 //!
-//! A record that its deserializer refuses is an error, and the consumer stays on it. Here such records go to a topic of their
-//! own:
+//! A record that its deserializer rejects causes an error, and the consumer's position stays on it. This example
+//! forwards such records to a separate topic:
 //!
 //! ```
 //! # fn main() -> thalweg::Result<()> {
@@ -67,7 +67,7 @@
 //! # }
 //! ```
 //!
-//! With feature `serde`, values that are written as JSON, and a producer of bytes that several producers of types share:
+//! With the feature `serde`, values can be written as JSON. Several typed producers can share one underlying producer:
 //!
 #![cfg_attr(feature = "serde", doc = "```")]
 #![cfg_attr(not(feature = "serde"), doc = "```text")]

@@ -1,4 +1,4 @@
-//! A producer of types.
+//! A producer that serializes keys and values.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,10 +13,9 @@ use crate::types::{RecordPart, Timestamp, TopicPartition};
 
 /// Sends records with keys of type `K` and values of type `V`, which may be unsized: `Producer<str, Order>`.
 ///
-/// It adds the serializers and nothing else: everything that a [`Producer`](crate::Producer) says of batches,
-/// acknowledgements and errors holds here, and producers of other types may share the one below. Interceptors and
-/// partitioners see bytes. Keys and values are written into memory of the calling thread that is used again, so that no
-/// record costs an allocation here.
+/// This type only adds serializers. Batching, acknowledgements and errors work as in the underlying
+/// [`Producer`](crate::Producer), which several typed producers can share. Interceptors and partitioners see bytes.
+/// Keys and values are serialized into a reused thread-local buffer, so this layer does not allocate for each record.
 pub struct Producer<K: ?Sized, V: ?Sized> {
     raw: Arc<RawProducer>,
     key: Box<dyn Serializer<K>>,
@@ -24,10 +23,11 @@ pub struct Producer<K: ?Sized, V: ?Sized> {
 }
 
 impl<K: ?Sized, V: ?Sized> Producer<K, V> {
-    /// Sends by way of `producer`, which is given away or shared in an `Arc`.
+    /// Wraps `producer`, which can be owned or shared in an `Arc`, with a key serializer and a value serializer.
     ///
-    /// Where a serializer cannot write for this broker, as with a schema that does not fit the earlier ones, it is logged, and
-    /// every [`send`](Producer::send) is refused. [`checked`](Producer::checked) returns it.
+    /// If a serializer cannot be used with this broker, for example because its schema is incompatible with earlier
+    /// ones, the error is logged and every [`send`](Producer::send) fails. [`checked`](Producer::checked) returns the
+    /// error instead.
     pub fn new(
         producer: impl Into<Arc<RawProducer>>,
         key: impl Serializer<K> + 'static,
@@ -35,16 +35,17 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     ) -> Self {
         let (producer, outcome) = Producer::prepare(producer.into(), Box::new(key), Box::new(value));
         if let Err(error) = outcome {
-            tracing::error!("a producer was made that cannot send: {error}");
+            tracing::error!("created a typed producer whose sends will all fail: {error}");
         }
         producer
     }
 
-    /// As [`new`](Producer::new), for who wants to know at once that nothing could be sent.
+    /// Creates a producer like [`new`](Producer::new), but returns an error if a serializer cannot be used.
     ///
     /// # Errors
     ///
-    /// [`Serialization`](ErrorKind::Serialization) if a serializer cannot write for this broker; its source says why.
+    /// [`Serialization`](ErrorKind::Serialization) if a serializer cannot be used with this broker. The error's source
+    /// has the reason.
     pub fn checked(
         producer: impl Into<Arc<RawProducer>>,
         key: impl Serializer<K> + 'static,
@@ -54,7 +55,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         outcome.map(|()| producer)
     }
 
-    /// Hands the broker's schemas to both serializers.
+    /// Passes the broker's schema store to both serializers, and returns the producer with the first error.
     fn prepare(
         raw: Arc<RawProducer>,
         mut key: Box<dyn Serializer<K>>,
@@ -71,57 +72,57 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         (Producer { raw, key, value }, keys.and(values))
     }
 
-    /// Writes the key, then the value, as bytes and [sends](crate::Producer::send) them.
+    /// Serializes the key, then the value, and [sends](crate::Producer::send) the record.
     ///
     /// # Errors
     ///
-    /// [`Serialization`](ErrorKind::Serialization) if a serializer refuses: nothing is sent, and the error's source says why.
-    /// Otherwise as [`send`](crate::Producer::send) of the producer below.
+    /// [`Serialization`](ErrorKind::Serialization) if a serializer fails. Nothing is sent then, and the error's source
+    /// has the reason. Also the errors of the underlying [`send`](crate::Producer::send).
     pub fn send(&self, record: Record<'_, K, V>) -> Result<Ack> {
         self.serialized(record, |record| self.raw.send(record))
     }
 
-    /// Writes the key, then the value, as bytes, and has the record [come later](crate::Producer::schedule).
+    /// Serializes the key, then the value, and [schedules](crate::Producer::schedule) the record for the time `at`.
     ///
     /// # Errors
     ///
-    /// As [`send`](Producer::send), and as [`schedule`](crate::Producer::schedule) of the producer below.
+    /// The errors of [`send`](Producer::send) and of the underlying [`schedule`](crate::Producer::schedule).
     pub fn schedule(&self, record: Record<'_, K, V>, at: Timestamp) -> Result<ScheduleAck> {
         self.serialized(record, |record| self.raw.schedule(record, at))
     }
 
-    /// As [`flush`](crate::Producer::flush) of the producer below.
+    /// Calls [`flush`](crate::Producer::flush) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn flush(&self) -> Result<()> {
         self.raw.flush()
     }
 
-    /// As [`init_transactions`](crate::Producer::init_transactions) of the producer below.
+    /// Calls [`init_transactions`](crate::Producer::init_transactions) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn init_transactions(&self) -> Result<()> {
         self.raw.init_transactions()
     }
 
-    /// As [`begin_transaction`](crate::Producer::begin_transaction) of the producer below.
+    /// Calls [`begin_transaction`](crate::Producer::begin_transaction) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn begin_transaction(&self) -> Result<()> {
         self.raw.begin_transaction()
     }
 
-    /// As [`send_offsets_to_transaction`](crate::Producer::send_offsets_to_transaction) of the producer below.
+    /// Calls [`send_offsets_to_transaction`](crate::Producer::send_offsets_to_transaction) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn send_offsets_to_transaction(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -130,29 +131,29 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         self.raw.send_offsets_to_transaction(offsets, group)
     }
 
-    /// As [`commit_transaction`](crate::Producer::commit_transaction) of the producer below.
+    /// Calls [`commit_transaction`](crate::Producer::commit_transaction) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn commit_transaction(&self) -> Result<()> {
         self.raw.commit_transaction()
     }
 
-    /// As [`abort_transaction`](crate::Producer::abort_transaction) of the producer below.
+    /// Calls [`abort_transaction`](crate::Producer::abort_transaction) on the underlying producer.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn abort_transaction(&self) -> Result<()> {
         self.raw.abort_transaction()
     }
 
-    /// [Closes](crate::Producer::close) the producer below, or only flushes it if others have it still.
+    /// [Closes](crate::Producer::close) the underlying producer, or only flushes it if it is still shared.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The errors of the underlying call.
     pub fn close(self) -> Result<()> {
         match Arc::try_unwrap(self.raw) {
             Ok(raw) => raw.close(),
@@ -160,14 +161,14 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         }
     }
 
-    /// The producer below.
+    /// Returns the underlying producer.
     pub fn raw(&self) -> &Arc<RawProducer> {
         &self.raw
     }
 
-    /// Hands `record` in bytes to `send`.
+    /// Serializes `record` and passes the result to `send`.
     fn serialized<R>(&self, record: Record<'_, K, V>, send: impl FnOnce(ProducerRecord<'_>) -> Result<R>) -> Result<R> {
-        // Taken away while it is in use: a serializer may itself send.
+        // The buffer is taken out of the thread-local while in use, because a serializer may itself send a record.
         let mut scratch = SCRATCH.take();
         let outcome = self.write(&record, &mut scratch).and_then(|has| {
             let mut headers = record.headers;
@@ -195,13 +196,13 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     }
 }
 
-/// Which parts of a record are not null.
+/// Whether a record's key and value are non-null.
 struct Has {
     key: bool,
     value: bool,
 }
 
-/// Writes a key or a value, if there is one; false if there is none.
+/// Serializes a key or a value into `out`. Returns false if it is null.
 fn write_part<T: ?Sized>(
     origin: &'static str,
     serializer: &dyn Serializer<T>,
@@ -213,17 +214,17 @@ fn write_part<T: ?Sized>(
     let Some(part) = part.filter(|part| !serializer.is_null(part)) else { return Ok(false) };
     match serializer.serialize(topic, headers, part, out) {
         Ok(()) => Ok(true),
-        Err(source) => Err(refused(origin, topic, source)),
+        Err(source) => Err(serialization_error(origin, topic, source)),
     }
 }
 
 #[cold]
-fn refused(origin: &str, topic: &str, source: SerializerError) -> Error {
+fn serialization_error(origin: &str, topic: &str, source: SerializerError) -> Error {
     let reason = format!("the {origin} of a record for topic {topic}");
     Error::new(ErrorKind::Serialization { reason }).caused_by_boxed(source)
 }
 
-/// What a record is written into, one per thread.
+/// The per-thread buffers into which a record is serialized.
 #[derive(Debug, Default)]
 struct Scratch {
     key: Vec<u8>,
@@ -235,11 +236,11 @@ thread_local! {
     static SCRATCH: Cell<Scratch> = Cell::default();
 }
 
-/// Memory that a thread keeps for its next record: that of the largest one by default.
+/// The largest buffer capacity that a thread keeps for its next record. It matches the default maximum record size.
 const SCRATCH_MAX: usize = 1 << 20;
 
 impl Scratch {
-    /// Leaves it, empty, to the thread's next record.
+    /// Clears the buffers and stores them for the thread's next record, unless they are too large.
     fn give_back(mut self) {
         self.key.clear();
         self.value.clear();
@@ -268,19 +269,19 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_used_again_unless_it_is_much() {
+    fn scratch_buffers_are_reused_up_to_the_size_limit() {
         let filled = |len| Scratch { value: vec![1; len], ..Scratch::default() };
         filled(5000).give_back();
         assert_eq!(capacity(), 5000);
         let scratch = SCRATCH.take();
         assert!(scratch.value.is_empty());
         filled(SCRATCH_MAX + 1).give_back();
-        assert_eq!(capacity(), 0, "too much to keep");
+        assert_eq!(capacity(), 0, "an oversized buffer is dropped");
     }
 
     #[test]
-    fn it_can_be_shared_whatever_its_types() {
-        fn shared<T: Send + Sync>() {}
-        shared::<Producer<std::rc::Rc<u8>, Cell<u8>>>();
+    fn producer_is_send_and_sync_for_any_key_and_value_type() {
+        fn assert_send_sync<T: Send + Sync>() {}
+        assert_send_sync::<Producer<std::rc::Rc<u8>, Cell<u8>>>();
     }
 }

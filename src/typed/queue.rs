@@ -1,4 +1,4 @@
-//! A queue of jobs of a type.
+//! A job queue that serializes and deserializes its jobs.
 
 use std::fmt;
 use std::ops::Deref;
@@ -12,10 +12,10 @@ use crate::serialization::{BytesSerializer, Deserializer, DeserializerError, Ser
 use crate::sync::Arc;
 use crate::types::{RecordPart, Timestamp};
 
-/// A [queue](crate::queue::Queue) whose jobs are of type `T`. For all but adding and taking jobs it dereferences to the queue
-/// that it was made of.
+/// A [queue](crate::queue::Queue) whose jobs are of type `T`. For everything except adding and taking jobs, it
+/// dereferences to the underlying queue.
 ///
-/// A job whose bytes cannot be read as a `T` is put aside at once, with the reason, and the next one is taken.
+/// A job that cannot be deserialized as a `T` is rejected with the error as its reason, and the next job is taken.
 ///
 /// ```
 /// # #[cfg(feature = "serde")]
@@ -31,7 +31,7 @@ use crate::types::{RecordPart, Timestamp};
 /// let broker = thalweg::Broker::open(dir.path())?;
 /// let mails = broker.queue("mails")?.json::<Mail>(); // with feature `serde`
 /// mails.push(&Mail { to: "ann".to_owned() })?.wait()?;
-/// let mail = mails.take(Duration::from_secs(1))?.expect("there is one");
+/// let mail = mails.take(Duration::from_secs(1))?.expect("a job was pushed");
 /// assert_eq!(mail.value().to, "ann");
 /// mail.accept().wait()?;
 /// # broker.close()
@@ -47,7 +47,7 @@ pub struct Queue<T> {
 
 type Read<T> = dyn Fn(&JobRecord) -> std::result::Result<T, DeserializerError> + Send + Sync;
 
-/// A job of a type, in a worker's hands. It dereferences to its [`Delivery`].
+/// A deserialized job that a worker has acquired. It dereferences to its [`Delivery`].
 #[derive(Debug)]
 pub struct Job<T> {
     delivery: Delivery,
@@ -55,7 +55,7 @@ pub struct Job<T> {
 }
 
 impl<T: 'static> Queue<T> {
-    /// Writes and reads the jobs of `queue` in this way.
+    /// Wraps `queue` with a serializer and a deserializer for its jobs.
     pub fn new(
         queue: RawQueue,
         serializer: impl Serializer<T> + 'static,
@@ -67,56 +67,57 @@ impl<T: 'static> Queue<T> {
         Queue { raw: queue, producer: Producer::new(raw, BytesSerializer, serializer), read: Arc::new(read) }
     }
 
-    /// Adds a job. [`wait`](Ack::wait) returns when it is on the disk.
+    /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk.
     ///
     /// # Errors
     ///
-    /// [`Serialization`](crate::ErrorKind::Serialization), and as [`Queue::push`](RawQueue::push).
+    /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of [`Queue::push`](RawQueue::push).
     pub fn push(&self, job: &T) -> Result<Ack> {
         self.producer.send(Record::new(self.raw.name(), job))
     }
 
-    /// As [`Queue::push_with_key`](RawQueue::push_with_key).
+    /// Adds a job with a key. See [`Queue::push_with_key`](RawQueue::push_with_key).
     ///
     /// # Errors
     ///
-    /// As [`push`](Queue::push).
+    /// The same as [`push`](Queue::push).
     pub fn push_with_key(&self, key: impl AsRef<[u8]>, job: &T) -> Result<Ack> {
         self.producer.send(Record::new(self.raw.name(), job).key(key.as_ref()))
     }
 
-    /// Adds many jobs, each with its own acknowledgement. They share batches all the same.
+    /// Adds many jobs. Each gets its own acknowledgement, but they still share batches.
     ///
     /// # Errors
     ///
-    /// As [`push`](Queue::push), for the first that cannot be added: those before it are.
+    /// The error of [`push`](Queue::push) for the first job that cannot be added. The jobs before it have been added.
     pub fn push_all<'a>(&self, jobs: impl IntoIterator<Item = &'a T>) -> Result<Vec<Ack>> {
         jobs.into_iter().map(|job| self.push(job)).collect()
     }
 
-    /// As [`Queue::push_after`](RawQueue::push_after).
+    /// Adds a job that workers receive after `delay`. See [`Queue::push_after`](RawQueue::push_after).
     ///
     /// # Errors
     ///
-    /// [`Serialization`](crate::ErrorKind::Serialization), and as there.
+    /// [`Serialization`](crate::ErrorKind::Serialization), and the errors of
+    /// [`Queue::push_after`](RawQueue::push_after).
     pub fn push_after(&self, delay: Duration, job: &T) -> Result<ScheduleAck> {
         self.push_at(self.raw.time_after(delay), job)
     }
 
-    /// As [`Queue::push_at`](RawQueue::push_at).
+    /// Adds a job that workers receive at `time`. See [`Queue::push_at`](RawQueue::push_at).
     ///
     /// # Errors
     ///
-    /// As [`push_after`](Queue::push_after).
+    /// The same as [`push_after`](Queue::push_after).
     pub fn push_at(&self, time: Timestamp, job: &T) -> Result<ScheduleAck> {
         self.producer.schedule(Record::new(self.raw.name(), job), time)
     }
 
-    /// As [`Queue::take`](RawQueue::take).
+    /// Waits up to `timeout` for the next job, and deserializes it. See [`Queue::take`](RawQueue::take).
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Queue::take`](RawQueue::take).
     pub fn take(&self, timeout: Duration) -> Result<Option<Job<T>>> {
         while let Some(delivery) = self.raw.take(timeout)? {
             if let Some(job) = self.understand(delivery) {
@@ -126,11 +127,11 @@ impl<T: 'static> Queue<T> {
         Ok(None)
     }
 
-    /// As [`Queue::take_async`](RawQueue::take_async).
+    /// Waits asynchronously for the next job, and deserializes it. See [`Queue::take_async`](RawQueue::take_async).
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Queue::take_async`](RawQueue::take_async).
     pub async fn take_async(&self) -> Result<Option<Job<T>>> {
         while let Some(delivery) = self.raw.take_async().await? {
             if let Some(job) = self.understand(delivery) {
@@ -140,20 +141,21 @@ impl<T: 'static> Queue<T> {
         Ok(None)
     }
 
-    /// As [`Queue::work`](RawQueue::work): the handler gets the job, and all that is known of its delivery.
+    /// Runs `handler` with each deserialized job and its delivery. See [`Queue::work`](RawQueue::work).
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Queue::work`](RawQueue::work).
     pub fn work<E: IntoEnd>(&self, workers: usize, handler: impl Fn(T, &Delivery) -> E + Sync) -> Result<()> {
         self.raw.work(workers, |delivery| self.handle(delivery, &handler))
     }
 
-    /// As [`Queue::work_until_empty`](RawQueue::work_until_empty).
+    /// Runs jobs like [`work`](Queue::work) until none is left. See
+    /// [`Queue::work_until_empty`](RawQueue::work_until_empty).
     ///
     /// # Errors
     ///
-    /// As there.
+    /// The same as [`Queue::work_until_empty`](RawQueue::work_until_empty).
     pub fn work_until_empty<E: IntoEnd>(
         &self,
         workers: usize,
@@ -199,17 +201,17 @@ impl<T> fmt::Debug for Queue<T> {
 }
 
 impl<T> Job<T> {
-    /// The job.
+    /// Returns the deserialized job.
     pub fn value(&self) -> &T {
         &self.value
     }
 
-    /// The job is done: see [`Delivery::accept`].
+    /// Marks the job as done. See [`Delivery::accept`].
     pub fn accept(self) -> crate::queue::ShareAck {
         self.delivery.accept()
     }
 
-    /// The job and its delivery, which says what becomes of it.
+    /// Splits the job into its value and its delivery, which can then be acknowledged in any way.
     pub fn into_parts(self) -> (T, Delivery) {
         (self.value, self.delivery)
     }
@@ -225,7 +227,7 @@ impl<T> Deref for Job<T> {
 
 #[cfg(feature = "serde")]
 impl RawQueue {
-    /// The same queue, with jobs of type `T` as JSON. Needs feature `serde`.
+    /// Returns a view of this queue whose jobs are values of type `T`, stored as JSON. Requires the feature `serde`.
     pub fn json<T>(self) -> Queue<T>
     where
         T: serde::Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,

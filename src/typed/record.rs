@@ -1,8 +1,8 @@
-//! A record of types.
+//! A typed record to send.
 
 use crate::types::{Durability, Timestamp};
 
-/// A record to be sent, with a key of type `K` and a value of type `V`. It borrows what it is made of.
+/// A record to send, with a key of type `K` and a value of type `V`. It borrows its contents.
 ///
 /// ```
 /// use thalweg::typed::Record;
@@ -21,12 +21,13 @@ pub struct Record<'a, K: ?Sized, V: ?Sized> {
 }
 
 impl<'a, K: ?Sized, V: ?Sized> Record<'a, K, V> {
-    /// A record with a value and, so far, nothing else.
+    /// Creates a record with a value and no key.
     pub fn new(topic: &'a str, value: &'a V) -> Self {
         Record::with(topic, None, Some(value))
     }
 
-    /// A record without a value, which deletes `key` from a compacted topic. No serializer is asked for the value.
+    /// Creates a record with a null value, which deletes `key` from a compacted topic. The value serializer is not
+    /// called.
     pub fn tombstone(topic: &'a str, key: &'a K) -> Self {
         Record::with(topic, Some(key), None)
     }
@@ -36,38 +37,39 @@ impl<'a, K: ?Sized, V: ?Sized> Record<'a, K, V> {
         Record { topic, partition, timestamp, key, value, headers, durability }
     }
 
-    /// The key. Without one no serializer is asked for it.
+    /// Sets the key. The key serializer is not called for a record without a key.
     pub fn key(mut self, key: &'a K) -> Self {
         self.key = Some(key);
         self
     }
 
-    /// As [`ProducerRecord::partition`](crate::ProducerRecord::partition).
+    /// Sets the partition. See [`ProducerRecord::partition`](crate::ProducerRecord::partition).
     pub fn partition(mut self, partition: i32) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// As [`ProducerRecord::timestamp`](crate::ProducerRecord::timestamp).
+    /// Sets the timestamp. See [`ProducerRecord::timestamp`](crate::ProducerRecord::timestamp).
     pub fn timestamp(mut self, timestamp: Timestamp) -> Self {
         self.timestamp = Some(timestamp);
         self
     }
 
-    /// As [`ProducerRecord::durability`](crate::ProducerRecord::durability).
+    /// Sets the durability. See [`ProducerRecord::durability`](crate::ProducerRecord::durability).
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
         self
     }
 
-    /// As [`ProducerRecord::header`](crate::ProducerRecord::header). Those that serializers add come behind.
+    /// Adds a header. See [`ProducerRecord::header`](crate::ProducerRecord::header). Headers that serializers add
+    /// follow these.
     pub fn header(mut self, name: &'a str, value: Option<&'a (impl AsRef<[u8]> + ?Sized)>) -> Self {
         self.headers.push((name, value.map(|value| value.as_ref())));
         self
     }
 }
 
-/// Also where keys and values cannot be cloned: they are borrowed.
+/// Does not require `K: Clone` or `V: Clone`, because keys and values are borrowed.
 impl<K: ?Sized, V: ?Sized> Clone for Record<'_, K, V> {
     fn clone(&self) -> Self {
         Record { headers: self.headers.clone(), ..*self }

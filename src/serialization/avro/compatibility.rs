@@ -1,31 +1,32 @@
-//! Which changes of a schema are allowed.
+//! Compatibility checks for schema changes.
 
 use super::resolution::Resolution;
 use super::schema::AvroSchema;
 use crate::serialization::SerializerError;
 use crate::sync::Arc;
 
-/// Which changes of a schema an [`AvroSerializer`](super::AvroSerializer) allows, in the words of the registries around Kafka.
-/// A schema is compared with those that have its name, or a name that is one of its aliases, and that records of the same data
-/// directory were written by.
+/// The schema changes that an [`AvroSerializer`](super::AvroSerializer) allows, named as in Kafka's schema registries.
+///
+/// A new schema is compared with the schemas in the same data directory whose name is its own name or one of its
+/// aliases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum SchemaCompatibility {
-    /// `NONE`: any. Where readers by the new schema cannot read what the last one wrote, a line in the log says so, and the
-    /// readers get an error for each record.
+    /// `NONE`: any change is allowed. If the new schema cannot read data written with the previous one, a warning is
+    /// logged, and readers get an error for each such record.
     None,
-    /// `BACKWARD`, the default: readers by the new schema can read what the last one wrote. Change readers first.
+    /// `BACKWARD`, the default: the new schema can read data written with the previous one. Upgrade consumers first.
     #[default]
     Backward,
-    /// `BACKWARD_TRANSITIVE`: they can read what all the earlier ones wrote.
+    /// `BACKWARD_TRANSITIVE`: the new schema can read data written with any earlier one.
     BackwardTransitive,
-    /// `FORWARD`: readers by the last schema can read what the new one writes. Change producers first.
+    /// `FORWARD`: the previous schema can read data written with the new one. Upgrade producers first.
     Forward,
-    /// `FORWARD_TRANSITIVE`: readers by all earlier ones can.
+    /// `FORWARD_TRANSITIVE`: all earlier schemas can read data written with the new one.
     ForwardTransitive,
-    /// `FULL`: both ways, with the last schema.
+    /// `FULL`: both `BACKWARD` and `FORWARD`.
     Full,
-    /// `FULL_TRANSITIVE`: both ways, with all earlier ones.
+    /// `FULL_TRANSITIVE`: both `BACKWARD_TRANSITIVE` and `FORWARD_TRANSITIVE`.
     FullTransitive,
 }
 
@@ -40,7 +41,7 @@ impl SchemaCompatibility {
         SchemaCompatibility::FullTransitive,
     ];
 
-    /// The word in settings, such as `BACKWARD_TRANSITIVE`.
+    /// Returns the name that configuration files use, such as `BACKWARD_TRANSITIVE`.
     pub fn name(self) -> &'static str {
         match self {
             SchemaCompatibility::None => "NONE",
@@ -53,7 +54,7 @@ impl SchemaCompatibility {
         }
     }
 
-    /// The inverse of [`name`](SchemaCompatibility::name), in capitals or not.
+    /// Parses a [`name`](SchemaCompatibility::name), ignoring case.
     ///
     /// ```
     /// use thalweg::serialization::SchemaCompatibility;
@@ -64,12 +65,12 @@ impl SchemaCompatibility {
         SchemaCompatibility::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name.trim()))
     }
 
-    /// Compares a new schema with those that there are, the oldest first.
+    /// Checks a new schema against the stored schemas in `earlier`, which are ordered oldest first.
     pub(super) fn check(self, new: &AvroSchema, earlier: &[Arc<str>]) -> Result<(), SerializerError> {
         use SchemaCompatibility::{
             Backward, BackwardTransitive, Forward, ForwardTransitive, Full, FullTransitive, None as Any,
         };
-        // One that this version cannot understand is no reason to write nothing.
+        // A stored schema that this version cannot parse is ignored, so that it does not block all writes.
         let earlier = earlier.iter().rev().filter_map(|text| AvroSchema::parse(text).ok());
         let count =
             if matches!(self, BackwardTransitive | ForwardTransitive | FullTransitive) { usize::MAX } else { 1 };
@@ -77,7 +78,7 @@ impl SchemaCompatibility {
             if matches!(self, Any | Backward | BackwardTransitive | Full | FullTransitive)
                 && let Err(reason) = reads_all(&old, new)
             {
-                let reason = format!("readers by the new schema cannot read what the earlier one wrote: {reason}");
+                let reason = format!("the new schema cannot read data written with the earlier one: {reason}");
                 if self == Any {
                     tracing::warn!("the schema {} has changed, and {reason}", new.name().unwrap_or_default());
                 } else {
@@ -87,7 +88,7 @@ impl SchemaCompatibility {
             if matches!(self, Forward | ForwardTransitive | Full | FullTransitive)
                 && let Err(reason) = reads_all(new, &old)
             {
-                let reason = format!("readers by the earlier schema could not read what the new one writes: {reason}");
+                let reason = format!("the earlier schema cannot read data written with the new one: {reason}");
                 return Err(self.refused(&old, new, &reason));
             }
         }
@@ -97,15 +98,16 @@ impl SchemaCompatibility {
     fn refused(self, old: &AvroSchema, new: &AvroSchema, reason: &str) -> SerializerError {
         let (name, old) = (new.name().unwrap_or_default(), old.shown());
         format!(
-            "compatibility {} does not allow this change of the schema {name}: {reason}; if no record was written with the \
-             earlier one, allow it once by SchemaCompatibility::None; the earlier one is {old}",
+            "compatibility {} does not allow this change of the schema {name}: {reason}; if no record was \
+             written with the earlier schema, allow the change once with SchemaCompatibility::None; the earlier \
+             schema is {old}",
             self.name()
         )
         .into()
     }
 }
 
-/// Whether everything that the writer's schema allows can be read, or why not.
+/// Checks that `reader` can read every value that `writer` allows, and returns the reason if it cannot.
 fn reads_all(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
     Resolution::new(writer, reader)?.gap().map_or(Ok(()), |gap| Err(gap.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! The default of a field, in bytes.
+//! Binary encoding of the default values of fields.
 
 use apache_avro::Schema;
 use apache_avro::schema::{InnerDecimalSchema, NamesRef, UuidSchema};
@@ -6,12 +6,14 @@ use serde_json::Value;
 
 use super::translation::put_whole;
 
-/// Defaults in one another: a record whose default is an empty one of itself has no end.
+/// The maximum nesting depth of a default value. Without a limit, a record whose default contains itself would recurse
+/// forever.
 const DEPTH_MAX: usize = 64;
 
-/// The default of a field, as it would be written by the field's schema.
+/// Encodes the default value of a field with the field's schema.
 ///
-/// Rule: Avro 1.12 specification, "field default values"; that of a union may fit any of its branches.
+/// This follows "field default values" in the Avro 1.12 specification. The default of a union may match any of its
+/// branches.
 pub(super) fn default_bytes(schema: &Schema, names: &NamesRef<'_>, default: &Value) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     put(schema, names, default, &mut out, 0)?;
@@ -19,9 +21,9 @@ pub(super) fn default_bytes(schema: &Schema, names: &NamesRef<'_>, default: &Val
 }
 
 fn put(schema: &Schema, names: &NamesRef<'_>, default: &Value, out: &mut Vec<u8>, depth: usize) -> Result<(), String> {
-    let unfit = || format!("{default} is no default of {schema}");
+    let unfit = || format!("{default} is not a valid default value for {schema}");
     if DEPTH_MAX < depth {
-        return Err("its default contains itself".to_owned());
+        return Err("the default value contains itself".to_owned());
     }
     match schema {
         Schema::Ref { name } => {
@@ -94,7 +96,7 @@ fn put(schema: &Schema, names: &NamesRef<'_>, default: &Value, out: &mut Vec<u8>
     Ok(())
 }
 
-/// Each character stands for the byte of its number.
+/// Decodes a JSON string in which each character's code point is one byte.
 fn bytes(default: &Value) -> Option<Vec<u8>> {
     default.as_str()?.chars().map(|char| u8::try_from(char).ok()).collect()
 }
@@ -108,7 +110,7 @@ fn put_count(count: usize, out: &mut Vec<u8>) {
     put_whole(i64::try_from(count).unwrap_or(i64::MAX), out);
 }
 
-/// Ends an array or a map, which is at its end already if its only block is empty.
+/// Terminates an array or a map. An empty one is already terminated by its count of zero.
 fn put_end(count: usize, out: &mut Vec<u8>) {
     if 0 < count {
         put_count(0, out);

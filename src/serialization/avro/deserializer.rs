@@ -1,4 +1,4 @@
-//! Reading Avro.
+//! The Avro deserializer.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -15,63 +15,67 @@ use crate::serialization::{Deserializer, DeserializerError, Schemas};
 use crate::sync::{Arc, RwLock};
 use crate::types::RecordPart;
 
-/// Reads what an [`AvroSerializer`](super::AvroSerializer) writes as anything that is [`serde::de::DeserializeOwned`]. With cargo
-/// feature `avro`.
+/// Deserializes the output of an [`AvroSerializer`](super::AvroSerializer) into any [`serde::de::DeserializeOwned`]
+/// type. Requires the feature `avro`.
 ///
-/// In a [`typed::Consumer`](crate::typed::Consumer) it finds the schema that each record was written by, and resolves the
-/// differences as Avro does. What cannot be resolved is an error. A record that does not say how it was written is read as if it
-/// had been by this schema, or by [another one](AvroDeserializer::with_unnamed); so is every record where the deserializer is
-/// used by itself, without [`with_schemas`](AvroDeserializer::with_schemas).
+/// In a [`typed::Consumer`](crate::typed::Consumer), it looks up each record's writer schema and applies Avro's schema
+/// resolution. Differences that cannot be resolved are errors.
+///
+/// A record without a schema id is assumed to use this deserializer's schema, or the one passed to
+/// [`with_unnamed`](AvroDeserializer::with_unnamed). That applies to all records if the deserializer is used on its
+/// own, without [`with_schemas`](AvroDeserializer::with_schemas).
 #[derive(Clone, Debug)]
 pub struct AvroDeserializer {
     schema: AvroSchema,
-    /// How what was written by the same schema is read.
+    /// The resolution for records written with the reader's own schema.
     same: Arc<Resolution>,
-    /// How a record that names no schema is read.
+    /// The resolution for records without a schema id.
     unnamed: Arc<Resolution>,
     has_prefix: bool,
-    /// Schemas that the application has named.
+    /// The resolutions for the schemas that the application passed to `with_prefix`.
     named: Resolutions,
     home: Option<Home>,
     form: Form,
 }
 
-/// How what was written by other schemas is read.
+/// Resolutions to the reader's schema, by the id of the writer's schema.
 type Resolutions = HashMap<SchemaId, Arc<Resolution>>;
 
-/// Where the others are found.
+/// The schema store in which writer schemas are looked up, with the header that holds their ids.
 #[derive(Clone, Debug)]
 struct Home {
     schemas: Arc<dyn Schemas>,
     header: &'static str,
-    /// Those that were found.
+    /// The cached resolutions for schemas that were already looked up.
     found: Arc<RwLock<Resolutions>>,
 }
 
-/// A panic leaves nothing half done: a schema was found, or was not.
+/// A panic cannot leave inconsistent state, because a resolution is either cached completely or not at all.
 impl UnwindSafe for Home {}
 impl RefUnwindSafe for Home {}
 
 impl AvroDeserializer {
-    /// Reads by `schema`, which is JSON.
+    /// Creates a deserializer with the reader schema `schema`, given as JSON.
     ///
     /// # Errors
     ///
-    /// What is wrong with the schema. One whose records can contain themselves is refused: a few thousand bytes could nest
-    /// them deeper than the stack of the thread that reads them.
+    /// Fails if the schema is invalid. Recursive schemas are rejected, because a few thousand bytes of input could nest
+    /// records deeply enough to overflow the stack.
     pub fn new(schema: &str) -> Result<Self, DeserializerError> {
         let schema = AvroSchema::parse(schema)?;
         if schema.contains_itself() {
-            return Err("a record of the schema can contain itself".into());
+            return Err("recursive schemas cannot be read: a record of the schema can contain itself".into());
         }
         let same = Arc::new(Resolution::new(&schema, &schema)?);
         let (named, form) = (HashMap::new(), Form::default());
         Ok(AvroDeserializer { schema, unnamed: Arc::clone(&same), same, has_prefix: false, named, home: None, form })
     }
 
-    /// Reads values that have in front what serializers with a schema registry write: a zero byte and the number of the schema, in
-    /// four bytes. `schemas` are those of the registry by their numbers; those of an
-    /// [`AvroSerializer::with_prefix`](super::AvroSerializer::with_prefix) are found without.
+    /// Expects the prefix that schema registry serializers write before each value: a zero byte and a four-byte schema
+    /// id.
+    ///
+    /// `schemas` lists the registry's schemas by id. The schemas of an
+    /// [`AvroSerializer::with_prefix`](super::AvroSerializer::with_prefix) are found without being listed.
     ///
     /// ```
     /// use thalweg::Headers;
@@ -85,7 +89,7 @@ impl AvroDeserializer {
     ///
     /// # Errors
     ///
-    /// What is wrong with one of them, or why nothing that it writes can be read by the schema of this deserializer.
+    /// Fails if one of the schemas is invalid, or if this deserializer's schema cannot read any value written with it.
     pub fn with_prefix(mut self, schemas: &[(i32, &str)]) -> Result<Self, DeserializerError> {
         self.has_prefix = true;
         for (number, text) in schemas {
@@ -94,32 +98,34 @@ impl AvroDeserializer {
         Ok(self)
     }
 
-    /// Reads records that do not say what they were written by as written by `schema`, instead of that of this deserializer: those
-    /// of the first release, when the schema has changed since.
+    /// Sets the writer schema for records without a schema id. Use it for records from the first release if the schema
+    /// has changed since. The default is this deserializer's own schema.
     ///
     /// # Errors
     ///
-    /// What is wrong with it, or why nothing that it writes can be read by the schema of this deserializer.
+    /// Fails if the schema is invalid, or if this deserializer's schema cannot read any value written with it.
     pub fn with_unnamed(mut self, schema: &str) -> Result<Self, DeserializerError> {
         self.unnamed = self.resolution(schema)?;
         Ok(self)
     }
 
-    /// Finds the schemas of records in `schemas`, for who reads without a [`typed::Consumer`](crate::typed::Consumer), such as
-    /// with a [`ReadOnlyBroker`](crate::ReadOnlyBroker). In a consumer they are used instead of those of its directory: for
-    /// records that come from another one.
+    /// Sets the store in which writer schemas are looked up.
+    ///
+    /// Use it to read without a [`typed::Consumer`](crate::typed::Consumer), for example with a
+    /// [`ReadOnlyBroker`](crate::ReadOnlyBroker). In a consumer, it replaces the store of the consumer's directory, for
+    /// records that come from another directory.
     pub fn with_schemas(mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Self {
         self.home = Some(Home { schemas: Arc::clone(schemas), header: header_name(part), found: Arc::default() });
         self
     }
 
-    /// How what `writer` has written is read.
+    /// Resolves the writer schema `writer` against this deserializer's schema.
     fn resolution(&self, writer: &str) -> Result<Arc<Resolution>, DeserializerError> {
         let writer = AvroSchema::parse(writer)?;
         let resolved = Resolution::new(&writer, &self.schema);
         Ok(Arc::new(resolved.map_err(|reason| {
             let (from, to) = (writer.shown(), self.schema.shown());
-            format!("{reason}: it was written by {from}, and cannot be read by {to}")
+            format!("{reason}: the record was written with the schema {from}, and cannot be read with {to}")
         })?))
     }
 
@@ -132,7 +138,7 @@ impl AvroDeserializer {
         }
         let unknown = || {
             let name: String = id.iter().skip(1).map(|byte| format!("{byte:02x}")).collect();
-            format!("it was written by schema {name}, which this data directory has not")
+            format!("the record was written with schema {name}, which is not stored in this data directory")
         };
         let home = self.home.as_ref().ok_or_else(unknown)?;
         if let Some(found) = home.found.read().get(id) {
@@ -143,13 +149,14 @@ impl AvroDeserializer {
         Ok(found)
     }
 
-    /// The value in the bytes of this schema, whichever has written it.
+    /// Translates a value from its writer schema to the encoding of this deserializer's schema.
     fn resolved<'a>(&self, headers: Headers<'_>, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, DeserializerError> {
         if self.has_prefix {
-            let parted = split_prefix(bytes).ok_or("it does not begin with a zero byte and the number of a schema")?;
+            let parted =
+                split_prefix(bytes).ok_or("the value does not begin with a zero byte and a four-byte schema id")?;
             return self.find(parted.0)?.translate(parted.1);
         }
-        // Who forwards a record may have its old header in front.
+        // The last header wins, because a forwarded record may still have its old header first.
         let header = self
             .home
             .as_ref()

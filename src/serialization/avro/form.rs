@@ -1,22 +1,24 @@
-//! Types that can be text or bytes.
+//! The choice between the human-readable and the binary representation of serde types.
 
 use crate::sync::{Arc, AtomicBool, Ordering};
 
-/// Which of its two forms a type such as [`uuid::Uuid`] takes: bytes, or text for people. Avro has both, a UUID is a string or
-/// 16 bytes, and only one of them fits a schema. serde asks once for the whole value, before it comes to the type, so the other
-/// form is tried where the first does not fit; a value that needs both is refused. The one that fitted last is the first of the
-/// next value.
+/// Remembers whether values match their schema in serde's human-readable or binary representation.
+///
+/// Some types have both. For example, a [`uuid::Uuid`] is a string or 16 bytes, and only one of them matches a given
+/// schema. The choice must be made for the whole value before its types are known, so the other representation is tried
+/// if the first fails. A value that needs both is rejected. The representation that succeeded last is tried first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Form {
     is_text: Arc<AtomicBool>,
 }
 
 impl Form {
-    /// Returns what `attempt` makes of the form that fits.
+    /// Calls `attempt` with the preferred representation (`true` for human-readable), and with the other one if that
+    /// fails.
     ///
     /// # Errors
     ///
-    /// What is wrong with the value in bytes.
+    /// The error of the binary representation, if both fail.
     pub(super) fn fit<T, E>(&self, mut attempt: impl FnMut(bool) -> Result<T, E>) -> Result<T, E> {
         let is_text = self.is_text.load(Ordering::Relaxed);
         attempt(is_text).or_else(|error| match attempt(!is_text) {

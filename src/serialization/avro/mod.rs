@@ -1,4 +1,4 @@
-//! Avro by way of serde.
+//! Avro serialization through serde.
 
 mod compatibility;
 mod defaults;
@@ -23,7 +23,7 @@ mod tests {
     use serde::Serialize;
     use std::collections::BTreeMap;
 
-    /// The record of the Avro specification's section on binary encoding.
+    /// The example record from the Avro specification's section on binary encoding.
     const TEST: &str = r#"{"type": "record", "name": "test", "fields": [
         {"name": "a", "type": "long"}, {"name": "b", "type": "string"}
     ]}"#;
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_those_of_the_specification() {
+    fn encoding_matches_the_specification() {
         let test = Test { a: 27, b: "foo".to_owned() };
         let bytes = [0x36, 0x06, 0x66, 0x6f, 0x6f];
         assert_eq!(write(TEST, &test).unwrap(), bytes);
@@ -52,12 +52,15 @@ mod tests {
         for len in 0..bytes.len() {
             read::<Test>(&deserializer, &bytes[..len]).unwrap_err();
         }
-        assert_eq!(read::<Test>(&deserializer, &[&bytes[..], &[0]].concat()).unwrap_err(), "1 bytes behind the value");
+        assert_eq!(
+            read::<Test>(&deserializer, &[&bytes[..], &[0]].concat()).unwrap_err(),
+            "1 trailing bytes after the value"
+        );
         assert_eq!(write(r#"{"type": "array", "items": "long"}"#, &vec![3_i64, 27]).unwrap(), [0x04, 0x06, 0x36, 0x00]);
     }
 
     #[test]
-    fn what_does_not_fit_the_schema_is_refused() {
+    fn mismatched_values_and_invalid_schemas_are_rejected() {
         write(TEST, &"text").unwrap_err();
         write(TEST, &BTreeMap::from([("a", 1)])).unwrap_err();
         AvroSerializer::new("{}").unwrap_err();
@@ -65,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_refer_to_their_own_types() {
+    fn named_type_references_are_resolved() {
         let twice = format!(
             r#"{{"type": "record", "name": "two", "namespace": "n", "fields": [
                 {{"name": "first", "type": {TEST}}}, {{"name": "second", "type": ["null", "n.test"]}}
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_contain_themselves_are_written_and_not_read() {
+    fn recursive_schemas_can_be_written_but_not_read() {
         let list = |next: &str| {
             format!(r#"{{"type": "record", "name": "List", "fields": [{{"name": "next", "type": {next}}}]}}"#)
         };
@@ -101,9 +104,9 @@ mod tests {
         }
     }
 
-    /// In a record, a field, an array, a map, a union and a namespace.
+    /// Covers records, fields, arrays, maps, unions and namespaces.
     #[test]
-    fn what_a_rust_type_is_called_means_nothing() {
+    fn rust_type_names_need_not_match_the_schema() {
         #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
         struct MyOrder {
             first: MyItem,
@@ -153,13 +156,17 @@ mod tests {
                 gift: Option<MyItem>,
             }
             let gift = OnlyGift { gift: order.gift.clone() };
-            assert_eq!(read::<OnlyGift>(&reader, &write(schema, &order).unwrap()), Ok(gift), "others are skipped");
+            assert_eq!(
+                read::<OnlyGift>(&reader, &write(schema, &order).unwrap()),
+                Ok(gift),
+                "unknown fields are skipped"
+            );
         }
     }
 
-    /// serde asks for such fields without a type.
+    /// serde requests flattened fields through `deserialize_any`.
     #[test]
-    fn flattened_fields_come_back() {
+    fn flattened_fields_round_trip() {
         #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
         struct Whole {
             count: i64,
@@ -189,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn one_record_of_a_union_is_never_taken_for_another() {
+    fn union_record_is_not_read_as_a_struct_with_another_name() {
         #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
         struct Created {
             id: i32,
@@ -207,7 +214,7 @@ mod tests {
         assert_eq!(write(&schema, &created).unwrap(), [0, 2]);
         assert_eq!(read::<Created>(&reader, &[0, 2]), Ok(created.clone()));
         let error = read::<Created>(&reader, &[2, 2]).unwrap_err();
-        assert!(error.contains("record Deleted of a union is no Created: read the union as an enum"), "{error}");
+        assert!(error.contains("record Deleted of a union is not a Created: read the union as an enum"), "{error}");
         for (event, bytes) in [(Event::Created(created), [0, 2]), (Event::Deleted { id: 1 }, [2, 2])] {
             assert_eq!(write(&schema, &event).unwrap(), bytes);
             assert_eq!(read::<Event>(&reader, &bytes), Ok(event));
@@ -215,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_counts_is_asked_for_when_the_value_is_written() {
+    fn name_mismatch_errors_suggest_the_serde_attribute() {
         #[derive(serde::Serialize)]
         struct MyId(i64);
         #[derive(serde::Serialize)]
@@ -230,14 +237,17 @@ mod tests {
         let error = write(TEST, &MyTest { a: MyId(1), b: "" }).unwrap_err();
         assert!(error.starts_with("field a of record test: ") && error.contains("#[serde(transparent)]"), "{error}");
         let error = write(&format!(r#"["int", {TEST}]"#), &MyTest { a: MyId(1), b: "" }).unwrap_err();
-        assert!(error.contains("#[serde(rename = \"...\")] gives the type or variant that of its record"), "{error}");
+        assert!(
+            error.contains("#[serde(rename = \"...\")] to give the type or variant the name of its record"),
+            "{error}"
+        );
         let error = write(r#"{"type": "enum", "name": "S", "symbols": ["OPEN"]}"#, &State::Open).unwrap_err();
-        assert!(error.contains("#[serde(rename = \"...\")] gives a variant the name of its symbol"), "{error}");
+        assert!(error.contains("#[serde(rename = \"...\")] to give the variant the name of its symbol"), "{error}");
     }
 
-    /// Those of the specification's section on logical types.
+    /// Covers the types in the specification's section on logical types.
     #[test]
-    fn logical_types_are_written_as_avro_says() {
+    fn logical_types_match_the_specification() {
         use serde_bytes::ByteBuf;
         use uuid::Uuid;
         #[track_caller]

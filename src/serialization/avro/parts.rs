@@ -1,4 +1,4 @@
-//! The fields of a record and the elements of an array or a map, one after the other.
+//! Sequential access to the fields of a record and the elements of an array or a map.
 
 use apache_avro::Schema;
 use apache_avro::schema::RecordSchema;
@@ -7,20 +7,20 @@ use serde::de::{DeserializeSeed, MapAccess, SeqAccess};
 
 use super::reader::{Outcome, Reader, ends};
 
-/// The values within another one.
+/// Gives serde access to the fields or elements of a compound value.
 pub(super) struct Parts<'r, 'b, 's> {
     reader: Reader<'r, 'b, 's>,
     of: Of<'s>,
-    /// How many are left in this block, or how many fields have been read.
+    /// The number of elements left in the current block, or for a record the number of fields already read.
     count: usize,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Of<'s> {
-    /// Elements of an array or a map.
+    /// The elements of an array or a map, with their schema.
     Blocks(&'s Schema),
     Record(&'s RecordSchema),
-    /// The value is the only one.
+    /// The value itself, as the only element of a one-element tuple.
     Itself,
 }
 

@@ -1,9 +1,9 @@
-//! Gives serde what lies in bytes, by their schema.
+//! A serde deserializer for Avro's binary encoding, driven by the schema.
 //!
-//! The schema decides, and what a Rust type is called means nothing: a record is read as any struct with its fields. Only where
-//! a union has several records, and the type is no enum that could say which it is, has the struct to be called like its record;
-//! one would be taken for another. Everything else is as in apache-avro, which writes structs by any name, and reads them
-//! by one.
+//! Rust type names are ignored: a record can be read as any struct with its fields. The exception is a union with
+//! several records that is not read as an enum. There the struct must have its record's name, or one record could be
+//! mistaken for another. Everything else works as in `apache-avro`, which ignores struct names when writing but
+//! requires them when reading.
 
 use std::fmt::Display;
 
@@ -17,23 +17,23 @@ use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeser
 use super::parts::{Of, Parts};
 use super::translation::{take, take_whole};
 
-/// In a field of a record by this attribute lies what is in its only field.
+/// The attribute of a wrapper record that is read as the value of its only field.
 const UNION_OF_RECORDS: &str = "org.apache.avro.rust.union_of_records";
 
-/// A record by this attribute is a tuple.
+/// The attribute of a record that represents a tuple.
 const TUPLE: &str = "org.apache.avro.rust.tuple";
 
-/// A value that was not read yet.
+/// A serde deserializer for one Avro value.
 pub(super) struct Reader<'r, 'b, 's> {
-    /// The value, and all behind it.
+    /// The remaining input, starting with this value.
     rest: &'r mut &'b [u8],
-    /// Is no reference.
+    /// The value's schema, with references already resolved.
     schema: &'s Schema,
-    /// Those that references are to.
+    /// The named types that references can refer to.
     names: &'s NamesRef<'s>,
-    /// Which of its forms a type takes that has one for people.
+    /// Whether types with two representations use the human-readable one.
     is_text: bool,
-    /// Whether a struct has to be called like its record.
+    /// Whether the value is in a union with several records, so that a struct must have its record's name.
     is_one_of_several: bool,
 }
 
@@ -50,17 +50,17 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         Ok(Reader { rest, schema, names, is_text, is_one_of_several: false })
     }
 
-    /// What comes next, by this schema.
+    /// Returns a reader for the next value, which has the given schema.
     pub(super) fn part(&mut self, schema: &'s Schema) -> Outcome<Reader<'_, 'b, 's>> {
         Reader::new(self.rest, schema, self.names, self.is_text)
     }
 
-    /// The value once more, for who asked for a list of it alone.
+    /// Returns a reader for this same value, to read it as the element of a one-element tuple.
     pub(super) fn itself(&mut self) -> Reader<'_, 'b, 's> {
         Reader { rest: self.rest, ..*self }
     }
 
-    /// As [`part`](Self::part), of a field.
+    /// Returns a reader for a record field like [`part`](Self::part), and unwraps a wrapper record.
     pub(super) fn field(&mut self, schema: &'s Schema) -> Outcome<Reader<'_, 'b, 's>> {
         match resolve(schema, self.names)? {
             Schema::Record(record) if has(record, UNION_OF_RECORDS) && record.fields.len() == 1 => {
@@ -70,7 +70,7 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         }
     }
 
-    /// Of a union the value that is there.
+    /// If the schema is a union, reads the branch index and returns a reader for that branch.
     fn chosen(mut self) -> Outcome<Self> {
         if let Schema::Union(union) = self.schema {
             let (_, schema) = self.branch(union)?;
@@ -109,7 +109,7 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         self.take(LEN)?.try_into().map_err(Error::custom)
     }
 
-    /// A number that the schema keeps as an `int`, or as a `long`.
+    /// Reads an integer that the schema must declare as a `long` if `is_long` is set, and as an `int` otherwise.
     fn number<T: TryFrom<i64, Error: Display>>(mut self, is_long: bool, expected: &str) -> Outcome<T> {
         let fits = match self.schema {
             Schema::Int | Schema::Date | Schema::TimeMillis => !is_long,
@@ -126,7 +126,7 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         if fits { T::try_from(self.whole()?).map_err(Error::custom) } else { Err(self.unfit(expected)) }
     }
 
-    /// The bytes of a number that Avro has no type for.
+    /// Reads the bytes of an integer that Avro has no type for, and that is stored as the fixed type `name`.
     fn wide<const LEN: usize>(mut self, name: &str) -> Outcome<[u8; LEN]> {
         match self.schema {
             Schema::Fixed(fixed) if fixed.size == LEN && fixed.name.as_ref() == name => self.array(),
@@ -134,14 +134,14 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         }
     }
 
-    /// The record there, if a struct by this name can be it.
+    /// Returns the value's record schema, if it can be read as a struct called `name`.
     fn record(&self, name: &str) -> Outcome<&'s RecordSchema> {
         match self.schema {
             Schema::Record(record) if self.is_one_of_several && record.name.name() != name => {
                 let there = record.name.name();
                 Err(Error::custom(format!(
-                    "record {there} of a union is no {name}: read the union as an enum with a variant for each branch, or give \
-                     the struct the record's name with #[serde(rename = \"{there}\")]"
+                    "record {there} of a union is not a {name}: read the union as an enum with a variant for \
+                     each branch, or give the struct the record's name with #[serde(rename = \"{there}\")]"
                 )))
             }
             Schema::Record(record) => Ok(record),
@@ -158,11 +158,11 @@ impl<'r, 'b, 's> Reader<'r, 'b, 's> {
         Ok(Parts::new(self, Of::Blocks(element), count))
     }
 
-    /// The number of elements in the next block.
+    /// Reads the number of elements in the next block of an array or a map.
     pub(super) fn block(&mut self) -> Outcome<usize> {
         let count = self.whole()?;
         if count < 0 {
-            self.whole()?; // the number of its bytes
+            self.whole()?; // the block's size in bytes
         }
         usize::try_from(count.unsigned_abs()).map_err(Error::custom)
     }
@@ -255,9 +255,10 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
             Schema::Array(_) => this.deserialize_seq(visitor),
             Schema::Record(record) if has(record, TUPLE) => this.deserialize_tuple(record.fields.len(), visitor),
             Schema::Map(_) | Schema::Record(_) => this.deserialize_map(visitor),
-            // As in JSON: who asks so cannot take an enum, such as a struct with flattened fields.
+            // Visit the symbol as a string, as in JSON. Callers of `deserialize_any`, such as flattened structs, cannot
+            // accept an enum.
             Schema::Enum(symbols) => visitor.visit_str(this.symbol(symbols)?),
-            Schema::Union(_) | Schema::Ref { .. } => Err(this.unfit("a type")), // in a union there is none
+            Schema::Union(_) | Schema::Ref { .. } => Err(this.unfit("a type")), // a union cannot contain a union
         }
     }
 
@@ -286,7 +287,7 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
-        self.deserialize_string(visitor) // who expects a character takes a text of one
+        self.deserialize_string(visitor) // serde's char visitor accepts a one-character string
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Outcome<V::Value> {
@@ -438,7 +439,7 @@ impl<'de> Deserializer<'de> for Reader<'_, '_, '_> {
     }
 }
 
-/// The branch of a union, which is the variant of an enum with the same number.
+/// The branch of a union, read as the enum variant with the same index.
 struct Branch<'r, 'b, 's> {
     number: u32,
     value: Reader<'r, 'b, 's>,
@@ -530,12 +531,12 @@ mod tests {
     ]}"#;
 
     proptest! {
-        /// Where the names are the same.
+        /// Rust and Avro names are equal here, because `apache-avro` requires that.
         #[test]
-        fn values_are_those_of_apache_avro(bytes in prop::collection::vec(prop_oneof![4 => 0..6_u8, 1 => any::<u8>()], 0..40)) {
+        fn decoded_values_match_apache_avro(bytes in prop::collection::vec(prop_oneof![4 => 0..6_u8, 1 => any::<u8>()], 0..40)) {
             let schema = AvroSchema::parse(SCHEMA).unwrap();
             let resolution = Resolution::new(&schema, &schema).unwrap();
-            // From the front, so that few are too long.
+            // Try every prefix, because most random inputs have trailing bytes.
             for len in 0..=bytes.len() {
                 let bytes = &bytes[..len];
                 if resolution.translate(bytes).is_err() {
@@ -546,7 +547,7 @@ mod tests {
                 let reader = Reader::new(rest, schema.schema(), names.get_names(), false).unwrap();
                 let theirs = GenericDatumReader::builder(schema.schema()).human_readable(false).build().unwrap();
                 let theirs = theirs.read_deser::<R>(&mut &bytes[..]).map_err(drop);
-                // NaN is none of itself.
+                // Compare the debug output, because NaN is not equal to itself.
                 prop_assert_eq!(format!("{:?}", R::deserialize(reader).map_err(drop)), format!("{theirs:?}"));
             }
         }

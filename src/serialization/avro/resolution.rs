@@ -1,7 +1,7 @@
-//! How a value that was written by one schema is read by another: Avro's schema resolution.
+//! Avro's schema resolution: how a value written with one schema is read with another.
 //!
-//! Two schemas are compared once, into a list of steps. A [translation](super::translation) then makes of the bytes by the
-//! writer's schema those by the reader's, and the value is read from these as if it had been written so.
+//! Two schemas are compared once, which yields a tree of steps. A [translation](super::translation) then converts the
+//! writer's encoding to the reader's, and the value is deserialized from the result.
 
 use std::collections::HashMap;
 use std::mem::discriminant;
@@ -15,37 +15,37 @@ use apache_avro::schema::{
 use super::defaults::default_bytes;
 use super::schema::AvroSchema;
 
-/// What to do with the bytes of each value of a writer's schema.
+/// The steps that convert a value from a writer schema to a reader schema.
 #[derive(Debug)]
 pub(super) struct Resolution {
     pub(super) root: Step,
-    /// Those of the records, which may contain themselves.
+    /// The steps for record types. They are referenced by index, because records can be recursive.
     pub(super) records: Vec<Fields>,
-    /// The first value that the writer's schema allows and the reader's does not.
+    /// The first incompatibility that affects only some of the values that the writer schema allows.
     gap: Option<String>,
 }
 
 #[derive(Debug)]
 pub(super) enum Step {
-    /// So many bytes stay.
+    /// Copy this many bytes.
     Fixed(usize),
     Boolean,
-    /// An `int` or a `long` stays, or becomes another number.
+    /// Copy an `int` or a `long`, or promote it to a floating-point number.
     Whole(Number),
     FloatToDouble,
-    /// A length and so many bytes stay.
+    /// Copy a length prefix and that many bytes.
     Sized,
-    /// The reader's number of each symbol.
+    /// Map each of the writer's symbols to the reader's index, or to an error.
     Enum(Vec<Result<i64, String>>),
     Array(Box<Step>),
     Map(Box<Step>),
-    /// One for each branch of the writer's union.
+    /// Apply the step for the branch that the writer's union holds.
     Union(Vec<Step>),
-    /// A value that becomes this branch of the reader's union.
+    /// Write the value as this branch of the reader's union.
     Branch(i64, Box<Step>),
-    /// A record: the place among [`Resolution::records`].
+    /// Apply the record steps at this index of [`Resolution::records`].
     Record(usize),
-    /// The reader's schema has no such value.
+    /// Fail with this reason, because the reader schema cannot represent the value.
     Refused(String),
 }
 
@@ -56,32 +56,34 @@ pub(super) enum Number {
     Double,
 }
 
-/// The fields of a record.
+/// The steps that convert the fields of a record.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
-    /// In the writer's order, also for those that the reader has not.
+    /// One step for each field in the writer's order, including fields that the reader lacks.
     pub(super) steps: Vec<Step>,
-    /// In the reader's order, unless both are the same.
+    /// The source of each field in the reader's order, or `None` if both schemas have the same fields in the same
+    /// order.
     pub(super) places: Option<Vec<Place>>,
 }
 
 #[derive(Debug)]
 pub(super) enum Place {
-    /// The writer's field with this number.
+    /// The writer's field with this index.
     Written(usize),
-    /// The reader's default.
+    /// The encoded default value from the reader schema.
     Default(Vec<u8>),
 }
 
 impl Resolution {
-    /// Compares two schemas.
+    /// Resolves the schema `writer` against the schema `reader`.
     ///
-    /// Rule: Avro 1.12 specification, "Schema Resolution". Beyond it, two logical types that differ are refused, where the
-    /// specification would read one as the other: milliseconds as microseconds, and decimals with their point elsewhere.
+    /// This follows "Schema Resolution" in the Avro 1.12 specification. In addition, it rejects different logical types
+    /// that the specification would read as each other, such as milliseconds and microseconds, or decimals with
+    /// different scales.
     ///
     /// # Errors
     ///
-    /// Why no value can be read.
+    /// Returns the reason if no value of the writer schema can be read.
     pub(super) fn new(writer: &AvroSchema, reader: &AvroSchema) -> Result<Self, String> {
         let undefined = |error: apache_avro::Error| error.to_string();
         let (written, read) = (writer.all_names().map_err(undefined)?, reader.all_names().map_err(undefined)?);
@@ -96,13 +98,14 @@ impl Resolution {
         Ok(Resolution { root, records: comparison.records, gap: comparison.gap })
     }
 
-    /// Why some of the values that the writer's schema allows cannot be read, if there are such.
+    /// Returns why some values that the writer schema allows cannot be read, or `None` if all can.
     pub(super) fn gap(&self) -> Option<&str> {
         self.gap.as_deref()
     }
 }
 
-/// Whose names a schema uses. What the reader does not want is read as it was written: both sides are the writer's then.
+/// The schema whose named types a reference refers to. A field that the reader ignores is resolved against itself, so
+/// both sides are then the writer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Side {
     Written,
@@ -115,12 +118,12 @@ struct Comparison<'s> {
     written: &'s NamesRef<'s>,
     read: &'s NamesRef<'s>,
     records: Vec<Fields>,
-    /// Pairs of records that were compared, or are being compared, by their addresses.
+    /// The index in `records` of each pair of records that was or is being compared, keyed by their addresses.
     known: HashMap<[*const RecordSchema; 2], usize>,
     gap: Option<String>,
 }
 
-/// A schema without its logical type, whose names are resolved.
+/// The underlying type of a schema, without its logical type and with references resolved.
 #[derive(Clone, Copy)]
 enum Base<'s> {
     Null,
@@ -195,7 +198,7 @@ impl<'s> Comparison<'s> {
         })
     }
 
-    /// Each branch that was written, whatever the reader has. Only one that no value can pass is an error.
+    /// Resolves each branch of the writer's union. It fails only if no branch can be read.
     fn union(&mut self, union: &'s UnionSchema, side: Side, reader: Sided<'s>) -> Result<Step, String> {
         let (mut steps, mut refused) = (Vec::new(), None);
         for variant in union.variants() {
@@ -213,7 +216,8 @@ impl<'s> Comparison<'s> {
         }
     }
 
-    /// The branch of the reader's union that a value becomes: the one of the same type and name, else the first that fits.
+    /// Chooses the branch of the reader's union for a value: the branch with the same type and name, or else the first
+    /// that matches.
     fn branch(&mut self, writer: Sided<'s>, union: &'s UnionSchema, side: Side) -> Result<Step, String> {
         let written = self.resolved(writer)?;
         let mut order = Vec::new();
@@ -233,7 +237,7 @@ impl<'s> Comparison<'s> {
             }
             self.gap = gap;
         }
-        Err(reasons.into_iter().next().unwrap_or_else(|| "a union without branches is expected".to_owned()))
+        Err(reasons.into_iter().next().unwrap_or_else(|| "the reader's union has no branches".to_owned()))
     }
 
     fn symbols(&mut self, from: &EnumSchema, to: &EnumSchema) -> Step {
@@ -241,7 +245,7 @@ impl<'s> Comparison<'s> {
         let default = to.default.as_ref().and_then(number);
         let numbers = from.symbols.iter().map(|symbol| match number(symbol).or(default) {
             Some(number) => Ok(i64::try_from(number).unwrap_or_default()),
-            None => Err(format!("{symbol} is no symbol of {}", to.name)),
+            None => Err(format!("{symbol} is not a symbol of {}", to.name)),
         });
         let numbers: Vec<_> = numbers.collect();
         self.gap = self.gap.take().or_else(|| numbers.iter().find_map(|number| number.clone().err()));
@@ -259,7 +263,7 @@ impl<'s> Comparison<'s> {
         self.records.push(Fields::default());
         let (fields, outcome) = match self.fields(writer, reader) {
             Ok(fields) => (fields, Ok(Step::Record(index))),
-            // Records within this one, which were found readable, may refer to it.
+            // Nested records that were already resolved may refer to this index, so it must hold a failing step.
             Err(reason) => (Fields { steps: vec![Step::Refused(reason.clone())], places: None }, Err(reason)),
         };
         if let Some(place) = self.records.get_mut(index) {
@@ -273,7 +277,7 @@ impl<'s> Comparison<'s> {
         (from, written): (&'s RecordSchema, Side),
         (to, read): (&'s RecordSchema, Side),
     ) -> Result<Fields, String> {
-        // The writer's field of the same name, or of a former one. No two fields of a schema share a name, aliases included.
+        // Find the writer's field by name or alias. Names and aliases are unique within a schema.
         let named = |name: &String| from.fields.iter().position(|field| field.name == *name);
         let source = |field: &RecordField| named(&field.name).or_else(|| field.aliases.iter().find_map(named));
         let sources: Vec<_> = to.fields.iter().map(source).collect();
@@ -286,7 +290,10 @@ impl<'s> Comparison<'s> {
                     Place::Default(default_bytes(&field.schema, names, default).map_err(within(&field.name))?)
                 }
                 (None, None) => {
-                    return Err(format!("{} has no field {}, which has no default", from.name, field.name));
+                    return Err(format!(
+                        "the written record {} has no field {}, and the reader's field has no default",
+                        from.name, field.name
+                    ));
                 }
             });
         }
@@ -305,7 +312,7 @@ impl<'s> Comparison<'s> {
 
 fn base(schema: &Schema) -> Base<'_> {
     match schema {
-        Schema::Null | Schema::Ref { .. } => Base::Null, // names are resolved
+        Schema::Null | Schema::Ref { .. } => Base::Null, // references are already resolved
         Schema::Boolean => Base::Boolean,
         Schema::Int | Schema::Date | Schema::TimeMillis => Base::Int,
         Schema::Long
@@ -333,12 +340,12 @@ fn base(schema: &Schema) -> Base<'_> {
     }
 }
 
-/// The same bytes would mean another time, or another number.
+/// Returns a reason if the logical types differ so that the same bytes would mean a different time or number.
 fn difference_in_meaning(written: &Schema, read: &Schema) -> Option<String> {
     if let (Schema::Decimal(from), Schema::Decimal(to)) = (written, read) {
         let fits = from.scale == to.scale && from.precision <= to.precision;
         let numbers = |decimal: &apache_avro::schema::DecimalSchema| {
-            format!("{} digits, {} of them behind the point", decimal.precision, decimal.scale)
+            format!("precision {} and scale {}", decimal.precision, decimal.scale)
         };
         return (!fits).then(|| format!("a decimal has {}, and is expected to have {}", numbers(from), numbers(to)));
     }
@@ -365,7 +372,8 @@ fn is_logical(schema: &Schema) -> bool {
     )
 }
 
-/// Types with names are the same if their names are, whatever their namespaces, or if the reader has the writer's as an alias.
+/// Checks that two named types match. They do if their names are equal, ignoring namespaces, or if the reader has the
+/// writer's name as an alias.
 fn check_names(written: &Schema, read: &Schema) -> Result<(), String> {
     let (Some(from), Some(to)) = (written.name(), read.name()) else { return Ok(()) };
     let is_alias = || read.aliases().is_some_and(|aliases| aliases.iter().any(|alias| alias.name() == from.name()));
@@ -388,12 +396,12 @@ mod tests {
         AvroSchema::parse(schema).unwrap()
     }
 
-    /// A value as its schema writes it.
+    /// Encodes a JSON value with `schema`.
     fn bytes(schema: &AvroSchema, value: &str) -> Vec<u8> {
         default_bytes(schema.schema(), schema.all_names().unwrap().get_names(), &value.parse().unwrap()).unwrap()
     }
 
-    /// What was written as `value` is read as `expected`.
+    /// Asserts that `value`, written with the schema `writer`, is read as `expected` with the schema `reader`.
     #[track_caller]
     fn reads((writer, value): (&str, &str), (reader, expected): (&str, &str)) {
         let (writer, reader) = (parse(writer), parse(reader));
@@ -402,7 +410,7 @@ mod tests {
         assert_eq!(resolution.translate(&written).unwrap(), bytes(&reader, expected), "{resolution:?}");
     }
 
-    /// Why nothing can be read, or else the gap.
+    /// Returns why no value, or some values, of the schema `writer` cannot be read with the schema `reader`.
     #[track_caller]
     fn refuses(writer: &str, reader: &str) -> String {
         match Resolution::new(&parse(writer), &parse(reader)) {
@@ -420,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_found_by_their_names() {
+    fn fields_are_matched_by_name() {
         let (a, b) = (field("a", "\"int\""), field("b", "\"string\""));
         let written = record(&format!("{a}, {b}"));
         let value = (written.as_str(), r#"{"a": 1, "b": "x"}"#);
@@ -435,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_are_former_names() {
+    fn aliases_match_renamed_fields_and_records() {
         let written = record(&format!("{}, {}", field("a", "\"int\""), field("b", "\"int\"")));
         let renamed = |name: &str, alias: &str| {
             format!(r#"{{"name": "{name}", "aliases": ["{alias}"], "type": "int", "default": 0}}"#)
@@ -450,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_texts_are_promoted() {
+    fn numbers_are_promoted_and_strings_convert_to_bytes() {
         for (from, wider) in [
             ("int", &["int", "long", "float", "double"][..]),
             ("long", &["long", "float", "double"]),
@@ -492,17 +500,17 @@ mod tests {
         assert!(resolution.translate(&bytes(&text, "\"a\"")).unwrap_err().to_string().contains("String was written"));
         assert!(resolution.gap().is_some());
         refuses(r#"["null", "string"]"#, "\"long\"");
-        // The same type, though a wider one comes first.
+        // The branch with the same type wins, even if a wider type comes first.
         let (int, union) = (parse("\"int\""), parse(r#"["double", "int"]"#));
         assert_eq!(*Resolution::new(&int, &union).unwrap().translate(&[2]).unwrap(), [2, 2]);
     }
 
     #[test]
-    fn enums_and_fixed_bytes_keep_their_names() {
+    fn enum_symbols_match_by_name_and_fixed_sizes_must_be_equal() {
         let symbols = |symbols: &str| format!(r#"{{"type": "enum", "name": "E", "symbols": [{symbols}]}}"#);
         let (ab, ca) = (symbols(r#""a", "b""#), symbols(r#""c", "a""#));
         reads((&ab, "\"a\""), (&ca, "\"a\""));
-        assert!(refuses(&ab, &ca).contains("b is no symbol of E"));
+        assert!(refuses(&ab, &ca).contains("b is not a symbol of E"));
         let with_default = ca.replace("\"symbols\"", "\"default\": \"c\", \"symbols\"");
         reads((&ab, "\"b\""), (&with_default, "\"c\""));
         let fixed = |size| format!(r#"{{"type": "fixed", "name": "F", "size": {size}}}"#);
@@ -511,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn logical_types_that_mean_something_else_are_refused() {
+    fn different_logical_types_are_rejected() {
         let logical = |base: &str, name: &str| format!(r#"{{"type": "{base}", "logicalType": "{name}"}}"#);
         let (millis, micros) = (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"));
         assert!(refuses(&millis, &micros).contains("TimestampMillis was written"));
@@ -523,12 +531,12 @@ mod tests {
             format!(r#"{{"type": "bytes", "logicalType": "decimal", "precision": {precision}, "scale": {scale}}}"#)
         };
         reads((&decimal(4, 2), "\"a\""), (&decimal(6, 2), "\"a\""));
-        assert!(refuses(&decimal(4, 2), &decimal(4, 3)).contains("behind the point"));
+        assert!(refuses(&decimal(4, 2), &decimal(4, 3)).contains("precision 4 and scale 3"));
         refuses(&decimal(6, 2), &decimal(4, 2));
     }
 
     #[test]
-    fn records_that_contain_themselves_are_compared() {
+    fn recursive_records_are_resolved_with_a_depth_limit() {
         let list = |value: &str| record(&format!("{}, {value}", field("next", r#"["null", "R"]"#)));
         let (ints, longs, texts) = (field("v", "\"int\""), field("v", "\"long\""), field("v", "\"string\""));
         reads(
@@ -536,17 +544,17 @@ mod tests {
             (&list(&longs), r#"{"next": {"next": null, "v": 2}, "v": 1}"#),
         );
         assert!(refuses(&list(&texts), &list(&longs)).starts_with("v: "));
-        // What was found readable within a record that is not, in a union that has another branch, is none.
+        // A nested reference to an unreadable record stays unreadable, even in a union with another branch.
         let (writer, reader) = (parse(&list(&texts)), parse(&format!("[{}, \"null\"]", list(&longs))));
         refuses(writer.text(), reader.text());
         let deep = bytes(&parse(&list(&ints)), r#"{"next": null, "v": 1}"#);
         let deep = [vec![2; 1_000_000], deep].concat();
         let same = Resolution::new(&parse(&list(&ints)), &parse(&list(&ints))).unwrap();
-        assert!(same.translate(&deep).unwrap_err().to_string().contains("records in one another"));
+        assert!(same.translate(&deep).unwrap_err().to_string().contains("nested records"));
     }
 
     #[test]
-    fn defaults_are_written_as_their_schema_says() {
+    fn defaults_are_encoded_with_their_field_schema() {
         let with_default = |schema: &str, default: &str| {
             record(&format!(r#"{{"name": "a", "type": {schema}, "default": {default}}}"#))
         };

@@ -1,4 +1,4 @@
-//! A schema as it was given, and what is known of it.
+//! A parsed Avro schema with its text and id.
 
 use apache_avro::Schema;
 use apache_avro::schema::{Name, ResolvedSchema};
@@ -7,19 +7,19 @@ use md5::{Digest, Md5};
 use crate::sync::Arc;
 use crate::types::RecordPart;
 
-/// Characters of a schema in an error.
+/// The maximum number of characters of a schema in an error message.
 const SHOWN_MAX: usize = 500;
 
-/// First byte of an id that is a schema's digest, of 16 bytes.
+/// The first byte of a schema id that holds a 16-byte digest.
 const DIGEST: u8 = 1;
 
-/// First byte of an id that is a number, of four bytes.
+/// The first byte of a schema id that holds a four-byte registry id.
 const NUMBER: u8 = 0;
 
-/// Bytes in front of a value by which its schema is found.
+/// The length of the registry prefix before a value.
 const PREFIX_LEN: usize = 5;
 
-/// A schema, which is cheap to clone.
+/// A parsed schema, which is cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct AvroSchema(Arc<Parsed>);
 
@@ -31,20 +31,20 @@ struct Parsed {
     id: SchemaId,
 }
 
-/// What names a schema in a record, in its header or in front of its value: the same bytes as with Confluent's serializers.
+/// The id of a schema in a record's header or value prefix. It has the same bytes as with Confluent's serializers.
 pub(super) type SchemaId = Arc<[u8]>;
 
-/// The id that a registry has given to a schema.
+/// Returns the value prefix for the registry id `number`.
 pub(super) fn prefix(number: i32) -> SchemaId {
     [&[NUMBER][..], &number.to_be_bytes()].concat().into()
 }
 
-/// Parts a value from the id in front of it.
+/// Splits `bytes` into the registry prefix and the value.
 pub(super) fn split_prefix(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(PREFIX_LEN).filter(|(id, _)| id.first() == Some(&NUMBER))
 }
 
-/// The header that has the id of the schema of a key or value.
+/// Returns the name of the header that holds the schema id of a key or a value.
 pub(super) fn header_name(part: RecordPart) -> &'static str {
     match part {
         RecordPart::Key => "__key_schema_id",
@@ -56,7 +56,7 @@ impl AvroSchema {
     pub(super) fn parse(text: &str) -> Result<Self, apache_avro::Error> {
         let schema = Schema::parse_str(text)?;
         let text = without_spaces(text);
-        // A registry that has the same text calls it the same.
+        // A registry computes the same id for the same text.
         let digest = Md5::digest(text.as_bytes());
         let id = [&[DIGEST][..], &digest[..]].concat().into();
         Ok(AvroSchema(Arc::new(Parsed { references: References::of(&schema), schema, text: text.into(), id })))
@@ -66,12 +66,12 @@ impl AvroSchema {
         &self.0.schema
     }
 
-    /// As it was given, without spaces.
+    /// Returns the schema's original text without whitespace.
     pub(super) fn text(&self) -> &Arc<str> {
         &self.0.text
     }
 
-    /// Its text for errors, which may be as long as a schema likes to be.
+    /// Returns the schema's text, truncated for use in error messages.
     pub(super) fn shown(&self) -> String {
         let mut shown: String = self.text().chars().take(SHOWN_MAX).collect();
         if shown.len() < self.text().len() {
@@ -80,17 +80,18 @@ impl AvroSchema {
         shown
     }
 
-    /// What it is called in the header of records: the same for the same text, whoever asks.
+    /// Returns the id that record headers carry. It depends only on the schema's text.
     pub(super) fn id(&self) -> &SchemaId {
         &self.0.id
     }
 
-    /// Its full name, if it has one.
+    /// Returns the schema's full name, if it is a named type.
     pub(super) fn name(&self) -> Option<&str> {
         self.schema().name().map(AsRef::as_ref)
     }
 
-    /// Whether it is a later state of `earlier`: it has its name, or that as an alias.
+    /// Returns whether this schema is a later version of `earlier`, that is, whether it has `earlier`'s name as its
+    /// name or as an alias.
     pub(super) fn follows(&self, earlier: &AvroSchema) -> bool {
         let Some(earlier) = earlier.schema().name() else { return false };
         let aliases = self.schema().aliases().into_iter().flatten();
@@ -98,24 +99,25 @@ impl AvroSchema {
             || aliases.into_iter().any(|alias| alias.fullname(None) == earlier.as_ref())
     }
 
-    /// Whether a record of it can contain itself.
+    /// Returns whether the schema has a recursive record.
     pub(super) fn contains_itself(&self) -> bool {
         self.0.references == References::ToItself
     }
 
-    /// All types with a name.
+    /// Returns all named types in the schema.
     pub(super) fn all_names(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
         ResolvedSchema::new(self.schema())
     }
 
-    /// The types that names in the schema can refer to. Where none does, nothing is spent on them.
+    /// Returns the named types that references can refer to. For a schema without references it skips the work and
+    /// returns none.
     pub(super) fn names(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
         let refers = self.0.references != References::No;
         ResolvedSchema::new_with_schemata(if refers { vec![&self.0.schema] } else { Vec::new() })
     }
 }
 
-/// The JSON text without what its tokens are spaced with, so that its layout does not make it another schema.
+/// Removes the whitespace between JSON tokens, so that formatting does not change a schema's id.
 fn without_spaces(json: &str) -> String {
     let (mut in_text, mut is_escaped) = (false, false);
     json.chars()
@@ -128,14 +130,14 @@ fn without_spaces(json: &str) -> String {
         .collect()
 }
 
-/// What the names in a schema refer to.
+/// The kinds of named-type references that a schema contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum References {
-    /// There are none.
+    /// The schema has no references.
     No,
-    /// To types that are defined elsewhere in it.
+    /// The schema refers to types that are defined elsewhere in it.
     ToOthers,
-    /// Also to a record from within itself.
+    /// A record refers to itself, directly or through a nested type.
     ToItself,
 }
 
@@ -144,7 +146,7 @@ impl References {
         References::within(schema, &mut Vec::new())
     }
 
-    /// Those in `schema`, which lies in these records.
+    /// Classifies the references in `schema`, which is nested in `records`.
     fn within<'s>(schema: &'s Schema, records: &mut Vec<&'s Name>) -> Self {
         match schema {
             Schema::Ref { name } if records.contains(&name) => References::ToItself,
@@ -170,12 +172,12 @@ impl References {
 mod tests {
     use super::*;
 
-    /// The digest is that of a test of Confluent's registry (`MD5.ofSchema`).
+    /// The expected digest comes from a test of Confluent's registry (`MD5.ofSchema`).
     #[test]
-    fn a_schema_is_called_as_a_registry_calls_it() {
+    fn schema_id_matches_the_confluent_registry() {
         let text = r#"{ "type": "record", "name": "myrecord",
             "fields": [{"type": "string", "default": null, "name": "f"}] }"#;
-        // Its default is none of a string, which this crate refuses.
+        // The schema cannot be parsed, because null is not a valid default for a string. Only its text is hashed.
         let text = without_spaces(text);
         assert_eq!(
             text,
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn spaces_in_texts_belong_to_the_schema() {
+    fn whitespace_inside_json_strings_is_preserved() {
         assert_eq!(without_spaces(r#"{ "a b\" c\\" : " \" " }"#), r#"{"a b\" c\\":" \" "}"#);
     }
 }

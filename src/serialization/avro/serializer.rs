@@ -1,4 +1,4 @@
-//! Writing Avro.
+//! The Avro serializer.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
@@ -13,14 +13,15 @@ use crate::serialization::{AddedHeaders, Schemas, Serializer, SerializerError};
 use crate::sync::{Arc, OnceLock};
 use crate::types::RecordPart;
 
-/// Anything that is [`serde::Serialize`] and fits a schema, in Avro's binary encoding. With cargo feature `avro`.
+/// Serializes any [`serde::Serialize`] value that matches a schema, in Avro's binary encoding. Requires the feature
+/// `avro`.
 ///
-/// The bytes are those of the value and nothing else. Which schema wrote them is said in a header of the record,
-/// `__value_schema_id` or `__key_schema_id`, where this is the serializer of a [`typed::Producer`](crate::typed::Producer), and the
-/// schema is kept in the data directory. [The manual](crate::manual::avro) says how schemas change.
+/// The output contains only the value. In a [`typed::Producer`](crate::typed::Producer), the schema is stored in the
+/// data directory, and its id is added as the header `__value_schema_id` or `__key_schema_id`. [The
+/// manual](crate::manual::avro) explains schema evolution.
 ///
-/// A record of the schema is a struct with the same fields, whatever it is called. [The manual](crate::manual::avro#types) says
-/// where names count.
+/// An Avro record maps to any struct with the same fields, regardless of the struct's name. [The
+/// manual](crate::manual::avro#types) lists the cases in which names matter.
 ///
 /// ```
 /// use thalweg::Headers;
@@ -52,7 +53,7 @@ pub struct AvroSerializer {
     form: Form,
 }
 
-/// Where the schema is kept, and whether it is there.
+/// The schema store, the header for the schema id, and whether the schema is already stored.
 #[derive(Clone, Debug)]
 struct Home {
     schemas: Arc<dyn Schemas>,
@@ -60,16 +61,16 @@ struct Home {
     is_kept: OnceLock<()>,
 }
 
-/// A panic leaves nothing half done: a schema is kept, or is not.
+/// A panic cannot leave inconsistent state, because the schema is either stored or not.
 impl UnwindSafe for Home {}
 impl RefUnwindSafe for Home {}
 
 impl AvroSerializer {
-    /// Writes by `schema`, which is JSON.
+    /// Creates a serializer with the writer schema `schema`, given as JSON.
     ///
     /// # Errors
     ///
-    /// What is wrong with the schema.
+    /// Fails if the schema is invalid.
     pub fn new(schema: &str) -> Result<Self, SerializerError> {
         let schema = AvroSchema::parse(schema)?;
         Ok(AvroSerializer {
@@ -81,26 +82,26 @@ impl AvroSerializer {
         })
     }
 
-    /// Refuses to write, already when the producer is made, if the schema has changed in another way than this allows. By default
-    /// readers by the new schema have to be able to read what the last one wrote.
+    /// Sets which schema changes are allowed. The check runs when the producer is created, and an incompatible schema
+    /// makes every send fail. By default, the new schema must be able to read data written with the previous one.
     pub fn compatibility(mut self, allowed: SchemaCompatibility) -> Self {
         self.compatibility = allowed;
         self
     }
 
-    /// Puts in front of each value what serializers with a schema registry do: a zero byte and the number that the registry has
-    /// given to the schema, in four bytes. There is no header then.
+    /// Writes the prefix of schema registry serializers before each value, instead of a header: a zero byte and the
+    /// registry's four-byte schema id.
     pub fn with_prefix(mut self, id: i32) -> Self {
         self.prefix = Some(prefix(id));
         self
     }
 
-    /// What names the schema in its records.
+    /// Returns the id that identifies the schema in records.
     fn id(&self) -> &SchemaId {
         self.prefix.as_ref().unwrap_or(self.schema.id())
     }
 
-    /// Sees to it that who reads a record finds the schema. Where that has failed, it is tried again for the next record.
+    /// Stores the schema, so that readers can find it. After a failure, the next record retries.
     fn keep_schema(&self, home: &Home) -> Result<(), SerializerError> {
         if home.is_kept.get().is_none() {
             let allow = |earlier: &[Arc<str>]| self.compatibility.check(&self.schema, earlier);
@@ -127,7 +128,7 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
             (None, Some(home)) => {
                 let header = (home.header, Some(&**self.id()));
                 if !headers.iter().any(|other| other == header) {
-                    headers.add(header.0, header.1); // once for all elements of a list
+                    headers.add(header.0, header.1); // only once for all elements of a list
                 }
             }
             (None, None) => {}
@@ -148,21 +149,24 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
     }
 }
 
-/// Says where the value does not fit, without the whole schema, and what gives it the name that its schema has.
+/// Rewrites an error to name the mismatch without printing the whole schema, and to suggest the serde attribute that
+/// fixes a wrong name.
 #[cold]
 fn explained(error: apache_avro::Error) -> SerializerError {
     let mut reason = match error.into_details() {
-        Details::SerializeValueWithSchema { value_type, value, .. } => format!("a {value_type} does not fit: {value}"),
+        Details::SerializeValueWithSchema { value_type, value, .. } => {
+            format!("a {value_type} does not match the schema: {value}")
+        }
         Details::SerializeRecordFieldWithSchema { field_name, record_schema, error } => {
             format!("field {field_name} of record {}: {error}", record_schema.name)
         }
         details => return apache_avro::Error::new(details).into(),
     };
     if reason.contains("Schema::Record(name: ") {
-        reason += "; names count there: #[serde(rename = \"...\")] gives the type or variant that of its record, and \
-                   #[serde(transparent)] writes a struct of one value as that value";
+        reason += "; names must match here: use #[serde(rename = \"...\")] to give the type or variant the name of its \
+         record, or #[serde(transparent)] to write a single-field struct as its value";
     } else if reason.contains("Expected symbol ") {
-        reason += "; #[serde(rename = \"...\")] gives a variant the name of its symbol";
+        reason += "; use #[serde(rename = \"...\")] to give the variant the name of its symbol";
     }
     reason.into()
 }

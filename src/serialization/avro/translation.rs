@@ -1,34 +1,34 @@
-//! Makes of the bytes by one schema those by another.
+//! Conversion of an encoded value from its writer schema to a reader schema.
 
 use std::borrow::Cow;
 
 use super::resolution::{Fields, Number, Place, Resolution, Step};
 use crate::serialization::DeserializerError;
 
-/// Elements of arrays that take no bytes, such as nulls, in one value: their number is not bounded by the bytes there are, and
-/// ten bytes can claim more than a reader could count in a year.
+/// The maximum number of zero-length elements, such as nulls, in one value. The input length does not bound their
+/// number, so ten bytes could otherwise cause an almost endless loop.
 const WEIGHTLESS_MAX: u64 = 1 << 20;
 
-/// Records in one another: a schema that contains itself allows any number, and each takes a piece of the thread's stack.
+/// The maximum nesting depth of records. A recursive schema allows any depth, and each level uses stack space.
 const DEPTH_MAX: usize = 128;
 
-/// Bytes by which a value may grow before its memory does.
+/// Extra capacity in bytes for the output buffer, so that a slightly longer result needs no reallocation.
 const SPARE: usize = 64;
 
-/// What each byte of a number adds to it.
+/// The number of payload bits in each byte of a varint.
 const BITS: u32 = 7;
 
-/// Bytes of the longest number.
+/// The maximum length of a varint in bytes.
 const WHOLE_LEN_MAX: usize = 10;
 
 impl Resolution {
-    /// The value in `bytes`, as the reader's schema writes it: the same bytes, where nothing is different.
+    /// Returns the value in `bytes` in the reader schema's encoding. The input is borrowed if it needs no change.
     ///
-    /// No length and no count is believed before the bytes are there, so that who reads the outcome may believe them.
+    /// Every length and count is validated against the input, so the deserializer can trust those in the result.
     ///
     /// # Errors
     ///
-    /// What is wrong with the bytes, or why the reader's schema has no such value.
+    /// Fails if the input is malformed, or if the reader schema cannot represent the value.
     pub(super) fn translate<'a>(&self, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, DeserializerError> {
         let mut translation = Translation {
             records: &self.records,
@@ -45,20 +45,20 @@ impl Resolution {
                 translation.drop_since(&[]);
                 Ok(translation.out.into())
             }
-            len => Err(format!("{len} bytes behind the value").into()),
+            len => Err(format!("{len} trailing bytes after the value").into()),
         }
     }
 }
 
 struct Translation<'a> {
     records: &'a [Fields],
-    /// What was not read yet.
+    /// The unread input.
     rest: &'a [u8],
-    /// What was read and stays as it is, and `rest` behind it.
+    /// The input that was read and must still be copied unchanged to `out`, followed by `rest`.
     kept: &'a [u8],
-    /// What comes before that.
+    /// The output that precedes `uncopied`.
     out: Vec<u8>,
-    /// How many more elements may take no bytes.
+    /// The remaining budget of zero-length elements.
     weightless: u64,
     depth: usize,
 }
@@ -75,7 +75,7 @@ impl<'a> Translation<'a> {
             Step::Boolean => {
                 let byte = self.take(1)?;
                 if !matches!(byte, [0 | 1]) {
-                    return Err(format!("byte {byte:?} is no boolean").into());
+                    return Err(format!("byte {byte:?} is not a valid boolean").into());
                 }
             }
             Step::Whole(Number::Same) => {
@@ -135,10 +135,10 @@ impl<'a> Translation<'a> {
             }
             Step::Record(index) => {
                 if self.depth == DEPTH_MAX {
-                    return Err(format!("more than {DEPTH_MAX} records in one another").into());
+                    return Err(format!("the value has more than {DEPTH_MAX} nested records").into());
                 }
                 self.depth += 1;
-                self.fields(self.records.get(*index).ok_or("a record without fields")?)?;
+                self.fields(self.records.get(*index).ok_or("the schema resolution refers to an unknown record")?)?;
                 self.depth -= 1;
             }
             Step::Refused(reason) => return Err(reason.clone().into()),
@@ -172,16 +172,18 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// The elements of an array or a map, block by block.
+    /// Converts the elements of an array or a map, block by block.
     fn blocks(&mut self, mut element: impl FnMut(&mut Self) -> Outcome) -> Outcome {
         loop {
             let count = self.whole()?;
             if count < 0 {
-                self.whole()?; // the number of its bytes, for who would skip it; nobody does
+                self.whole()?; // the block's size in bytes, only needed for skipping
             }
             let count = count.unsigned_abs();
             if self.rest.len() as u64 + self.weightless < count {
-                return Err(format!("a count of {count} elements in {} bytes", self.rest.len()).into());
+                return Err(
+                    format!("a block claims {count} elements, but only {} bytes remain", self.rest.len()).into()
+                );
             }
             if count == 0 {
                 return Ok(());
@@ -190,17 +192,18 @@ impl<'a> Translation<'a> {
                 let len = self.rest.len();
                 element(self)?;
                 if self.rest.len() == len {
-                    self.weightless = self.weightless.checked_sub(1).ok_or("too many elements that take no bytes")?;
+                    self.weightless =
+                        self.weightless.checked_sub(1).ok_or("the value has too many zero-length elements")?;
                 }
             }
         }
     }
 
-    /// Writes what was read before `start` and stays as it is. What was read since then does not.
+    /// Copies the unchanged input before `start` to the output, and discards the input that was read since `start`.
     fn drop_since(&mut self, start: &'a [u8]) {
         let len = self.kept.len() - start.len();
         if self.out.capacity() == 0 {
-            self.out.reserve(self.kept.len() + SPARE); // once, for most values
+            self.out.reserve(self.kept.len() + SPARE); // most values need only this allocation
         }
         self.out.extend(self.kept.get(..len).unwrap_or_default());
         self.kept = self.rest;
@@ -215,14 +218,14 @@ impl<'a> Translation<'a> {
     }
 }
 
-/// The first `len` bytes.
+/// Consumes and returns the first `len` bytes of `rest`.
 pub(super) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], DeserializerError> {
     let Some((taken, behind)) = rest.split_at_checked(len) else { return Err(ends_early(len, rest.len())) };
     *rest = behind;
     Ok(taken)
 }
 
-/// An `int` or a `long`.
+/// Reads an `int` or a `long`, which is a zigzag varint.
 pub(super) fn take_whole(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
     let mut bits = 0;
     for (index, byte) in rest.iter().take(WHOLE_LEN_MAX).enumerate() {
@@ -232,15 +235,15 @@ pub(super) fn take_whole(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
             return Ok((bits >> 1) as i64 ^ -((bits & 1) as i64));
         }
     }
-    Err("a number that has no end, or more than ten bytes".into())
+    Err("a varint is truncated or longer than ten bytes".into())
 }
 
 #[cold]
 fn ends_early(expected: usize, there: usize) -> DeserializerError {
-    format!("the value ends early: {expected} bytes are expected, and there are {there}").into()
+    format!("the value is truncated: expected {expected} more bytes, but only {there} remain").into()
 }
 
-/// Writes an `int` or a `long`: the sign in the last bit, the rest in groups of seven bits from the lowest.
+/// Writes an `int` or a `long` as a zigzag varint.
 pub(super) fn put_whole(value: i64, out: &mut Vec<u8>) {
     let mut bits = ((value << 1) ^ (value >> (i64::BITS - 1))) as u64;
     while 0x7f < bits {
@@ -262,15 +265,15 @@ mod tests {
         Resolution::new(&schema, &schema).unwrap()
     }
 
-    /// Bytes of which most begin well.
+    /// Generates mostly small bytes, which are likely to form a valid value.
     fn small() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop_oneof![4 => 0..8_u8, 1 => any::<u8>()], 0..40)
     }
 
     proptest! {
-        /// What is read without a word about its schema is read as before there were such words.
+        /// Records without a schema id go through the identity resolution, which must not change how they are read.
         #[test]
-        fn the_same_schema_changes_no_value(bytes in small()) {
+        fn identity_resolution_preserves_every_value(bytes in small()) {
             let text = r#"{"type": "record", "name": "R", "fields": [
                 {"name": "a", "type": {"type": "array", "items": ["null", "int", "string"]}},
                 {"name": "b", "type": {"type": "map", "values": "boolean"}},
@@ -287,7 +290,7 @@ mod tests {
         }
 
         #[test]
-        fn whole_numbers_come_back(value in any::<i64>()) {
+        fn varints_round_trip(value in any::<i64>()) {
             let mut out = Vec::new();
             put_whole(value, &mut out);
             prop_assert_eq!(&*same("\"long\"").translate(&out).unwrap(), &out[..]);
@@ -295,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_and_lengths_are_not_believed() {
+    fn oversized_counts_and_lengths_are_rejected() {
         let claims = [0x80, 0x80, 0x80, 0x80, 0x80, 0x40];
         let mut ended = claims.to_vec();
         ended.push(0);
@@ -308,14 +311,14 @@ mod tests {
             let error = same(&schema).translate(&ended).unwrap_err().to_string();
             assert!(error.contains("1099511627776") || error.contains("17179869184"), "{schema}: {error}");
         }
-        // Arrays in arrays share what there is.
+        // Nested arrays share one budget of zero-length elements.
         let mut nested = vec![20];
         let million = [0x80, 0x80, 0x80, 0x01, 0];
         (0..10).for_each(|_| nested.extend(million));
         nested.push(0);
         assert!(same(&array(&array("\"null\""))).translate(&nested).is_err());
         assert_eq!(*same(&array("\"null\"")).translate(&[6, 0]).unwrap(), [6, 0]);
-        // The smallest number there is, which has no positive one.
+        // A count of `i64::MIN`, which cannot be negated.
         let least = [[0xff; 9].as_slice(), &[1, 2]].concat();
         same(&array("\"int\"")).translate(&least).unwrap_err();
     }
