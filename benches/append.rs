@@ -1,14 +1,14 @@
-//! How fast records get into the log, against the bare work on the same file system.
+//! Append throughput and latency, compared with bare system calls on the same file system.
 //!
-//! - `send_N_bytes`: one producer, mode `os`, time of `send` for all and one `flush`; `bare` writes as many bytes of values
-//!   with `pwrite` in pieces of 64 KiB.
-//! - `durable_1024_bytes`: one record at a time, each waited for; `bare` is `pwrite` and `fdatasync` of as many bytes into a
-//!   growing file.
+//! - `send_N_bytes`: one producer in mode `os` sends all records and flushes once. `bare` writes the same number of
+//!   value bytes with `pwrite`, in chunks of 64 KiB.
+//! - `durable_1024_bytes`: sends one record at a time and waits for each. `bare` calls `pwrite` and `fdatasync` for the
+//!   same number of bytes on a growing file.
 //!
-//! `preallocated` is with `preallocate=true`.
+//! The `preallocated` variants use `preallocate=true`.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;

@@ -1,14 +1,15 @@
-//! How much a reader slows a writer, against the same reading without an engine.
+//! The slowdown that a concurrent reader causes for a writer, compared with the same reads without the engine.
 //!
-//! One thread appends records of 64 KiB, each a batch, durability `os`. Two free cores are needed.
+//! One thread appends records of 64 KiB, one per batch, with durability `os`. The benchmark needs two idle cores.
 //!
-//! - `cached`: the writer's rate while another thread reads older segments of the partition, which are in memory, as fast as
-//!   it can: fetches, checksums, sums all bytes. `bare` does the same with slices of the map that it was given before.
-//! - `cold`: what an append takes, one every 100 us, while another thread reads older segments from the disk. `bare`
-//!   reads the files with `pread`, 1 MiB at a time.
+//! - `cached`: the writer's throughput while another thread reads older, cached segments of the partition as fast as it
+//!   can. The reader fetches, verifies checksums and sums all bytes. `bare` does the same on mapped slices that it
+//!   obtained in advance.
+//! - `cold`: the latency of one append every 100 us, while another thread reads older segments from disk. `bare` reads
+//!   the files with `pread`, 1 MiB at a time.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -27,27 +28,27 @@ use rustix::fs::{Advice, fadvise};
 use thalweg::{FetchOptions, Offset, Partition};
 
 use support::bare::{crc_and_sum, read, sum};
-use support::log::{Log, at_once, os, segments};
-use support::{Group, directory, percentiles, settle, size, time};
+use support::log::{Log, no_linger, os, segments};
+use support::{Group, directory, flush_page_cache, percentiles, size, time};
 
 fn main() {
     support::run(&[cached, cold]);
 }
 
-/// Bytes of a batch.
+/// The size of a batch in bytes.
 const RECORD: usize = 64 << 10;
 const SEGMENT: u64 = 64 << 20;
 static VALUE: [u8; RECORD - 100] = [7; RECORD - 100];
 
 #[derive(Clone, Copy)]
 enum Reader {
-    Nobody,
+    Absent,
     Engine,
     Bare,
 }
 
 fn open(directory: &Path) -> Log {
-    Log::open(directory, os().segment_bytes(SEGMENT), at_once())
+    Log::open(directory, os().segment_bytes(SEGMENT), no_linger())
 }
 
 fn cached(criterion: &mut Criterion) {
@@ -57,14 +58,14 @@ fn cached(criterion: &mut Criterion) {
         log.send(2 * written, &VALUE);
         log
     });
-    let turn = |reader| {
+    let sample = |reader| {
         let log = &*log;
         let range = log.partition.log_start().unwrap()..log.end();
-        settle();
-        scan(&log.partition, range.clone(), &AtomicBool::new(false), false); // who first looks at a map pays for it
+        flush_page_cache();
+        scan(&log.partition, range.clone(), &AtomicBool::new(false), false); // takes the page faults before the measurement
         let slices = log.slices();
         let read = |ended: &AtomicBool| match reader {
-            Reader::Nobody => 0,
+            Reader::Absent => 0,
             Reader::Engine => scan(&log.partition, range.clone(), ended, true),
             Reader::Bare => {
                 let pieces = slices.iter().flat_map(|slice| slice.chunks(RECORD)).cycle();
@@ -72,31 +73,32 @@ fn cached(criterion: &mut Criterion) {
                 pieces.map(|piece| (black_box(crc_and_sum(piece, RECORD)), piece.len()).1).sum()
             }
         };
-        let measured = beside(read, || time(|| log.send(written, &VALUE)));
+        let measured = with_concurrent_reader(read, || time(|| log.send(written, &VALUE)));
         drop(slices);
-        // The memory of what goes is written to next: memory that was not used for long may take its time.
+        // Free old segments, so that the next writes reuse their pages. Pages that were unused for long can be slow to
+        // allocate.
         log.partition.delete_records(range.start + written as Offset).unwrap();
         measured
     };
     let work = Throughput::Bytes((written * RECORD) as u64);
     let mut group = Group::new(criterion, "cached", work, ["read GB/s"]);
-    group.bare("bare", || turn(Reader::Bare));
-    group.function("nobody reads", || turn(Reader::Nobody));
-    group.function("a fetching reader", || turn(Reader::Engine));
+    group.bare("bare", || sample(Reader::Bare));
+    group.function("nobody reads", || sample(Reader::Absent));
+    group.function("a fetching reader", || sample(Reader::Engine));
     group.finish();
 }
 
 fn cold(criterion: &mut Criterion) {
     let (directory, records, appends) = (directory(), size(4 << 10, 1 << 8), size(1500, 10));
     let filled = LazyCell::new(|| open(directory.path()).send(records, &VALUE));
-    let turn = |reader| {
+    let sample = |reader| {
         *filled;
         evict(directory.path());
         let log = open(directory.path());
         let files: Vec<PathBuf> =
             segments(directory.path()).into_iter().take((records * RECORD).div_ceil(SEGMENT as usize)).collect();
         let read = |ended: &AtomicBool| match reader {
-            Reader::Nobody => 0,
+            Reader::Absent => 0,
             Reader::Engine => scan(&log.partition, 0..records as Offset, ended, false),
             Reader::Bare => {
                 let mut bytes = 0;
@@ -111,7 +113,7 @@ fn cold(criterion: &mut Criterion) {
             }
         };
         let mut latencies = Vec::with_capacity(appends);
-        let (time, [rate]) = beside(read, || {
+        let (time, [rate]) = with_concurrent_reader(read, || {
             let mut due = Instant::now();
             for _ in 0..appends {
                 while Instant::now() < due {
@@ -127,19 +129,23 @@ fn cold(criterion: &mut Criterion) {
     };
     let mut group =
         Group::new(criterion, "cold", Throughput::Elements(appends as u64), ["read GB/s", "p50 us", "p99 us"]);
-    group.bare("bare", || turn(Reader::Bare));
-    group.function("nobody reads", || turn(Reader::Nobody));
-    group.function("a fetching reader", || turn(Reader::Engine));
+    group.bare("bare", || sample(Reader::Bare));
+    group.function("nobody reads", || sample(Reader::Absent));
+    group.function("a fetching reader", || sample(Reader::Engine));
     group.finish();
 }
 
-/// Has another thread read until `write` has ended, which says what it took; and how many GB that thread read a second.
-fn beside(read: impl FnOnce(&AtomicBool) -> usize + Send, write: impl FnOnce() -> Duration) -> (Duration, [f64; 1]) {
+/// Runs `read` on another thread until `write` returns. Returns the duration that `write` reports, and the reader's
+/// throughput in GB/s.
+fn with_concurrent_reader(
+    read: impl FnOnce(&AtomicBool) -> usize + Send,
+    write: impl FnOnce() -> Duration,
+) -> (Duration, [f64; 1]) {
     let ended = &AtomicBool::new(false);
     thread::scope(|scope| {
         let reader = scope.spawn(move || {
-            let began = Instant::now();
-            read(ended) as f64 / 1e9 / began.elapsed().as_secs_f64()
+            let started = Instant::now();
+            read(ended) as f64 / 1e9 / started.elapsed().as_secs_f64()
         });
         let took = write();
         ended.store(true, Ordering::Relaxed);
@@ -147,7 +153,7 @@ fn beside(read: impl FnOnce(&AtomicBool) -> usize + Send, write: impl FnOnce() -
     })
 }
 
-/// Reads a range of offsets, again and again if it `repeats`. Returns the bytes.
+/// Reads a range of offsets until `ended` is set, in a loop if `repeats` is set. Returns the number of bytes read.
 fn scan(partition: &Partition, range: Range<Offset>, ended: &AtomicBool, repeats: bool) -> usize {
     let (options, mut bytes, mut offset) = (FetchOptions::new(), 0, range.start);
     while !ended.load(Ordering::Relaxed) && offset < range.end {
@@ -163,7 +169,7 @@ fn scan(partition: &Partition, range: Range<Offset>, ended: &AtomicBool, repeats
     bytes
 }
 
-/// Takes the files out of the cache. Nobody has them mapped.
+/// Evicts the segment files from the page cache. They must not be mapped.
 fn evict(directory: &Path) {
     for path in segments(directory) {
         let file = File::open(path).unwrap();

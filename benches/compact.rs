@@ -1,15 +1,15 @@
-//! What compaction costs, and what it leaves.
+//! The cost of compaction, and the size of its result.
 //!
-//! - `clean`: 512 MiB of records of 1 KiB in a partition, over ten times fewer keys, drawn at random. `bare` reads the same
-//!   files with `pread`, computes the checksum of every batch's length, and writes as many bytes as stay. Neither
-//!   counts the sync at the end, which `clean` cannot do without: `bare, synced` does one as well.
-//! - `while_compacting`: appends of 1 KiB in batches of 64 KiB as fast as they go, durability `os`, while another partition
-//!   is compacted and while none is. Two free cores are needed.
-//! - `offsets`: 1,000 groups commit for 100 partitions, 10 million offsets in all: how large their topic becomes, and how
-//!   long it takes to open it.
+//! - `clean`: compacts 512 MiB of 1 KiB records in one partition, with ten records for each random key on average.
+//!   `bare` reads the same files with `pread`, computes checksums over batch-sized chunks, and writes as many bytes as
+//!   compaction retains. It omits the final sync that compaction needs, which `bare, synced` includes.
+//! - `while_compacting`: the throughput of 1 KiB appends in batches of 64 KiB with durability `os`, with and without
+//!   compaction of another partition. It needs two idle cores.
+//! - `offsets`: 1,000 groups commit 10 million offsets for 100 partitions. It measures the size of the offsets topic,
+//!   and the time to open it.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -31,7 +31,7 @@ use thalweg::{
 
 use support::bare::{crc, read};
 use support::log::{os, segments};
-use support::{Group, directory, settle, size, time};
+use support::{Group, directory, flush_page_cache, size, time};
 
 fn main() {
     support::run(&[clean, while_compacting, offsets]);
@@ -41,7 +41,7 @@ fn open(directory: &Path) -> Broker {
     Broker::open_with(directory, BrokerConfig::new().log_cleaner_backoff(Duration::MAX)).unwrap()
 }
 
-/// A partition with records of 1 KiB, of which a tenth stays. All of them are in finished segments.
+/// Creates a partition with 1 KiB records, of which compaction retains a tenth. All of them are in closed segments.
 fn fill(directory: &Path) {
     let (broker, records) = (open(directory), size(1_u64 << 19, 1 << 11));
     let config = os().cleanup_policy(CleanupPolicy::Compact).segment_age(Duration::from_secs(1000));
@@ -53,13 +53,13 @@ fn fill(directory: &Path) {
         let key = format!("key {:08}", random.below(records / 10));
         producer.send(ProducerRecord::new("t", &value).key(&key).timestamp(1_700_000_000_000)).unwrap().detach();
     }
-    // So much later that a new segment begins.
+    // This timestamp is late enough to roll the segment.
     producer.send(ProducerRecord::new("t", "v").key("k").timestamp(1_700_002_000_000)).unwrap().detach();
     producer.close().unwrap();
     broker.close().unwrap();
 }
 
-/// A copy of a data directory, on the disk.
+/// Copies a data directory and syncs the copy.
 fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
@@ -67,11 +67,11 @@ fn copy(from: &Path, to: &Path) {
         let to = to.join(entry.file_name());
         if entry.path().is_dir() { copy(&entry.path(), &to) } else { copy_file(&entry.path(), &to) }
     }
-    settle();
+    flush_page_cache();
 }
 
-/// With writes as large as those of an engine under load: the system keeps pages of that size in its cache, which makes
-/// reading and removing the file faster. After `fs::copy` they are the smallest.
+/// Copies a file with writes as large as those of a busy broker. The kernel then caches it in large pages, which makes
+/// reading and deleting it faster. `fs::copy` would leave the smallest pages.
 fn copy_file(from: &Path, to: &Path) {
     let (to, mut pos) = (File::create(to).unwrap(), 0);
     read(from, |piece| {
@@ -88,24 +88,24 @@ fn clean(criterion: &mut Criterion) {
     let (template, work) = (directory.path().join("template"), directory.path().join("work"));
     let clean = || {
         copy(&template, &work);
-        let (broker, began) = (open(&work), Instant::now());
+        let (broker, started) = (open(&work), Instant::now());
         let cleaned = broker.compact_now().unwrap();
-        let took = began.elapsed();
+        let took = started.elapsed();
         broker.close().unwrap();
         (took, cleaned.bytes_written as f64)
     };
-    // How many bytes there are, and what share of them stays.
+    // The total size in bytes, and the fraction that compaction retains.
     let filled = LazyCell::new(|| {
         fill(&template);
         let bytes = segments(&template).iter().map(|path| path.metadata().unwrap().len()).sum::<u64>() as f64;
-        let stays = clean().1 / bytes;
-        assert!(stays < 0.5, "{stays}");
-        (bytes, stays)
+        let retained = clean().1 / bytes;
+        assert!(retained < 0.5, "{stays}");
+        (bytes, retained)
     });
     let read_and_write = |syncs| {
-        let stays = filled.1;
+        let retained = filled.1;
         copy(&template, &work);
-        (time(|| read_and_write(&work, stays, syncs)), [stays * 100.0])
+        (time(|| read_and_write(&work, retained, syncs)), [retained * 100.0])
     };
     let mut group = Group::new(criterion, "clean", Throughput::Bytes(size(1 << 29, 2 << 20)), ["% that stay"]);
     group.bare("bare", || read_and_write(false));
@@ -118,7 +118,7 @@ fn clean(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Reads all segments, computes checksums, and writes a share of each piece.
+/// Reads all segments, computes checksums, and writes the given fraction of each chunk.
 fn read_and_write(directory: &Path, share: f64, syncs: bool) {
     const PIECE: usize = 1 << 20;
     let output = File::create(directory.join("t-0/output")).unwrap();
@@ -146,7 +146,7 @@ fn while_compacting(criterion: &mut Criterion) {
     let (template, work) = (directory.path().join("template"), directory.path().join("work"));
     let filled = LazyCell::new(|| fill(&template));
     let (value, count) = (vec![7; 1000], size(300_000, 1000));
-    let turn = |compacts: bool| {
+    let sample = |compacts: bool| {
         *filled;
         copy(&template, &work);
         let broker = open(&work);
@@ -155,7 +155,7 @@ fn while_compacting(criterion: &mut Criterion) {
         let append = |count: u64| {
             (0..count).for_each(|_| producer.send(ProducerRecord::new("other", &value)).unwrap().detach());
         };
-        append(count / 3); // what is new at the beginning is not measured
+        append(count / 3); // warm-up, not measured
         let has_ended = AtomicBool::new(false);
         let (each, took) = thread::scope(|scope| {
             let compacting = scope.spawn(|| {
@@ -169,26 +169,26 @@ fn while_compacting(criterion: &mut Criterion) {
                 has_ended.store(true, Ordering::Relaxed);
                 took
             });
-            let (began, mut appended) = (Instant::now(), 0);
+            let (started, mut appended) = (Instant::now(), 0);
             while !has_ended.load(Ordering::Relaxed) {
                 append(1000);
                 appended += 1000;
             }
-            (began.elapsed().as_secs_f64() / appended.max(1) as f64, compacting.join().unwrap())
+            (started.elapsed().as_secs_f64() / appended.max(1) as f64, compacting.join().unwrap())
         });
         producer.close().unwrap();
         broker.close().unwrap();
         (Duration::from_secs_f64(each * count as f64), [took.as_secs_f64() * 1e3])
     };
     let mut group = Group::new(criterion, "while_compacting", Throughput::Elements(count), ["for ms"]);
-    group.bare("not compacting", || turn(false));
-    group.function("compacting", || turn(true));
+    group.bare("not compacting", || sample(false));
+    group.function("compacting", || sample(true));
     group.finish();
 }
 
-/// Threads that commit.
+/// The number of committing threads.
 const THREADS: usize = 8;
-/// Partitions that groups commit for.
+/// The number of partitions for which each group commits.
 const PARTITIONS: i32 = 100;
 
 fn offsets(criterion: &mut Criterion) {
@@ -197,25 +197,25 @@ fn offsets(criterion: &mut Criterion) {
     let mut group = Group::new(criterion, "offsets", Throughput::Elements(1), []);
     group.function("open", || {
         *committed;
-        let began = Instant::now();
+        let started = Instant::now();
         let broker = Broker::open(directory.path()).unwrap();
-        let took = began.elapsed();
+        let took = started.elapsed();
         drop(broker);
         (took, [])
     });
     if group.finish() {
         let broker = Broker::open(directory.path()).unwrap();
         broker.compact_now().unwrap();
-        // What is live, and at most one segment for each partition that is appended to.
+        // This leaves the live offsets, plus at most one active segment for each partition.
         println!("  {:.1} MB compacted", megabytes(&broker));
     }
 }
 
-/// Groups commit offsets for all partitions, again and again.
+/// Commits offsets for all partitions, `commits` times for each of `groups` groups.
 fn commit(directory: &Path, groups: usize, commits: usize) {
     let broker = Broker::open(directory).unwrap();
     broker.create_topic("t", PARTITIONS, os()).unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     let largest = thread::scope(|scope| {
         let commit = |first: usize| {
             let broker = &broker;
@@ -240,13 +240,13 @@ fn commit(directory: &Path, groups: usize, commits: usize) {
         threads.into_iter().for_each(|thread| thread.join().unwrap());
         largest
     });
-    let (count, seconds) = (groups * commits * PARTITIONS as usize, began.elapsed().as_secs_f64());
+    let (count, seconds) = (groups * commits * PARTITIONS as usize, started.elapsed().as_secs_f64());
     println!("  {count} offsets committed by {groups} groups in {seconds:.1} s: {largest:.1} MB at most");
     println!("  {:.1} MB in the end", megabytes(&broker));
     broker.close().unwrap();
 }
 
-/// How large the topic of committed offsets is.
+/// Returns the size of the offsets topic in MB.
 fn megabytes(broker: &Broker) -> f64 {
     let Some(topic) = broker.topics().into_iter().find(|topic| topic.is_internal()) else { return 0.0 };
     let partition = |number| broker.partition(&TopicPartition::new(topic.name(), number)).unwrap();

@@ -1,12 +1,13 @@
-//! What durable appends cost, against the same bytes with bare system calls in the same run.
+//! The cost of durable appends, compared with bare system calls for the same bytes in the same run.
 //!
-//! - `lone`: one thread appends 1 KiB, waits for the acknowledgement, and goes on.
-//! - `group_N`: N threads do that with one partition.
-//! - `dirty_N`: N partitions get one record of 4 KiB each, and one `flush` waits for all. Both sides write and sync.
-//! - `stream_B`: one thread sends 128 MiB in records of 1 KiB and batches of B, and ends with a `flush`.
+//! - `lone`: one thread appends 1 KiB and waits for the acknowledgement, repeatedly.
+//! - `group_N`: N threads do the same on one partition.
+//! - `dirty_N`: N partitions get one record of 4 KiB each, and one `flush` waits for all. The baseline also writes and
+//!   syncs.
+//! - `stream_B`: one thread sends 128 MiB in records of 1 KiB and batches of size B, and ends with a `flush`.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 #[path = "durability/group_commit.rs"]
@@ -25,9 +26,9 @@ use rustix::fs::syncfs;
 use thalweg::{Broker, Durability, ProducerConfig, ProducerRecord, TopicConfig};
 
 use group_commit::{Append, GROUP_FILE_LEN, ParkingLot, Std, committer, leader};
-use support::bare::{Room, batch_of, prepare};
+use support::bare::{FileContent, batch_of, prepare};
 use support::log::Log;
-use support::{Group, Turn, directory, latencies, percentiles, settle, size, time};
+use support::{Group, Sample, directory, flush_page_cache, latencies, percentiles, size, time};
 
 fn main() {
     support::run(&[lone, group, dirty, stream]);
@@ -41,8 +42,8 @@ fn durable(preallocate: bool) -> Log {
 
 fn lone(criterion: &mut Criterion) {
     let (directory, batch, count) = (directory(), batch_of(&VALUE), size(100, 10));
-    let bare = |room| {
-        let (file, mut pos) = (prepare(directory.path(), room, count * batch.len()), 0);
+    let bare = |content| {
+        let (file, mut pos) = (prepare(directory.path(), content, count * batch.len()), 0);
         latencies(count, || {
             file.write_all_at(&batch, pos).unwrap();
             file.sync_data().unwrap();
@@ -50,9 +51,9 @@ fn lone(criterion: &mut Criterion) {
         })
     };
     let mut group = Group::new(criterion, "lone", Throughput::Elements(count as u64), ["p50 us", "p99 us"]);
-    group.bare("bare, zeros", || bare(Room::Zeros));
-    group.function("bare, fallocated", || bare(Room::Fallocated));
-    group.function("bare, growing", || bare(Room::Growing));
+    group.bare("bare, zeros", || bare(FileContent::Zeros));
+    group.function("bare, fallocated", || bare(FileContent::Fallocated));
+    group.function("bare, growing", || bare(FileContent::Growing));
     for (name, preallocate) in [("thalweg", false), ("thalweg, preallocate", true)] {
         let log = LazyCell::new(|| durable(preallocate));
         group.function(name, || latencies(count, || log.append(&VALUE)));
@@ -65,10 +66,10 @@ fn group(criterion: &mut Criterion) {
         let (directory, batch, each) = (directory(), batch_of(&VALUE), size(each, 3));
         let bare = |open: fn(File) -> Append| {
             let (directory, batch) = (directory.path(), &batch);
-            let append = LazyCell::new(move || open(prepare(directory, Room::Zeros, size(GROUP_FILE_LEN, 0))));
+            let append = LazyCell::new(move || open(prepare(directory, FileContent::Zeros, size(GROUP_FILE_LEN, 0))));
             move || {
                 let append = &*append;
-                storm(threads, each, &|_| append(batch))
+                append_concurrently(threads, each, &|_| append(batch))
             }
         };
         let work = Throughput::Elements((threads * each) as u64);
@@ -83,7 +84,7 @@ fn group(criterion: &mut Criterion) {
             let producers = LazyCell::new(|| (0..count).map(producer).collect::<Vec<_>>());
             group.function(name, || {
                 let producers = &*producers;
-                storm(threads, each, &|thread| {
+                append_concurrently(threads, each, &|thread| {
                     producers[thread % count].send(ProducerRecord::new("t", &VALUE)).unwrap().wait().unwrap();
                 })
             });
@@ -92,37 +93,38 @@ fn group(criterion: &mut Criterion) {
     }
 }
 
-/// Has threads append `each` records, one after the other.
-fn storm(threads: usize, each: usize, append: &(dyn Fn(usize) + Sync)) -> Turn<2> {
+/// Runs `threads` threads that each append `each` records in sequence. Returns the total time, and the p50 and p99
+/// latency.
+fn append_concurrently(threads: usize, each: usize, append: &(dyn Fn(usize) + Sync)) -> Sample<2> {
     let barrier = &Barrier::new(threads);
     let appends = |thread| {
         barrier.wait();
-        let began = Instant::now();
+        let started = Instant::now();
         let latencies: Vec<_> = (0..each).map(|_| time(|| append(thread))).collect();
-        (began, Instant::now(), latencies)
+        (started, Instant::now(), latencies)
     };
     let threads = thread::scope(|scope| {
         let threads: Vec<_> = (0..threads).map(|thread| scope.spawn(move || appends(thread))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
     });
-    let began = threads.iter().map(|thread| thread.0).min().unwrap();
+    let started = threads.iter().map(|thread| thread.0).min().unwrap();
     let ended = threads.iter().map(|thread| thread.1).max().unwrap();
-    (ended - began, percentiles(threads.into_iter().flat_map(|thread| thread.2).collect()))
+    (ended - started, percentiles(threads.into_iter().flat_map(|thread| thread.2).collect()))
 }
 
 fn dirty(criterion: &mut Criterion) {
-    /// Batches for which a bare file has room: then it is written again from its beginning.
-    const ROOM: usize = 64;
+    /// The number of batches that fit in a baseline file. After that, writes wrap around to its start.
+    const FILE_BATCHES: usize = 64;
     let value = [7; 4096];
     for count in [8, 64] {
         let (directory, batch) = (directory(), batch_of(&value));
         let bare = |sync: fn(&[File])| {
             let (directory, batch) = (directory.path(), &batch);
-            let file = move |_| prepare(directory, Room::Zeros, ROOM * batch.len());
-            let (files, mut turns) = (LazyCell::new(move || (0..count).map(file).collect::<Vec<_>>()), 0);
+            let file = move |_| prepare(directory, FileContent::Zeros, FILE_BATCHES * batch.len());
+            let (files, mut samples) = (LazyCell::new(move || (0..count).map(file).collect::<Vec<_>>()), 0);
             move || {
-                let (files, pos) = (&*files, turns % ROOM * batch.len());
-                turns += 1;
+                let (files, pos) = (&*files, samples % FILE_BATCHES * batch.len());
+                samples += 1;
                 let write_and_sync = || {
                     files.iter().for_each(|file| file.write_all_at(batch, pos as u64).unwrap());
                     sync(files);
@@ -171,10 +173,10 @@ fn stream(criterion: &mut Criterion) {
     let bytes = count * VALUE.len();
     for (name, batch_size) in [("stream_64K", 64 << 10), ("stream_1M", 1 << 20)] {
         let directory = directory();
-        let file = LazyCell::new(|| prepare(directory.path(), Room::Zeros, bytes));
+        let file = LazyCell::new(|| prepare(directory.path(), FileContent::Zeros, bytes));
         let bare = |syncs_each: bool| {
             let file = &*file;
-            settle();
+            flush_page_cache();
             let write = || {
                 for pos in (0..bytes).step_by(piece.len()) {
                     file.write_all_at(&piece, pos as u64).unwrap();
@@ -200,7 +202,7 @@ fn stream(criterion: &mut Criterion) {
             });
             group.function(name, || {
                 let log = &*log;
-                settle();
+                flush_page_cache();
                 let took = time(|| log.stream(count, &VALUE, outstanding));
                 log.partition.delete_records(log.end()).unwrap();
                 (took, [])

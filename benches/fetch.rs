@@ -1,10 +1,10 @@
-//! How fast records come out of the log, against walking the same bytes without an engine.
+//! Fetch throughput, compared with scanning the same bytes without the engine.
 //!
-//! 64 MiB of values in batches of 16 KiB, cached, checksums checked. `sum` touches every value byte; `bare` computes the same
-//! checksum and sum over the raw bytes that a fetch returns, in pieces of the size of a batch.
+//! The log holds 64 MiB of values in cached batches of 16 KiB, and checksums are verified. The `sum` variants touch
+//! every value byte. `bare` computes the same checksum and sum over the raw bytes of a fetch, in batch-sized chunks.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -42,17 +42,17 @@ fn plain(criterion: &mut Criterion) {
                 (time(|| _ = black_box(scan(log))), [])
             });
         };
-        // The default, and what stays in a core's own cache between decoding and iterating.
+        // The default fetch size, and one that stays in the core's cache between decoding and iterating.
         let [large, small] = [1 << 20, 128 << 10].map(|bytes| FetchOptions::new().max_partition_bytes(bytes));
-        function("batches", &mut |log| log.batches(&large, look));
+        function("batches", &mut |log| log.batches(&large, touch_len));
         function("batches, sum", &mut |log| log.batches(&large, sum));
-        function("decode, 1 MiB", &mut |log| log.decode(0..log.end(), &large, look));
-        function("decode, 128 KiB", &mut |log| log.decode(0..log.end(), &small, look));
+        function("decode, 1 MiB", &mut |log| log.decode(0..log.end(), &large, touch_len));
+        function("decode, 128 KiB", &mut |log| log.decode(0..log.end(), &small, touch_len));
         function("decode, in the core's cache", &mut |log| decode_again(log, &small));
         function("decode, 1 MiB, sum", &mut |log| log.decode(0..log.end(), &large, sum));
         function("decode, 128 KiB, sum", &mut |log| log.decode(0..log.end(), &small, sum));
         let mut consumer = None;
-        function("poll", &mut |log| log.poll(consumer.get_or_insert_with(|| log.consumer(500)), look));
+        function("poll", &mut |log| log.poll(consumer.get_or_insert_with(|| log.consumer(500)), touch_len));
         group.finish();
     }
 }
@@ -81,12 +81,13 @@ fn compressed(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn look(value: &[u8]) -> u64 {
+fn touch_len(value: &[u8]) -> u64 {
     black_box(value).len() as u64
 }
 
-/// The first fetch again and again, until as many records have come: its bytes stay in the core's cache.
+/// Decodes the first fetch repeatedly, until it has seen as many records as the log holds. Its bytes stay in the core's
+/// cache.
 fn decode_again(log: &Log, options: &FetchOptions) -> u64 {
     let first = log.partition.fetch(0, options).unwrap().next_offset();
-    (0..log.end() / first).map(|_| log.decode(0..first, options, look)).sum()
+    (0..log.end() / first).map(|_| log.decode(0..first, options, touch_len)).sum()
 }

@@ -1,13 +1,14 @@
-//! What groups cost: committing, sharing out, and taking over.
+//! The cost of consumer group operations: commits, rebalances and failover.
 //!
-//! The topic of the groups is in mode `os` unless it says `durable`.
+//! The offsets topic uses durability `os`, except in the `durable` benchmarks.
 //!
-//! - `commit_async`, `commit_sync_durable`: one offset after the other, by threads with a consumer each.
-//! - `rebalance`: one more of 100 members joins a group with 1,000 partitions, cooperatively, until the last has its share.
-//! - `handover_durable`: a member closes, until the other one has its partition.
+//! - `commit_async`, `commit_sync_durable`: threads with one consumer each commit one offset at a time.
+//! - `rebalance`: the time from the 100th member joining a group with 1,000 partitions until the cooperative rebalance
+//!   is complete.
+//! - `handover_durable`: the time from one member closing until the other member owns its partition.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -31,7 +32,7 @@ fn main() {
     support::run(&[commit_async, commit_sync, rebalance, handover]);
 }
 
-/// A broker with one topic. The directory has to outlive it.
+/// Opens a broker with one topic. The returned directory must outlive the broker.
 fn open(partitions: i32, durability: Durability) -> (Broker, TempDir) {
     let directory = directory();
     let config = BrokerConfig::new().offsets_topic_durability(durability);
@@ -92,10 +93,10 @@ fn commit_sync(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Counts the partitions that all members have together.
-struct Counting<'a>(&'a AtomicUsize);
+/// A listener that counts the partitions assigned to all members together.
+struct AssignmentCounter<'a>(&'a AtomicUsize);
 
-impl RebalanceListener for Counting<'static> {
+impl RebalanceListener for AssignmentCounter<'static> {
     fn on_partitions_assigned(&mut self, _: &mut Rebalance<'_>, partitions: &[TopicPartition]) -> ListenerResult {
         self.0.fetch_add(partitions.len(), Ordering::SeqCst);
         Ok(())
@@ -107,21 +108,21 @@ impl RebalanceListener for Counting<'static> {
     }
 }
 
-/// Members that one thread polls in turn, as an executor would.
+/// Group members that one thread polls in round-robin order, as an executor would.
 struct Members(Vec<Consumer>);
 
 impl Members {
     fn new(broker: &Broker, count: usize, assigned: &'static AtomicUsize) -> Self {
         let member = |_| {
             let mut consumer = broker.consumer(config()).unwrap();
-            consumer.subscribe_with(&["t"], Counting(assigned)).unwrap();
+            consumer.subscribe_with(&["t"], AssignmentCounter(assigned)).unwrap();
             consumer
         };
         Members((0..count).map(member).collect())
     }
 
-    fn poll_until(&mut self, is_so: impl Fn(&[Consumer]) -> bool) {
-        while !is_so(&self.0) {
+    fn poll_until(&mut self, condition: impl Fn(&[Consumer]) -> bool) {
+        while !condition(&self.0) {
             self.0.iter_mut().for_each(|member| assert!(member.poll(Duration::ZERO).unwrap().is_empty()));
         }
     }
@@ -130,7 +131,7 @@ impl Members {
 fn rebalance(criterion: &mut Criterion) {
     static ASSIGNED: AtomicUsize = AtomicUsize::new(0);
     let (members, partitions) = (size(100, 4), size(1000, 12));
-    let is_shared_out = |all: &[Consumer]| {
+    let is_balanced = |all: &[Consumer]| {
         ASSIGNED.load(Ordering::SeqCst) == partitions
             && all.iter().all(|member| member.assignment().len().abs_diff(partitions / members) <= 1)
     };
@@ -139,11 +140,11 @@ fn rebalance(criterion: &mut Criterion) {
     group.function("one more member joins", || {
         let broker = &opened.0;
         let mut others = Members::new(broker, members - 1, &ASSIGNED);
-        others.poll_until(is_shared_out);
+        others.poll_until(is_balanced);
         let mut last = Members::new(broker, 1, &ASSIGNED).0;
         let took = time(|| {
             others.0.append(&mut last);
-            others.poll_until(is_shared_out);
+            others.poll_until(is_balanced);
         });
         drop(others);
         ASSIGNED.store(0, Ordering::SeqCst);
@@ -176,10 +177,10 @@ fn handover(criterion: &mut Criterion) {
                 Instant::now()
             });
             has_both.wait();
-            thread::sleep(Duration::from_millis(5)); // it polls by now
-            let began = Instant::now();
+            thread::sleep(Duration::from_millis(5)); // let the other member start polling
+            let started = Instant::now();
             leaves.close().unwrap();
-            waits.join().unwrap().duration_since(began)
+            waits.join().unwrap().duration_since(started)
         });
         (took, [])
     });

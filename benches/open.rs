@@ -1,11 +1,11 @@
-//! How long opening takes, by the size of the data: after a close in order, and after a kill.
+//! The time to open a broker by data size, after a clean close and after a kill.
 //!
-//! One partition with segments of the default size, filled in mode `os`. Each size is opened several times after a close,
-//! and after a child process was killed with SIGKILL while it appended. `THALWEG_BENCH_OPEN_MB` has the sizes in MB;
-//! without it they are `100 20000`, which needs 20 GB of disk.
+//! There is one partition with segments of the default size, filled in mode `os`. Each size is opened several times
+//! after a close, and after a child process was killed with SIGKILL while appending. `THALWEG_BENCH_OPEN_MB` lists the
+//! sizes in MB. The default is `100 20000`, which needs 20 GB of disk space.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -21,11 +21,11 @@ use criterion::{Criterion, Throughput};
 use thalweg::{Broker, ProducerConfig};
 
 use support::log::{Log, os};
-use support::{Group, Turn, directory, size};
+use support::{Group, Sample, directory, size};
 
-/// What a child gets that is going to be killed: the directory.
+/// The environment variable that passes the data directory to the child process that will be killed.
 const CHILD: &str = "THALWEG_BENCH_OPEN_CHILD";
-/// What a child has appended, in MB, when it says so and waits for its end.
+/// The number of MB that the child appends before it reports that it is ready to be killed.
 const CHILD_MB: usize = 32;
 
 fn main() {
@@ -37,7 +37,8 @@ fn main() {
 
 fn open(criterion: &mut Criterion) {
     let sizes = env::var("THALWEG_BENCH_OPEN_MB").unwrap_or_else(|_| size("100 20000", "1 10").to_owned());
-    let sizes = sizes.split_whitespace().map(|size| size.parse().expect("THALWEG_BENCH_OPEN_MB has numbers"));
+    let sizes =
+        sizes.split_whitespace().map(|size| size.parse().expect("THALWEG_BENCH_OPEN_MB must be a list of numbers"));
     let filled = |megabytes: usize| {
         let directory = LazyCell::new(move || {
             let directory = directory();
@@ -50,14 +51,14 @@ fn open(criterion: &mut Criterion) {
     for (name, is_killed) in [("after_close", false), ("after_kill", true)] {
         let mut group = Group::new(criterion, name, Throughput::Elements(1), ["segments", "MB scanned"]);
         for (number, (name, directory)) in directories.iter().enumerate() {
-            let turn = move || {
+            let sample = move || {
                 if is_killed {
                     kill_a_child(directory.path());
                 }
                 open_once(directory.path())
             };
-            // The first size is what the others are compared with.
-            if number == 0 { group.bare(name, turn) } else { group.function(name, turn) }
+            // The first size is the baseline for the others.
+            if number == 0 { group.bare(name, sample) } else { group.function(name, sample) }
         }
         group.finish();
     }
@@ -73,11 +74,11 @@ fn append(log: &Log, megabytes: usize) {
     log.producer.flush().unwrap();
 }
 
-/// With segments, and megabytes that recovery read.
-fn open_once(directory: &Path) -> Turn<2> {
-    let began = Instant::now();
+/// Opens the broker once. Returns the time, the number of segments, and the MB that recovery scanned.
+fn open_once(directory: &Path) -> Sample<2> {
+    let started = Instant::now();
     let broker = Broker::open(directory).unwrap();
-    let took = began.elapsed();
+    let took = started.elapsed();
     let (segments, scanned) = (broker.recovery().partitions[0].segments, broker.recovery().scanned_bytes());
     broker.close().unwrap();
     (took, [segments as f64, scanned as f64 / 1e6])

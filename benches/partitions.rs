@@ -1,11 +1,12 @@
-//! What many partitions cost: time to create, append to, close and open them, memory, file handles and maps.
+//! The cost of many partitions: the time to create, append to, close and open them, and their memory, file handles and
+//! maps.
 //!
-//! Criterion measures each step with 20 partitions. Then all steps are taken once with `THALWEG_BENCH_PARTITIONS`, or
-//! 10,000, to see what is left of memory, file handles and maps. The limits of the process are left as they are. What
-//! comes after the close happens there in a process of its own, whose memory has seen nothing else.
+//! Criterion measures each step with 20 partitions. All steps then run once with `THALWEG_BENCH_PARTITIONS` partitions
+//! (10,000 by default), to report memory, file handles and maps. The process limits are not changed. In that run, the
+//! steps after the close use a fresh process, so that earlier allocations do not distort its memory use.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -22,8 +23,8 @@ use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicPartiti
 use support::log::os;
 use support::{Group, directory, resident, size};
 
-/// What the second process gets: the directory.
-const SECOND: &str = "THALWEG_BENCH_PARTITIONS_SECOND";
+/// The environment variable that passes the data directory to the second process.
+const CHILD_DIRECTORY: &str = "THALWEG_BENCH_PARTITIONS_SECOND";
 
 const STEPS: [&str; 8] = [
     "create",
@@ -37,19 +38,21 @@ const STEPS: [&str; 8] = [
 ];
 
 fn main() {
-    match env::var_os(SECOND) {
+    match env::var_os(CHILD_DIRECTORY) {
         Some(directory) => {
-            let broker = open_again(Path::new(&directory), many(), &mut report());
+            let broker = reopen(Path::new(&directory), partition_count(), &mut report());
             println!("{}", broker.recovery().to_string().lines().next().unwrap());
         }
         None => support::run(&[partitions]),
     }
 }
 
-/// How many partitions there are when memory is looked at.
-fn many() -> i32 {
-    let many = env::var("THALWEG_BENCH_PARTITIONS");
-    many.map_or(size(10_000, 2), |many| many.parse().expect("THALWEG_BENCH_PARTITIONS is a number"))
+/// Returns the number of partitions for the run that measures memory.
+fn partition_count() -> i32 {
+    let partition_count = env::var("THALWEG_BENCH_PARTITIONS");
+    partition_count.map_or(size(10_000, 2), |partition_count| {
+        partition_count.parse().expect("THALWEG_BENCH_PARTITIONS must be a number")
+    })
 }
 
 fn partitions(criterion: &mut Criterion) {
@@ -61,7 +64,7 @@ fn partitions(criterion: &mut Criterion) {
             let mut report = |name: &str, time: Duration| took = took.or((name == step).then_some(time));
             fill(directory.path(), few, &mut report);
             if !STEPS[..4].contains(&step) {
-                open_again(directory.path(), few, &mut report);
+                reopen(directory.path(), few, &mut report);
             }
             (took.unwrap(), [])
         });
@@ -71,14 +74,15 @@ fn partitions(criterion: &mut Criterion) {
         println!("{}", limits.lines().find(|line| line.starts_with("Max open files")).unwrap());
         println!("vm.max_map_count {}", fs::read_to_string("/proc/sys/vm/max_map_count").unwrap().trim());
         let directory = directory();
-        fill(directory.path(), many(), &mut report());
+        fill(directory.path(), partition_count(), &mut report());
         let arguments = env::args().skip(1);
-        let second = Command::new(env::current_exe().unwrap()).args(arguments).env(SECOND, directory.path()).status();
+        let second =
+            Command::new(env::current_exe().unwrap()).args(arguments).env(CHILD_DIRECTORY, directory.path()).status();
         assert!(second.unwrap().success());
     }
 }
 
-/// Takes steps, and reports each with its time.
+/// Creates the partitions, appends to them and closes the broker, and reports the time of each step.
 fn fill(directory: &Path, count: i32, report: &mut dyn FnMut(&str, Duration)) {
     let broker = Broker::open(directory).unwrap();
     step(STEPS[0], report, || broker.create_topic("t", count, os()).unwrap());
@@ -95,7 +99,7 @@ fn fill(directory: &Path, count: i32, report: &mut dyn FnMut(&str, Duration)) {
     step(STEPS[3], report, || broker.close().unwrap());
 }
 
-fn open_again(directory: &Path, count: i32, report: &mut dyn FnMut(&str, Duration)) -> Broker {
+fn reopen(directory: &Path, count: i32, report: &mut dyn FnMut(&str, Duration)) -> Broker {
     let broker = step(STEPS[4], report, || Broker::open(directory).unwrap());
     step(STEPS[5], report, || {
         for number in 0..count {
@@ -110,20 +114,20 @@ fn open_again(directory: &Path, count: i32, report: &mut dyn FnMut(&str, Duratio
 }
 
 fn step<T>(name: &str, report: &mut dyn FnMut(&str, Duration), work: impl FnOnce() -> T) -> T {
-    let began = Instant::now();
+    let started = Instant::now();
     let value = work();
-    report(name, began.elapsed());
+    report(name, started.elapsed());
     value
 }
 
-/// Prints the time of a step, and what the process has since the first one.
+/// Returns a function that prints a step's time, the memory growth since this call, and the open file handles and maps.
 fn report() -> impl FnMut(&str, Duration) {
     let before = resident();
     move |name, took| {
         let handles = fs::read_dir("/proc/self/fd").unwrap().count();
         let maps = fs::read_to_string("/proc/self/maps").unwrap();
         let maps = maps.lines().filter(|line| line.ends_with(".log")).count();
-        let bytes = resident().saturating_sub(before) / many() as u64;
+        let bytes = resident().saturating_sub(before) / partition_count() as u64;
         let millis = took.as_secs_f64() * 1e3;
         println!("  {name}: {millis:.0} ms; {bytes} bytes of memory a partition, {handles} file handles, {maps} maps");
     }

@@ -1,14 +1,14 @@
-//! How fast a consumer gets its records, and what it costs while there are none.
+//! Consumer throughput and wake-up latency, and the CPU cost of an idle poll.
 //!
-//! - `scan`: 64 MiB of records of 100 bytes, in batches of 16 KiB, cached; checksums are compared, and the length of every
-//!   value is looked at. Bare is: the same checksums over the same mapped bytes, and a walk from record to record by their
-//!   lengths. Processor time is what a busy machine does not lengthen.
-//! - `wake`: a thread polls an idle topic, and another one appends a record; the time is that from before the append until the
-//!   record is there. Bare is the wake-up of a thread at a condition variable. Two free cores are needed.
-//! - `idle`: processor time of a poll of an idle topic that takes a second.
+//! - `scan`: reads 64 MiB of 100-byte records in cached batches of 16 KiB, verifies checksums, and reads the length of
+//!   every value. `bare` computes the same checksums over the same mapped bytes, and skips from record to record by
+//!   their lengths. CPU time is reported too, because machine load does not inflate it.
+//! - `wake`: one thread polls an idle topic, and another appends a record. The time runs from before the append until
+//!   the poll returns. `bare` wakes a thread through a condition variable. It needs two idle cores.
+//! - `idle`: the CPU time of a one-second poll of an idle topic.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;

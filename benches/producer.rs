@@ -1,22 +1,23 @@
-//! What sending costs, against a bare loop that encodes the same records, computes the same checksums and writes the same
-//! bytes with `pwrite`, in the same run and to files of the same kind.
+//! The cost of sending, compared with a bare loop that encodes the same records, computes the same checksums and writes
+//! the same bytes with `pwrite`, in the same run and to the same kind of files.
 //!
-//! `cpu ns` is the processor's time for one record on the sending thread and `user ns` what of it is not the kernel's:
-//! where others use the machine, too, these tell more than the rate.
+//! `cpu ns` is the sending thread's CPU time per record, and `user ns` is the part outside the kernel. On a shared
+//! machine, these are more reliable than the rate.
 //!
-//! Mode `os`, linger 5 ms, `segment.bytes` 32 MiB; B is the batch size: `16K`, `64K`, `256K`, `1M`. Each turn has a new log, or
-//! new files, of which the first is there before the time runs.
+//! The settings are mode `os`, linger 5 ms and `segment.bytes` 32 MiB. B is the batch size: `16K`, `64K`, `256K` or
+//! `1M`. Each sample uses a new log or new files, of which the first is created before the measurement starts.
 //!
-//! - `small_B`, `keyed_B`: one thread sends values of 100 bytes, without and with a key of 10 bytes, and ends with a `flush`.
-//! - `large_B`: the same with values of 1 KiB, also against `pwrite` of as many bytes in pieces of 1 MiB.
-//! - `..._preallocated`: the same with `preallocate=true`, and files with room for all.
-//! - `threads`: values of 100 bytes by one thread and by 8 that share the producer, on one partition and on one each.
-//! - `lone_N`: one thread sends N bytes, waits for the acknowledgement, and goes on.
-//! - `gzip_B`, `snappy_B`, `lz4_B`, `zstd_B`: lines of a log, compressed, against the codec's library alone.
-//! - `modes`: values of 100 bytes with the default settings, in all modes.
+//! - `small_B`, `keyed_B`: one thread sends values of 100 bytes, without and with a key of 10 bytes, and ends with a
+//!   `flush`.
+//! - `large_B`: the same with values of 1 KiB, also compared with `pwrite` of as many bytes in chunks of 1 MiB.
+//! - `..._preallocated`: the same with `preallocate=true`, and with preallocated files for the baseline.
+//! - `threads`: one thread, or 8 that share the producer, send values of 100 bytes to one partition or to one each.
+//! - `lone_N`: one thread sends N bytes and waits for the acknowledgement, repeatedly.
+//! - `gzip_B`, `snappy_B`, `lz4_B`, `zstd_B`: sends compressed log lines, compared with the codec's library alone.
+//! - `modes`: sends values of 100 bytes with the default settings, in each durability mode.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 #[path = "producer/codec.rs"]
@@ -34,7 +35,7 @@ use codec::Compress;
 use support::bare::{Batch, Encoder, Files};
 use support::cpu::Cpu;
 use support::log::{Log, os};
-use support::{Group, latencies, settle, size};
+use support::{Group, flush_page_cache, latencies, size};
 
 const SEGMENT: usize = 32 << 20;
 const BATCH_SIZES: [(&str, usize); 4] = [("16K", 16 << 10), ("64K", 64 << 10), ("256K", 256 << 10), ("1M", 1 << 20)];
@@ -44,12 +45,12 @@ fn main() {
     support::run(&[send, threads, lone, compressed, modes]);
 }
 
-/// Sends of 100 bytes in a turn: more than a segment.
+/// Returns the number of 100-byte records in one sample, which fill more than one segment.
 fn count() -> usize {
     size(350_000, 20_000)
 }
 
-/// A log that has been sent to before.
+/// Creates a log and warms it up with one record.
 fn log(durability: Durability, preallocate: bool, config: ProducerConfig) -> Log {
     let topic = TopicConfig::new().durability(durability).preallocate(preallocate);
     let log = Log::new(topic.internal_segment_bytes(SEGMENT as u64), config);
@@ -76,7 +77,7 @@ fn send(criterion: &mut Criterion) {
             let value = &vec![7; len];
             let encode = move |files: Option<Files>, cpu: &mut Cpu| {
                 let mut encoder = Encoder::new(*batch_size, files);
-                settle();
+                flush_page_cache();
                 cpu.measure(count, || {
                     (0..count).for_each(|_| encoder.put(key, value));
                     encoder.flush();
@@ -89,7 +90,7 @@ fn send(criterion: &mut Criterion) {
                 let (piece, mut cpu) = (vec![7; 1 << 20], Cpu::of_thread());
                 group.bare("pwrite of 1 MiB", move || {
                     let mut files = Files::new(SEGMENT, preallocate);
-                    settle();
+                    flush_page_cache();
                     cpu.measure(count, || (0..count * len / piece.len()).for_each(|_| files.write(&piece)))
                 });
                 group.function("bare", bare);
@@ -103,7 +104,7 @@ fn send(criterion: &mut Criterion) {
             let mut cpu = Cpu::of_thread();
             group.function("thalweg", || {
                 let log = log(Durability::Os, preallocate, config(*batch_size));
-                settle();
+                flush_page_cache();
                 cpu.measure(count, || {
                     for _ in 0..count {
                         let record = ProducerRecord::new("t", value);
@@ -127,7 +128,7 @@ fn threads(criterion: &mut Criterion) {
         [("1 thread", 1, 1), ("8 threads, 1 partition", THREADS, 1), ("8 threads, 8 partitions", THREADS, THREADS)]
     {
         let mut cpu = Cpu::of_process();
-        let turn = move || {
+        let sample = move || {
             let log = log(Durability::Os, false, config(BATCH_SIZE));
             log.broker.create_topic("many", partitions as i32, os().internal_segment_bytes(SEGMENT as u64)).unwrap();
             let send = |thread: usize, count| {
@@ -136,7 +137,7 @@ fn threads(criterion: &mut Criterion) {
             };
             (0..partitions).for_each(|partition| send(partition, 1));
             log.producer.flush().unwrap();
-            settle();
+            flush_page_cache();
             cpu.measure(count, || {
                 thread::scope(|scope| {
                     (0..threads).for_each(|thread| _ = scope.spawn(move || send(thread, count / threads)))
@@ -144,14 +145,14 @@ fn threads(criterion: &mut Criterion) {
                 log.producer.flush().unwrap();
             })
         };
-        if threads == 1 { group.bare(name, turn) } else { group.function(name, turn) }
+        if threads == 1 { group.bare(name, sample) } else { group.function(name, sample) }
     }
     for (name, threads) in [("bare, 1 thread", 1), ("bare, 8 threads, 8 files", THREADS)] {
         let mut cpu = Cpu::of_process();
         group.function(name, || {
             let encoder = |_| Encoder::new(BATCH_SIZE, Some(Files::new(SEGMENT, false)));
             let mut encoders: Vec<_> = (0..threads).map(encoder).collect();
-            settle();
+            flush_page_cache();
             let encode = |encoder: &mut Encoder| {
                 (0..count / threads).for_each(|_| encoder.put(None, value));
                 encoder.flush();
@@ -216,12 +217,12 @@ fn compressed(criterion: &mut Criterion) {
     }
 }
 
-/// What the engine is going to compress, encoded before.
+/// Encodes `lines` into the uncompressed batch bodies that the producer would compress.
 fn batches(lines: &[String], batch_size: usize) -> Vec<Vec<u8>> {
     let (mut batches, mut batch) = (Vec::new(), Batch::new(batch_size));
     for line in lines {
         let (mut body, size) = batch.sizes(None, line.as_bytes());
-        if batch.has_no_room(size) {
+        if batch.is_too_full_for(size) {
             batches.push(batch.records().to_vec());
             batch.clear();
             body = batch.sizes(None, line.as_bytes()).0;
@@ -242,12 +243,12 @@ fn modes(criterion: &mut Criterion) {
         ("fsync, 16384 outstanding", Durability::Fsync, Some(16384)),
     ] {
         let mut cpu = Cpu::of_process();
-        let turn = move || {
+        let sample = move || {
             let log = log(durability, false, ProducerConfig::new());
-            settle();
+            flush_page_cache();
             cpu.measure(count(), || log.stream(count(), &[7; 100], outstanding))
         };
-        if name == "os" { group.bare(name, turn) } else { group.function(name, turn) }
+        if name == "os" { group.bare(name, sample) } else { group.function(name, sample) }
     }
     group.finish();
 }

@@ -1,24 +1,25 @@
-//! What a queue costs: handing out records, and writing down what becomes of them.
+//! The cost of a job queue: delivering records, and persisting their acknowledgements.
 //!
-//! One partition, records of 100 bytes.
+//! There is one partition with records of 100 bytes.
 //!
-//! - `poll`: a share consumer polls 500 records at a time, and accepts all by the next poll, or each by itself; mode `os`. Bare is:
-//!   the checksums of the same batches, and a walk from record to record.
-//! - `one_by_one`: threads take a record, accept it and wait for nothing; mode `os`. `work` is the loop that the library has
-//!   for that. Bare is: the next number under a lock, and a `pwrite` of 200 bytes that says whose it is.
-//! - `durable_N`: N threads take a record, accept it, and wait until that is on the disk. Bare is a group commit of as many bytes.
-//! - `push`: a thread waits for a job, and another one pushes it and waits until it is on the disk. `in hand us` is from then
-//!   until the first has the job, 0 if it has it before. Bare is an append to a file, its sync, and the wake-up of a thread.
-//!   Two free cores are needed.
-//! - `open`: until a broker is open that has a group with a million unfinished records, every second one done;
-//!   `THALWEG_BENCH_QUEUE` has another number. Bare is a broker with the same records and no group. Then the bytes are printed
-//!   that the group takes in memory and on the disk.
+//! - `poll`: a share consumer polls 500 records at a time in mode `os`, and accepts them implicitly or one by one.
+//!   `bare` computes the checksums of the same batches and skips from record to record.
+//! - `one_by_one`: threads take a record and accept it without waiting, in mode `os`. `work` uses the library's worker
+//!   loop. `bare` increments a counter under a lock, and writes 200 bytes of state with `pwrite`.
+//! - `durable_N`: N threads take a record, accept it, and wait until that is durable. `bare` is a group commit of as
+//!   many bytes.
+//! - `push`: one thread waits for a job, and another pushes it and waits until it is durable. `acquired us` is the time
+//!   from then until the worker has the job, or 0 if it has the job earlier. `bare` appends to a file, syncs it, and
+//!   wakes a thread. It needs two idle cores.
+//! - `open`: the time to open a broker whose group has a million unfinished records, alternating with finished ones.
+//!   `THALWEG_BENCH_QUEUE` overrides that number. `bare` is a broker with the same records and no group. The group's
+//!   memory and disk use are printed afterwards.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
-#[allow(dead_code, reason = "it has more than is needed here")]
+#[allow(dead_code, reason = "this benchmark uses only part of the module")]
 #[path = "durability/group_commit.rs"]
 mod group_commit;
 mod support;
@@ -43,14 +44,14 @@ use thalweg::queue::{
 use thalweg::{Broker, BrokerConfig, Durability, OffsetReset, ProducerConfig, ProducerRecord, TopicPartition};
 
 use group_commit::{GROUP_FILE_LEN, ParkingLot, leader};
-use support::bare::{Room, batch_of, prepare, walk};
+use support::bare::{FileContent, batch_of, prepare, walk};
 use support::cpu::Cpu;
 use support::log::os;
 use support::wake_ups::{Appender, wake_ups};
 use support::{Group, directory, percentiles, resident, size, time};
 
 const VALUE: [u8; 100] = [7; 100];
-/// Bytes of a change of a group's state, about.
+/// The approximate size in bytes of one update to a group's state.
 const STATE_LEN: usize = 200;
 
 fn main() {
@@ -60,24 +61,24 @@ fn main() {
     support::run(&[poll, one_by_one, durable, push, open]);
 }
 
-/// A broker with records in a topic, in mode `os`.
-struct Shared {
+/// A broker with one filled topic in mode `os`.
+struct FilledBroker {
     broker: Broker,
     name: TopicPartition,
     _directory: TempDir,
 }
 
-impl Shared {
+impl FilledBroker {
     fn new(count: usize, durability: Durability) -> Self {
         let directory = directory();
         let config = BrokerConfig::new().share_coordinator_state_topic_durability(durability);
         let broker = Broker::open_with(directory.path(), config.fetch_max_bytes(i32::MAX as usize)).unwrap();
         broker.create_topic("t", 1, os()).unwrap();
         fill(&broker, "t", count);
-        Shared { broker, name: TopicPartition::new("t", 0), _directory: directory }
+        FilledBroker { broker, name: TopicPartition::new("t", 0), _directory: directory }
     }
 
-    /// The only member of a group that has done nothing.
+    /// Resets the group to the first record, and returns its only member.
     fn consumer(&self, mode: AcknowledgementMode) -> ShareConsumer {
         let config = ShareConsumerConfig::new().group_id("g").share_acknowledgement_mode(mode);
         let open = || self.broker.share_consumer(config.clone()).unwrap();
@@ -106,10 +107,10 @@ fn fill(broker: &Broker, topic: &str, count: usize) {
 
 fn poll(criterion: &mut Criterion) {
     let count = size(500_000, 2000);
-    let shared = LazyCell::new(|| Shared::new(count, Durability::Os));
+    let filled = LazyCell::new(|| FilledBroker::new(count, Durability::Os));
     let slices = LazyCell::new(|| {
         let options = thalweg::FetchOptions::new().max_bytes(i32::MAX as usize).max_partition_bytes(i32::MAX as usize);
-        shared.broker.partition(&shared.name).unwrap().fetch(0, &options).unwrap().slices().collect::<Vec<_>>()
+        filled.broker.partition(&filled.name).unwrap().fetch(0, &options).unwrap().slices().collect::<Vec<_>>()
     });
     let bytes = count * VALUE.len();
     let mut group = Group::new(criterion, "poll", Throughput::Elements(count as u64), ["cpu ns", "user ns"]);
@@ -126,8 +127,8 @@ fn poll(criterion: &mut Criterion) {
     ] {
         let mut cpu = Cpu::of_thread();
         group.function(name, || {
-            let mut consumer = shared.consumer(mode);
-            let turn = cpu.measure(count, || {
+            let mut consumer = filled.consumer(mode);
+            let sample = cpu.measure(count, || {
                 let mut seen = 0;
                 while seen < bytes {
                     for record in &consumer.poll(Duration::ZERO).unwrap() {
@@ -139,15 +140,15 @@ fn poll(criterion: &mut Criterion) {
                 }
                 consumer.commit_sync().unwrap();
             });
-            assert_eq!(shared.backlog(), 0);
-            turn
+            assert_eq!(filled.backlog(), 0);
+            sample
         });
     }
     group.finish();
 }
 
-/// Has threads do something so often in all.
-fn share_out(threads: usize, count: usize, work: &(dyn Fn() + Sync)) -> Duration {
+/// Runs `work` a total of `count` times, spread over `threads` threads, and returns the elapsed time.
+fn run_on_threads(threads: usize, count: usize, work: &(dyn Fn() + Sync)) -> Duration {
     let barrier = &Barrier::new(threads + 1);
     thread::scope(|scope| {
         let works = |_| {
@@ -170,28 +171,28 @@ fn one_by_one(criterion: &mut Criterion) {
         file.write_all_at(&[7; STATE_LEN], *next * STATE_LEN as u64).unwrap();
         *next += 1;
     };
-    let shared = LazyCell::new(|| Shared::new(count, Durability::Os));
+    let filled = LazyCell::new(|| FilledBroker::new(count, Durability::Os));
     let columns = ["cpu ns", "user ns"];
     let mut group = Group::new(criterion, "one_by_one", Throughput::Elements(count as u64), columns);
     let mut cpu = Cpu::of_process();
     group.bare("bare, 1 thread", || {
         let file = &*file;
-        cpu.measure(count, || _ = share_out(1, count, &|| write(&mut file.lock())))
+        cpu.measure(count, || _ = run_on_threads(1, count, &|| write(&mut file.lock())))
     });
     for threads in [1, 8] {
         let mut cpu = Cpu::of_process();
         group.function(format!("take and accept, {threads} threads"), || {
-            let jobs = shared.jobs();
+            let jobs = filled.jobs();
             let accept = || drop(jobs.take(Duration::ZERO).unwrap().unwrap().accept());
-            let turn = cpu.measure(count, || _ = share_out(threads, count, &accept));
-            assert_eq!(shared.backlog(), 0);
-            turn
+            let sample = cpu.measure(count, || _ = run_on_threads(threads, count, &accept));
+            assert_eq!(filled.backlog(), 0);
+            sample
         });
         let mut cpu = Cpu::of_process();
         group.function(format!("work, {threads} threads"), || {
-            let jobs = shared.jobs();
+            let jobs = filled.jobs();
             let done = AtomicUsize::new(0);
-            let turn = cpu.measure(count, || {
+            let sample = cpu.measure(count, || {
                 thread::scope(|scope| {
                     let work = || jobs.work(|_| _ = done.fetch_add(1, Ordering::Relaxed));
                     let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
@@ -202,8 +203,8 @@ fn one_by_one(criterion: &mut Criterion) {
                     workers.into_iter().for_each(|worker| worker.join().unwrap().unwrap());
                 });
             });
-            assert_eq!(shared.backlog(), 0);
-            turn
+            assert_eq!(filled.backlog(), 0);
+            sample
         });
     }
     group.finish();
@@ -212,19 +213,20 @@ fn one_by_one(criterion: &mut Criterion) {
 fn durable(criterion: &mut Criterion) {
     for (threads, count) in [(1, 300), (8, 1600), (64, 6400)] {
         let (directory, count) = (directory(), size(count, 64));
-        let append =
-            LazyCell::new(|| leader::<ParkingLot>(prepare(directory.path(), Room::Zeros, size(GROUP_FILE_LEN, 0))));
-        let shared = LazyCell::new(|| Shared::new(count, Durability::Fsync));
+        let append = LazyCell::new(|| {
+            leader::<ParkingLot>(prepare(directory.path(), FileContent::Zeros, size(GROUP_FILE_LEN, 0)))
+        });
+        let filled = LazyCell::new(|| FilledBroker::new(count, Durability::Fsync));
         let mut group = Group::new(criterion, format!("durable_{threads}"), Throughput::Elements(count as u64), []);
         group.bare("bare", || {
             let append = &*append;
-            (share_out(threads, count, &|| append(&[7; STATE_LEN])), [])
+            (run_on_threads(threads, count, &|| append(&[7; STATE_LEN])), [])
         });
         group.function("take, accept and wait", || {
-            let jobs = shared.jobs();
+            let jobs = filled.jobs();
             let accept = || jobs.take(Duration::ZERO).unwrap().unwrap().accept().wait().unwrap();
-            let took = share_out(threads, count, &accept);
-            assert_eq!(shared.backlog(), 0);
+            let took = run_on_threads(threads, count, &accept);
+            assert_eq!(filled.backlog(), 0);
             (took, [])
         });
         group.finish();
@@ -234,9 +236,9 @@ fn durable(criterion: &mut Criterion) {
 fn push(criterion: &mut Criterion) {
     let count = size(200, 10);
     let (directory, batch) = (directory(), batch_of(&VALUE));
-    let file = LazyCell::new(|| prepare(directory.path(), Room::Zeros, 1 << 20));
+    let file = LazyCell::new(|| prepare(directory.path(), FileContent::Zeros, 1 << 20));
     let (end, moved) = (Mutex::new(0), Condvar::new());
-    let columns = ["in hand us", "p99 us", "push us"];
+    let columns = ["acquired us", "p99 us", "push us"];
     let mut group = Group::new(criterion, "push", Throughput::Elements(count as u64), columns);
     group.bare("bare", || {
         let (begin, file) = (*end.lock(), &*file);
@@ -246,7 +248,7 @@ fn push(criterion: &mut Criterion) {
             *end.lock() += 1;
             moved.notify_all();
         };
-        in_hand(count, &append, &|round| moved.wait_while(&mut end.lock(), |end| *end <= begin + round))
+        delivery_latency(count, &append, &|round| moved.wait_while(&mut end.lock(), |end| *end <= begin + round))
     });
     for (name, durability) in [("fsync", Durability::Fsync), ("os", Durability::Os)] {
         let opened = LazyCell::new(|| {
@@ -259,36 +261,36 @@ fn push(criterion: &mut Criterion) {
             let queue = &opened.0;
             let push = || drop(queue.push(VALUE).unwrap().wait().unwrap());
             let take = |_| drop(queue.take(Duration::from_secs(60)).unwrap().unwrap().accept());
-            in_hand(count, &push, &take)
+            delivery_latency(count, &push, &take)
         });
     }
     group.finish();
 }
 
-/// As [`wake_ups`], with p50 and p99 of the time from the end of an append until `wait` has returned.
-fn in_hand(count: usize, append: &dyn Fn(), wait: &(dyn Fn(usize) + Sync)) -> support::Turn<3> {
-    let (mut appended, answered) = (Vec::new(), Mutex::new(Vec::new()));
+/// Measures like [`wake_ups`], but reports p50 and p99 of the time from the end of an append until `wait` returns.
+fn delivery_latency(count: usize, append: &dyn Fn(), wait: &(dyn Fn(usize) + Sync)) -> support::Sample<3> {
+    let (mut appended, returned) = (Vec::new(), Mutex::new(Vec::new()));
     let append = &mut || {
         append();
         appended.push(Instant::now());
     };
     let (took, [.., push]) = wake_ups(count, Appender::Sleeps, append, &|round| {
         wait(round);
-        answered.lock().push(Instant::now());
+        returned.lock().push(Instant::now());
     });
-    let answered = answered.into_inner();
+    let returned = returned.into_inner();
     let times =
-        answered.into_iter().zip(appended).map(|(answered, appended)| answered.saturating_duration_since(appended));
+        returned.into_iter().zip(appended).map(|(returned, appended)| returned.saturating_duration_since(appended));
     let [p50, p99] = percentiles(times.collect());
     (took, [p50, p99, push])
 }
 
-/// What a process gets that is to measure its memory: nobody has used it before.
+/// The environment variable that makes the process measure memory use. That needs a fresh process.
 const CHILD: &str = "THALWEG_BENCH_QUEUE_CHILD";
 
 fn open(criterion: &mut Criterion) {
-    let wanted = env::var("THALWEG_BENCH_QUEUE").ok().map(|count| count.parse().unwrap());
-    let count = wanted.unwrap_or_else(|| size(1_000_000, 100));
+    let requested = env::var("THALWEG_BENCH_QUEUE").ok().map(|count| count.parse().unwrap());
+    let count = requested.unwrap_or_else(|| size(1_000_000, 100));
     let directory = directory();
     let prepared = |name: &str, has_group: bool| {
         let directory = directory.path().join(name);
@@ -296,7 +298,7 @@ fn open(criterion: &mut Criterion) {
         broker.create_topic("t", 1, os()).unwrap();
         fill(&broker, "t", 2 * count);
         if has_group {
-            let jobs = many(&broker);
+            let jobs = high_limit_workers(&broker);
             for _ in 0..count {
                 take(&jobs).accept();
                 take(&jobs).postpone(DAY);
@@ -305,7 +307,7 @@ fn open(criterion: &mut Criterion) {
         broker.close().unwrap();
         directory
     };
-    let turn = |directory: &Path| {
+    let sample = |directory: &Path| {
         let mut broker = None;
         let took = time(|| broker = Some(Broker::open(directory).unwrap()));
         broker.unwrap().close().unwrap();
@@ -313,9 +315,9 @@ fn open(criterion: &mut Criterion) {
     };
     let without = LazyCell::new(|| prepared("bare", false));
     let mut group = Group::new(criterion, "open", Throughput::Elements(1), []);
-    group.bare("bare", || turn(&without));
+    group.bare("bare", || sample(&without));
     let with = LazyCell::new(|| prepared("group", true));
-    group.function(format!("a group, {count} unfinished"), || turn(&with));
+    group.function(format!("a group, {count} unfinished"), || sample(&with));
     if group.finish() {
         println!("  {} bytes of __share_group_state", state_len(&with));
         let child = Command::new(env::current_exe().unwrap()).args(env::args().skip(1)).env(CHILD, "").status();
@@ -325,8 +327,8 @@ fn open(criterion: &mut Criterion) {
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The workers of a group that may have many records in hand, and waiting.
-fn many(broker: &Broker) -> Deliveries {
+/// Returns the workers of a group with high limits for acquired and waiting records.
+fn high_limit_workers(broker: &Broker) -> Deliveries {
     let config = ShareConsumerConfig::new().group_id("g").share_partition_max_record_locks(100_000);
     let mut consumer = broker.share_consumer(config.share_partition_max_waiting_records(10_000_000)).unwrap();
     consumer.subscribe(&["t"]).unwrap();
@@ -344,18 +346,18 @@ fn state_len(directory: &Path) -> u64 {
     files.map(|file| file.unwrap().metadata().unwrap()).map(|file| file.blocks() * 512).sum()
 }
 
-/// Prints what records take.
+/// Prints the memory that one waiting record and one acquired record use.
 fn memory() {
     let count = size(100_000, 100);
-    let shared = Shared::new(3 * count, Durability::Os);
-    let jobs = many(&shared.broker);
-    (0..count).for_each(|_| drop(take(&jobs).accept())); // all is there that does not grow
+    let filled = FilledBroker::new(3 * count, Durability::Os);
+    let jobs = high_limit_workers(&filled.broker);
+    (0..count).for_each(|_| drop(take(&jobs).accept())); // warm-up: allocates the fixed-size state
     let before = resident();
     (0..count).for_each(|_| drop(take(&jobs).postpone(DAY)));
     let waiting = resident();
     let held: Vec<_> = (0..count).map(|_| take(&jobs)).collect();
-    let in_hand = resident();
-    for (what, bytes) in [("waits", waiting - before), ("is in hand", in_hand - waiting)] {
+    let acquired = resident();
+    for (what, bytes) in [("waits", waiting - before), ("is acquired", acquired - waiting)] {
         println!("  {} bytes of memory for a record that {what}", bytes / count as u64);
     }
     drop(held);

@@ -1,20 +1,20 @@
-//! What it costs to get at one record by its offset, against a search in a sorted list and a slice of the same map.
+//! The cost of reading one record by its offset, compared with a binary search and a slice of the same map.
 //!
-//! Every look-up is timed by itself, and `clock` is what the timing takes of it.
+//! Every lookup is timed individually. `clock` shows the overhead of that timing.
 //!
-//! - `random`: 1 GiB of values of 1 KiB, batches of 16 KiB, cached; in segments of 128 MiB, and in one. Offsets are random,
-//!   so each look-up touches memory that the last ones did not.
-//! - `tail`: the last batch of a log, of one record of 100 bytes, again and again.
+//! - `random`: 1 GiB of 1 KiB values in cached batches of 16 KiB, in segments of 128 MiB or in one segment. Offsets are
+//!   random, so each lookup touches memory that recent ones did not.
+//! - `tail`: repeatedly reads the last batch of a log, which holds one record of 100 bytes.
 //!
-//! The contestants are:
+//! The variants are:
 //!
-//! - `bare`: the batch is looked up in a list of offsets and positions, and its first bytes are read.
-//! - `fetch`: a fetch of the one batch that holds the offset.
-//! - `record`: as that, with the checksum, the check of the records, and a walk to the one that was wanted.
-//! - `record, bare`: as `bare`, with the checksum of the batch.
+//! - `bare`: looks up the batch in a list of offsets and positions, and reads its first bytes.
+//! - `fetch`: fetches the one batch that holds the offset.
+//! - `record`: like `fetch`, but also verifies the checksum, validates the records, and skips to the requested one.
+//! - `record, bare`: like `bare`, but also computes the batch's checksum.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -28,7 +28,7 @@ use criterion::{Criterion, Throughput};
 use thalweg::{FetchOptions, Offset, ProducerConfig, TopicConfig};
 
 use support::bare::{batches, crc, sum};
-use support::log::{Log, at_once, os};
+use support::log::{Log, no_linger, os};
 use support::{Group, Random, latencies, size};
 
 const COLUMNS: [&str; 2] = ["p50 us", "p99 us"];
@@ -42,13 +42,13 @@ fn random(criterion: &mut Criterion) {
     let log = |segment_bytes| LazyCell::new(move || Indexed::new(os().segment_bytes(segment_bytes)));
     let (segments, one, options) = (log(128 << 20), log((2 << 30) - 1), &FetchOptions::new().max_bytes(0));
     let random = RefCell::new(Random::default());
-    let turn = |lookup: &dyn Fn(Offset) -> u64| {
+    let sample = |lookup: &dyn Fn(Offset) -> u64| {
         let (end, mut random) = (one.log.end() as u64, random.borrow_mut());
         latencies(count, || _ = black_box(lookup(random.below(end) as Offset)))
     };
     let mut group = Group::new(criterion, "random", Throughput::Elements(count as u64), COLUMNS);
-    group.bare("bare", || turn(&|offset| one.bare(offset)));
-    let mut function = |name: &str, lookup: &dyn Fn(Offset) -> u64| group.function(name, || turn(lookup));
+    group.bare("bare", || sample(&|offset| one.bare(offset)));
+    let mut function = |name: &str, lookup: &dyn Fn(Offset) -> u64| group.function(name, || sample(lookup));
     function("clock", &|_| 0);
     function("fetch, 128 MiB segments", &|offset| segments.fetch(offset, options));
     function("fetch, one segment", &|offset| one.fetch(offset, options));
@@ -61,19 +61,19 @@ fn random(criterion: &mut Criterion) {
 fn tail(criterion: &mut Criterion) {
     let count = size(10_000, 100);
     let tail = LazyCell::new(|| {
-        let log = Log::new(os(), at_once());
+        let log = Log::new(os(), no_linger());
         log.send(1000, &[7; 100]);
         Indexed::of(log)
     });
     let options = &FetchOptions::new().max_bytes(0);
     let waits = &options.clone().max_wait(Duration::from_secs(1));
-    let turn = |lookup: &dyn Fn(&Indexed, Offset) -> u64| {
+    let sample = |lookup: &dyn Fn(&Indexed, Offset) -> u64| {
         let (tail, last) = (&*tail, tail.log.end() - 1);
         latencies(count, || _ = black_box(lookup(tail, last)))
     };
     let mut group = Group::new(criterion, "tail", Throughput::Elements(count as u64), COLUMNS);
-    group.bare("bare", || turn(&|tail, last| tail.bare(last)));
-    let mut function = |name: &str, lookup: &dyn Fn(&Indexed, Offset) -> u64| group.function(name, || turn(lookup));
+    group.bare("bare", || sample(&|tail, last| tail.bare(last)));
+    let mut function = |name: &str, lookup: &dyn Fn(&Indexed, Offset) -> u64| group.function(name, || sample(lookup));
     function("clock", &|_, _| 0);
     function("fetch", &|tail, last| tail.fetch(last, options));
     function("fetch, may wait", &|tail, last| tail.fetch(last, waits));
@@ -81,7 +81,7 @@ fn tail(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A log that is read, and what a bare reader needs of it.
+/// A log, with the index of its batches that the baseline reader uses.
 struct Indexed {
     log: Log,
     /// Each batch with its first offset.
@@ -101,7 +101,7 @@ impl Indexed {
         for slice in log.slices() {
             all.extend(batches(&slice).map(|batch| (base_offset(batch), slice.slice_ref(batch))));
         }
-        all.iter().for_each(|(_, batch)| _ = black_box(sum(batch))); // into the cache and the map
+        all.iter().for_each(|(_, batch)| _ = black_box(sum(batch))); // faults the pages in
         Indexed { log, batches: all }
     }
 

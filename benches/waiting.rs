@@ -1,19 +1,19 @@
-//! How soon a fetch that waits has its records, against a bare wait for the same bytes in the same run.
+//! The wake-up latency of a waiting fetch, compared with a bare wait for the same bytes in the same run.
 //!
-//! Two free cores are needed.
+//! The benchmark needs two idle cores.
 //!
-//! - `lone`: a thread waits for the next record; another one appends it, and sleeps until the first has it and waits
-//!   again. The time is that from before the append until the record's place is known in the first thread.
-//! - `busy`: the same, but the thread that appends goes on computing.
-//! - `idle`: as `lone`, with a pause before each append, so that both cores have gone to sleep.
-//! - `append`: what an append costs while nobody waits, and while many wait for more.
+//! - `lone`: one thread waits for the next record. Another appends it, and sleeps until the first has received it. The
+//!   time runs from before the append until the fetch returns.
+//! - `busy`: the same, but the appending thread keeps computing.
+//! - `idle`: like `lone`, with a pause before each append, so that both cores enter a sleep state.
+//! - `append`: the cost of an append without waiting fetches, and with fetches that wait for more data.
 //!
-//! Bare is: the same `pwrite` of as many bytes, the new end stored under a lock, and a wake-up through the condition
-//! variable or the thread's token (`_future`) which who waits is parked at; at the former with a deadline, as
-//! every fetch has one: to set a timer and take it back costs a part of a wake-up.
+//! `bare` does the same `pwrite`, stores the new end under a lock, and wakes the waiter through a condition variable,
+//! or by unparking it in the `_future` variants. The condition variable is used with a deadline, like every fetch,
+//! because setting and cancelling a timer is part of the cost of a wake-up.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
 mod support;
@@ -33,7 +33,7 @@ use parking_lot::{Condvar, Mutex};
 use thalweg::{FetchFuture, FetchOptions, Offset};
 
 use support::bare::batch_of;
-use support::log::{Log, at_once, os};
+use support::log::{Log, no_linger, os};
 use support::wake_ups::{Appender, block_on, wake_ups};
 use support::{Group, directory, size, time};
 
@@ -41,10 +41,10 @@ fn main() {
     support::run(&[woken, append]);
 }
 
-/// Longer than anybody waits.
+/// A timeout that no fetch in this benchmark reaches.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// Those who wait for more than what comes.
-const CROWD: usize = 1000;
+/// The number of additional fetches that wait for more data than is ever appended.
+const EXTRA_WAITERS: usize = 1000;
 const VALUE: [u8; 1024] = [7; 1024];
 
 fn woken(criterion: &mut Criterion) {
@@ -57,8 +57,8 @@ fn woken(criterion: &mut Criterion) {
         let mut group = Group::new(criterion, name, Throughput::Elements(count as u64), columns);
         group.bare("bare", || wake_ups(count, appender, &mut || bare.append(), &bare.waits()));
         let options = &FetchOptions::new().max_wait(MAX_WAIT);
-        for (name, crowd) in [("fetch", 0), ("fetch, 1000 wait for more", CROWD)] {
-            let waited_for = LazyCell::new(|| crowded(crowd));
+        for (name, waiters) in [("fetch", 0), ("fetch, 1000 wait for more", EXTRA_WAITERS)] {
+            let waited_for = LazyCell::new(|| log_with_waiters(waiters));
             group.function(name, || {
                 let log = &waited_for.0;
                 let begin = log.end();
@@ -71,7 +71,7 @@ fn woken(criterion: &mut Criterion) {
         let bare = LazyCell::new(|| BareFuture::new(&directory.path().join("bare future")));
         let mut group = Group::new(criterion, format!("{name}_future"), Throughput::Elements(count as u64), columns);
         group.bare("bare", || wake_ups(count, appender, &mut || bare.append(), &bare.waits()));
-        let waited_for = LazyCell::new(|| crowded(0));
+        let waited_for = LazyCell::new(|| log_with_waiters(0));
         group.function("fetch_async", || {
             let log = &waited_for.0;
             let begin = log.end();
@@ -84,16 +84,16 @@ fn woken(criterion: &mut Criterion) {
 
 fn append(criterion: &mut Criterion) {
     let (directory, count) = (directory(), size(2000, 20));
-    let nobody = LazyCell::new(|| crowded(0));
+    let no_waiters = LazyCell::new(|| log_with_waiters(0));
     let mut group = Group::new(criterion, "append", Throughput::Elements(count as u64), []);
     group.bare("nobody waits", || {
-        let log = &nobody.0;
+        let log = &no_waiters.0;
         (time(|| log.send(count, &VALUE)), [])
     });
     let bare = LazyCell::new(|| Bare::new(&directory.path().join("bare")));
     group.function("bare pwrite", || (time(|| (0..count).for_each(|_| bare.append())), []));
-    for (name, crowd) in [("one waits for more", 1), ("1000 wait for more", CROWD)] {
-        let waited_for = LazyCell::new(|| crowded(crowd));
+    for (name, waiters) in [("one waits for more", 1), ("1000 wait for more", EXTRA_WAITERS)] {
+        let waited_for = LazyCell::new(|| log_with_waiters(waiters));
         group.function(name, || {
             let log = &waited_for.0;
             (time(|| log.send(count, &VALUE)), [])
@@ -102,9 +102,9 @@ fn append(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A log with a record, and fetches that wait for far more than what comes.
-fn crowded(count: usize) -> (Log, Vec<Pin<Box<FetchFuture>>>) {
-    let log = Log::new(os(), at_once());
+/// Creates a log with one record, and `count` pending fetches that wait for more data than is ever appended.
+fn log_with_waiters(count: usize) -> (Log, Vec<Pin<Box<FetchFuture>>>) {
+    let log = Log::new(os(), no_linger());
     log.send(1, &VALUE);
     let far = i32::MAX as usize;
     let options = FetchOptions::new().min_bytes(far).max_bytes(far).max_partition_bytes(far);
@@ -114,11 +114,11 @@ fn crowded(count: usize) -> (Log, Vec<Pin<Box<FetchFuture>>>) {
         assert!(future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         future
     };
-    let crowd = (0..count).map(park).collect();
-    (log, crowd)
+    let waiters = (0..count).map(park).collect();
+    (log, waiters)
 }
 
-/// A file of batches, and one thread that waits for its end.
+/// The baseline for a blocking fetch: a file of batches, whose end one thread waits for on a condition variable.
 struct Bare {
     file: File,
     batch: Vec<u8>,
@@ -154,11 +154,11 @@ impl Bare {
     }
 }
 
-/// The same with a thread that is unparked.
+/// The baseline for an asynchronous fetch: like [`Bare`], but the waiting thread is parked and unparked.
 struct BareFuture {
     file: File,
     batch: Vec<u8>,
-    /// The end, and who waits.
+    /// The end of the file, and the waiting thread.
     end: Mutex<(u64, Option<Thread>)>,
 }
 

@@ -1,4 +1,4 @@
-//! Group commits without an engine.
+//! Baseline implementations of group commit, without the engine.
 
 use std::fs::File;
 use std::ops::DerefMut;
@@ -6,27 +6,29 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-/// Appends a record, and returns when it is on the disk.
+/// A function that appends a record and returns once it is durable.
 pub(crate) type Append = Box<dyn Fn(&[u8]) + Sync>;
 
-/// Whoever finds nobody at it commits for all.
+/// Returns a group commit in which the first waiting thread writes and syncs for all others.
 pub(crate) fn leader<M: Monitor>(file: File) -> Append {
     let group_commit = GroupCommit::<M>::new(file, false);
     Box::new(move |record| group_commit.append(record))
 }
 
-/// A thread of its own commits.
+/// Returns a group commit in which a dedicated thread writes and syncs.
 pub(crate) fn committer<M: Monitor>(file: File) -> Append {
     let committer = Committer::new(GroupCommit::<M>::new(file, true));
     Box::new(move |record| committer.group_commit.append(record))
 }
 
-/// The bare loop of a group commit: records queue up in a buffer; one thread takes them all, writes them with one call and
-/// syncs, and wakes everybody, while the next group queues up. That thread is the first that finds nobody at it, or the
-/// [`Committer`]. Nothing else: no records, checksums, indexes, segments or readers.
+/// A minimal group commit, without record encoding, checksums, indexes, segments or readers.
+///
+/// Records accumulate in a buffer. One thread takes the buffer, writes it with one call, syncs, and wakes all waiters,
+/// while the next group accumulates. That thread is either the first appender that finds no commit in progress, or the
+/// [`Committer`].
 struct GroupCommit<M> {
     monitor: M,
-    /// Zeros; written again from its beginning when it is full.
+    /// A file that is prefilled with zeros. Writes wrap around to its start when it is full.
     file: File,
     has_committer: bool,
 }
@@ -34,7 +36,7 @@ struct GroupCommit<M> {
 #[derive(Default)]
 pub(crate) struct Group {
     queued: Vec<u8>,
-    /// The buffer of the last group.
+    /// The buffer of the previous group, kept for reuse.
     spare: Vec<u8>,
     queued_count: u64,
     durable_count: u64,
@@ -60,7 +62,7 @@ impl<M: Monitor> GroupCommit<M> {
             if self.has_committer || group.committing {
                 group = self.monitor.wait(Event::Durable, group);
             } else {
-                return self.commit(group); // its own record, too
+                return self.commit(group); // includes this thread's record
             }
         }
     }
@@ -95,7 +97,7 @@ impl<M: Monitor> GroupCommit<M> {
     }
 }
 
-/// A thread that does nothing but commit groups.
+/// A dedicated thread that commits groups.
 struct Committer<M: Monitor> {
     group_commit: Arc<GroupCommit<M>>,
     thread: Option<JoinHandle<()>>,
@@ -117,14 +119,14 @@ impl<M: Monitor> Drop for Committer<M> {
     }
 }
 
-/// What is waited for.
+/// The conditions that threads wait for.
 #[derive(Clone, Copy)]
 pub(crate) enum Event {
     Queued,
     Durable,
 }
 
-/// A mutex with a condition variable for each event: those of std, or of parking_lot.
+/// A mutex with one condition variable for each [`Event`], from either `std` or `parking_lot`.
 pub(crate) trait Monitor: Default + Send + Sync + 'static {
     type Guard<'a>: DerefMut<Target = Group>;
     fn lock(&self) -> Self::Guard<'_>;

@@ -1,20 +1,20 @@
-//! How many instructions the hot paths take, by valgrind's `callgrind`.
+//! Instruction counts of the hot paths, measured with valgrind's `callgrind`.
 //!
 //! ```text
-//! cargo bench -p thalweg-instructions               # fails where one has grown by more than 5 %
-//! cargo bench -p thalweg-instructions -- --renew    # writes the counts that the next runs are compared with
-//! cargo bench -p thalweg-instructions -- poll       # those with this in their names
+//! cargo bench -p thalweg-instructions               # fails if a count has grown by more than 5 %
+//! cargo bench -p thalweg-instructions -- --renew    # stores the counts that later runs are compared with
+//! cargo bench -p thalweg-instructions -- poll       # runs the paths whose names contain "poll"
 //! ```
 //!
-//! What else the machine does changes no count, so that small steps are seen that a clock cannot see. But the kernel's part,
-//! waiting for memory and what other threads do are not counted: the other benchmarks say whether something has become faster.
+//! The counts do not depend on machine load, so they reveal changes that are too small for a clock. They exclude the
+//! kernel, memory stalls and other threads, so use the other benchmarks to show that something has become faster.
 //!
-//! A process runs each path, and `callgrind` counts inside of [`counted`] alone, without opening and warm-up. It shows every
-//! processor as the same one, so that the same routines for checksums and copies are chosen. Another compiler makes other
-//! instructions: there the counts are shown, and none fails.
+//! Each path runs in its own process. `callgrind` counts only inside [`counted`], which excludes opening and warm-up.
+//! It emulates the same processor on every machine, so the same checksum and copy routines are chosen. A different
+//! compiler generates different instructions, so with one the counts are printed but never fail the run.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should say so")]
-#![expect(clippy::print_stdout, reason = "the result of the benchmark")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod paths;
 
@@ -23,21 +23,21 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use paths::{HotPath, PATHS, Store, Turn};
+use paths::{BenchBroker, HotPath, Operation, PATHS};
 
-/// A path may take so many times as many instructions as the table says.
+/// The maximum allowed ratio of a path's instruction count to its stored count.
 const LIMIT: f64 = 1.05;
 
-/// The table, from the package's root.
+/// The file with the stored counts, relative to the package's root.
 const TABLE: &str = "counts.txt";
 
-/// Has the allocator keep small pieces apart for good. Joining and splitting them depends on what lies beside them, as on the
-/// length of the directory's name, which made counts differ by 6 %.
+/// Stops glibc's allocator from merging and splitting small chunks. That work depends on neighbouring allocations, and
+/// so for example on the length of the directory's name, which made counts vary by 6 %.
 const ALLOCATOR: &str = "glibc.malloc.mxfast=0:glibc.malloc.tcache_count=60000";
 
 const RENEW: &str = "cargo bench -p thalweg-instructions -- --renew";
 
-/// Names of paths and their instructions an operation.
+/// Instructions per operation, by path name.
 type Counts = BTreeMap<String, f64>;
 
 fn main() -> ExitCode {
@@ -49,16 +49,16 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if arguments.iter().any(|argument| argument == "--test") {
-        PATHS.iter().for_each(run); // as criterion does in the other benches: everything once, and nothing is measured
+        PATHS.iter().for_each(run); // like criterion: run everything once without measuring
         return ExitCode::SUCCESS;
     }
     let words: Vec<_> = arguments.iter().filter(|argument| !argument.starts_with('-')).collect();
-    let is_wanted = |path: &&HotPath| words.is_empty() || words.iter().any(|word| path.name.contains(word.as_str()));
+    let is_selected = |path: &&HotPath| words.is_empty() || words.iter().any(|word| path.name.contains(word.as_str()));
     let is_renewed = arguments.iter().any(|argument| argument == "--renew");
-    // How often `send` looks at the clock depends on how fast this goes: the table has the most.
+    // How often `send` reads the clock depends on timing, so the table stores the maximum of several runs.
     let runs = if is_renewed { 5 } else { 1 };
     let most = |path| (0..runs).map(|_| count(path)).fold(0.0, f64::max);
-    let counts: Counts = PATHS.iter().filter(is_wanted).map(|path| (path.name.to_owned(), most(path))).collect();
+    let counts: Counts = PATHS.iter().filter(is_selected).map(|path| (path.name.to_owned(), most(path))).collect();
     let (counted_by, before) = read_table();
     if is_renewed {
         write_table(before.into_iter().chain(counts).collect());
@@ -66,13 +66,16 @@ fn main() -> ExitCode {
     }
     let has_grown = compare(&before, &counts);
     if counted_by != this_machine() {
-        println!("skip: {TABLE} is by {counted_by}, and this is {}: {RENEW}", this_machine());
+        println!(
+            "skip: {TABLE} was measured with {counted_by}, and this is {}; to update it, run: {RENEW}",
+            this_machine()
+        );
         return ExitCode::SUCCESS;
     }
     if has_grown { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Has a path run under `callgrind`.
+/// Runs a path under `callgrind`, and returns its instructions per operation.
 fn count(path: &HotPath) -> f64 {
     let profile = profile(path.name);
     let output = Command::new("valgrind")
@@ -82,46 +85,46 @@ fn count(path: &HotPath) -> f64 {
         .arg(std::env::current_exe().unwrap())
         .args(["--run", path.name])
         .output()
-        .expect("valgrind has to be installed");
-    let said = String::from_utf8_lossy(&output.stderr);
+        .expect("cannot run valgrind: install it");
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {said}", path.name);
     let instructions: f64 =
-        said.rsplit("Collected : ").next().unwrap().split_whitespace().next().unwrap().parse().unwrap();
+        stderr.rsplit("Collected : ").next().unwrap().split_whitespace().next().unwrap().parse().unwrap();
     let operations: f64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
     instructions / operations
 }
 
-/// Where the profile of a path goes.
+/// Returns the path of the `callgrind` profile for a hot path.
 fn profile(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.callgrind"))
 }
 
-/// What runs under `callgrind`: prints how many operations were counted.
+/// Runs a path in the child process under `callgrind`, and prints the number of counted operations.
 fn run(path: &HotPath) {
-    // Whatever TMPDIR says: counts of commits in three directories were up to 1.4 % apart.
+    // TMPDIR is ignored, because the instruction counts of commits differed by up to 1.4 % between directories.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let store = Store::open(dir.path());
-    let mut turn = (path.prepare)(&store);
-    repeat(&mut turn, path.operations);
-    println!("{}", counted(&mut turn, path.operations));
+    let store = BenchBroker::open(dir.path());
+    let mut operation = (path.prepare)(&store);
+    repeat(&mut operation, path.operations);
+    println!("{}", counted(&mut operation, path.operations));
 }
 
-/// `callgrind` counts from the entry to the end, by the name of this function.
+/// Runs the measured operations. `callgrind` finds this function by name and counts only inside it.
 #[inline(never)]
-fn counted(turn: &mut Turn<'_>, operations: usize) -> usize {
-    repeat(turn, operations)
+fn counted(operation: &mut Operation<'_>, operations: usize) -> usize {
+    repeat(operation, operations)
 }
 
 #[inline(always)]
-fn repeat(turn: &mut Turn<'_>, operations: usize) -> usize {
+fn repeat(operation: &mut Operation<'_>, operations: usize) -> usize {
     let mut done = 0;
     while done < operations {
-        done += turn();
+        done += operation();
     }
     done
 }
 
-/// Prints both counts of each path, and returns whether one has grown too much.
+/// Prints the stored and the new count of each path. Returns whether any has grown beyond the limit.
 fn compare(before: &Counts, counts: &Counts) -> bool {
     println!("{:<24}{:>8}{:>8}", "instructions", "before", "now");
     let (mut has_grown, mut has_shrunk) = (false, false);
@@ -129,20 +132,20 @@ fn compare(before: &Counts, counts: &Counts) -> bool {
         let old = before.get(name).copied().unwrap_or(0.0);
         println!("{name:<24}{old:>8.0}{now:>8.0}{:>+8.1} %", (now / old - 1.0) * 100.0);
         if *now > old * LIMIT {
-            println!("  has grown too much: callgrind_annotate {}", profile(name).display());
+            println!("  exceeds the limit; inspect it with: callgrind_annotate {}", profile(name).display());
             has_grown = true;
         }
         has_shrunk |= now * LIMIT < old;
     }
     if has_grown {
-        println!("If it has to be so: {RENEW}");
+        println!("If the increase is intended, run: {RENEW}");
     } else if has_shrunk {
-        println!("So that it stays as good: {RENEW}");
+        println!("To store the lower counts, run: {RENEW}");
     }
     has_grown
 }
 
-/// What the counts are by, and they.
+/// Returns the description of the machine that measured the stored counts, and the counts.
 fn read_table() -> (String, Counts) {
     let text = fs::read_to_string(TABLE).unwrap_or_default();
     let counted_by = text.lines().find_map(|line| line.strip_prefix("# by ")).unwrap_or("nobody").to_owned();
@@ -157,7 +160,7 @@ fn write_table(mut counts: Counts) {
     print!("{lines}");
 }
 
-/// What the counts depend on besides the code: the compiler, and the clock that the engine looks at.
+/// Describes what the counts depend on besides the code: the compiler, the architecture and the kernel's clock source.
 fn this_machine() -> String {
     let compiler = Command::new("rustc").arg("--version").output().unwrap().stdout;
     let clock =

@@ -1,6 +1,6 @@
-//! The paths that are counted, with records of 100 bytes in mode `os`.
+//! The hot paths whose instructions are counted, with records of 100 bytes in mode `os`.
 //!
-//! No batch lingers until a timer sends it: how many records it has would depend on the time.
+//! No batch is sent by the linger timer, because its record count would then depend on timing.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -13,18 +13,18 @@ use thalweg::{Producer, ProducerConfig, ProducerRecord, TopicConfig, TopicPartit
 const TOPIC: &str = "t";
 const VALUE: [u8; 100] = [7; 100];
 
-/// Records of a log that is read.
+/// The number of records in the log for the read paths.
 const RECORDS: usize = 10_000;
 
-/// Does some operations, and returns how many.
-pub(crate) type Turn<'a> = Box<dyn FnMut() -> usize + 'a>;
+/// A closure that performs some operations and returns their number.
+pub(crate) type Operation<'a> = Box<dyn FnMut() -> usize + 'a>;
 
-/// Something that an application does again and again.
+/// An operation that applications perform in a loop.
 pub(crate) struct HotPath {
     pub(crate) name: &'static str,
-    /// Operations that are counted, or a few more; as many run before.
+    /// The minimum number of operations to count. The same number runs first as a warm-up.
     pub(crate) operations: usize,
-    pub(crate) prepare: fn(&Store) -> Turn<'_>,
+    pub(crate) prepare: fn(&BenchBroker) -> Operation<'_>,
 }
 
 pub(crate) const PATHS: [HotPath; 9] = [
@@ -39,26 +39,26 @@ pub(crate) const PATHS: [HotPath; 9] = [
     HotPath { name: "commit-async", operations: 2_000, prepare: commit_async },
 ];
 
-fn send_wait(store: &Store) -> Turn<'_> {
+fn send_wait(store: &BenchBroker) -> Operation<'_> {
     Box::new(move || {
         store.producer.send(record()).unwrap().wait().unwrap();
         1
     })
 }
 
-fn send_streamed(store: &Store) -> Turn<'_> {
+fn send_streamed(store: &BenchBroker) -> Operation<'_> {
     Box::new(move || {
         store.producer.send(record()).unwrap().detach();
         1
     })
 }
 
-fn send_all_wait(store: &Store) -> Turn<'_> {
+fn send_all_wait(store: &BenchBroker) -> Operation<'_> {
     Box::new(move || store.producer.send_all((0..100).map(|_| record())).unwrap().wait().unwrap().len())
 }
 
-/// From the beginning to the end, and again.
-fn scan(store: &Store) -> Turn<'_> {
+/// Fetches and decodes the log from start to end, and then starts over.
+fn scan(store: &BenchBroker) -> Operation<'_> {
     let (partition, mut offset) = (store.partition(), 0);
     Box::new(move || {
         let fetched = partition.fetch(offset, &FetchOptions::new()).unwrap();
@@ -74,8 +74,8 @@ fn scan(store: &Store) -> Turn<'_> {
     })
 }
 
-/// As [`scan`], by a consumer.
-fn poll(store: &Store) -> Turn<'_> {
+/// Reads the log like [`scan`], but through a consumer.
+fn poll(store: &BenchBroker) -> Operation<'_> {
     let partition = TopicPartition::new(TOPIC, 0);
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = store.broker.consumer(config).unwrap();
@@ -90,8 +90,8 @@ fn poll(store: &Store) -> Turn<'_> {
     })
 }
 
-/// Every record once, in an order that jumps.
-fn point_read(store: &Store) -> Turn<'_> {
+/// Reads each record once by its offset, in a scattered order.
+fn point_read(store: &BenchBroker) -> Operation<'_> {
     const STEP: usize = 7_919; // a prime
     let (partition, mut offset) = (store.partition(), 0);
     let one_batch = FetchOptions::new().max_bytes(0);
@@ -105,7 +105,7 @@ fn point_read(store: &Store) -> Turn<'_> {
     })
 }
 
-fn commit_async(store: &Store) -> Turn<'_> {
+fn commit_async(store: &BenchBroker) -> Operation<'_> {
     let config = ConsumerConfig::new().group_id("g").enable_auto_commit(false);
     let mut consumer = store.broker.consumer(config).unwrap();
     let partition = TopicPartition::new(TOPIC, 0);
@@ -123,32 +123,32 @@ fn record() -> ProducerRecord<'static> {
 }
 
 /// A broker with one topic of one partition.
-pub(crate) struct Store {
+pub(crate) struct BenchBroker {
     producer: Producer,
     broker: Broker,
 }
 
-impl Store {
+impl BenchBroker {
     pub(crate) fn open(dir: &Path) -> Self {
         let config = BrokerConfig::new().offsets_topic_durability(Durability::Os);
         let broker = Broker::open_with(dir, config).unwrap();
         broker.create_topic(TOPIC, 1, TopicConfig::new().durability(Durability::Os)).unwrap();
         let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
-        Store { producer, broker }
+        BenchBroker { producer, broker }
     }
 
     fn partition(&self) -> Arc<Partition> {
         self.broker.partition(&TopicPartition::new(TOPIC, 0)).unwrap()
     }
 
-    /// With records in full batches.
+    /// Fills the partition with full batches.
     fn streamed(&self) -> &Self {
         (0..RECORDS).for_each(|_| self.producer.send(record()).unwrap().detach());
         self.producer.flush().unwrap();
         self
     }
 
-    /// With each record in a batch of its own.
+    /// Fills the partition with one record per batch.
     fn single(&self) -> &Self {
         (0..RECORDS).for_each(|_| _ = self.producer.send(record()).unwrap().wait().unwrap());
         self

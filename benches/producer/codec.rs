@@ -1,13 +1,13 @@
-//! The codecs' libraries by themselves, each used as fast as it can be: what can be used again is.
+//! Baselines that call the compression libraries directly, reusing their state and buffers.
 
 use std::fmt::Write;
 
 use thalweg::Compression;
 
-/// Compresses one batch and returns how many bytes that takes.
+/// A function that compresses one batch and returns the compressed size.
 pub(crate) type Compress = Box<dyn FnMut(&[u8]) -> usize>;
 
-/// The codecs that this build has.
+/// Returns the codecs that this build supports.
 pub(crate) fn built_in() -> Vec<(Compression, fn() -> Compress)> {
     vec![
         (Compression::Gzip, gzip),
@@ -50,7 +50,7 @@ fn zstd() -> Compress {
     Box::new(move |records| compressor.compress_to_buffer(records, &mut out[..]).unwrap())
 }
 
-/// Lines as a web server logs them.
+/// Generates lines in the style of a web server's access log.
 pub(crate) fn log_lines(count: usize) -> Vec<String> {
     const PATHS: [&str; 7] =
         ["/", "/login", "/api/v2/orders", "/api/v2/items/list", "/static/app.js", "/static/logo.svg", "/search"];

@@ -1,4 +1,4 @@
-//! The bare contestants: loops that do what cannot be left out, and nothing else.
+//! Baselines: loops that do only the unavoidable part of an operation, without the engine.
 
 use std::fs::File;
 use std::hint::black_box;
@@ -9,14 +9,14 @@ use crc_fast::CrcAlgorithm;
 use rustix::fs::{FallocateFlags, fallocate};
 use tempfile::{NamedTempFile, TempDir};
 
-/// Bytes in front of the records of a batch.
+/// The size of a batch header in bytes.
 const HEADER_LEN: usize = 61;
 
 pub(crate) fn crc(bytes: &[u8]) -> u64 {
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes)
 }
 
-/// The sum of all little-endian words and of the bytes behind the last.
+/// Returns the sum of all little-endian 64-bit words and of the remaining bytes.
 #[inline]
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
     let (words, tail) = bytes.as_chunks::<8>();
@@ -24,7 +24,7 @@ pub(crate) fn sum(bytes: &[u8]) -> u64 {
     tail.iter().fold(words, |sum, byte| sum.wrapping_add(u64::from(*byte)))
 }
 
-/// A plain pass over bytes, in pieces as large as batches.
+/// Computes checksums and the sum of `bytes`, in batch-sized chunks.
 pub(crate) fn crc_and_sum(bytes: &[u8], batch_size: usize) -> u64 {
     bytes.chunks(batch_size).fold(0, |total, batch| {
         black_box(crc(batch));
@@ -32,19 +32,19 @@ pub(crate) fn crc_and_sum(bytes: &[u8], batch_size: usize) -> u64 {
     })
 }
 
-/// Reads a file with `pread`, in pieces of 1 MiB, as long as `goes_on` with them.
-pub(crate) fn read(path: &Path, mut goes_on: impl FnMut(&[u8]) -> bool) {
+/// Reads a file with `pread` in chunks of 1 MiB, and passes each to `on_chunk` until that returns false.
+pub(crate) fn read(path: &Path, mut on_chunk: impl FnMut(&[u8]) -> bool) {
     let (file, mut buffer, mut pos) = (File::open(path).unwrap(), vec![0; 1 << 20], 0);
     loop {
         let len = file.read_at(&mut buffer, pos).unwrap();
-        if len == 0 || !goes_on(&buffer[..len]) {
+        if len == 0 || !on_chunk(&buffer[..len]) {
             return;
         }
         pos += len as u64;
     }
 }
 
-/// The batches in a row of them, as they are stored.
+/// Splits consecutive stored batches into single batches.
 pub(crate) fn batches(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let size = 12 + u32::from_be_bytes(bytes.get(8..12)?.try_into().unwrap()) as usize;
@@ -54,8 +54,8 @@ pub(crate) fn batches(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Compares the checksums of a row of batches and walks over their records. Returns the bytes of all values, which are of
-/// one size, of 64 bytes or more, without keys.
+/// Computes the checksums of consecutive batches and skips from record to record. Returns the total size of the values,
+/// which must all have the same size of at least 64 bytes, and no keys.
 pub(crate) fn walk(bytes: &[u8], value_len: usize) -> usize {
     let mut sum = 0;
     for batch in batches(bytes) {
@@ -70,7 +70,7 @@ pub(crate) fn walk(bytes: &[u8], value_len: usize) -> usize {
     sum
 }
 
-/// Records in Kafka's encoding, in a buffer that a batch fits into. One timestamp for all, no record headers.
+/// A batch in Kafka's encoding, in a preallocated buffer. All records share one timestamp and have no headers.
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     count: u32,
@@ -84,12 +84,12 @@ impl Batch {
         Batch { bytes, count: 0, limit }
     }
 
-    /// Whether `size` bytes more are too many.
-    pub(crate) fn has_no_room(&self, size: usize) -> bool {
+    /// Returns whether a record of `size` bytes would exceed the batch's limit.
+    pub(crate) fn is_too_full_for(&self, size: usize) -> bool {
         self.count > 0 && self.limit < self.bytes.len() + size
     }
 
-    /// Bytes of the record behind its length, and of all of it.
+    /// Returns the size of a record without and with its length prefix.
     #[inline]
     pub(crate) fn sizes(&self, key: Option<&[u8]>, value: &[u8]) -> (usize, usize) {
         let key = key.map_or(1, |key| varint_size(key.len() as u32 * 2) + key.len());
@@ -99,8 +99,8 @@ impl Batch {
 
     #[inline]
     pub(crate) fn push(&mut self, key: Option<&[u8]>, value: &[u8], body: usize) {
-        // The numbers in front of the key take fewer than 16 bytes: one store, whatever their lengths are.
-        let mut head = Word::default();
+        // The varints before the key take fewer than 16 bytes, so one store writes them regardless of their lengths.
+        let mut head = SmallBuffer::default();
         head.put(body as u32 * 2);
         head.put(0); // attributes
         head.put(0); // timestamp
@@ -111,7 +111,7 @@ impl Batch {
                 head.put(key.len() as u32 * 2);
                 head.append_to(&mut self.bytes);
                 self.bytes.extend_from_slice(key);
-                head = Word::default();
+                head = SmallBuffer::default();
             }
         }
         head.put(value.len() as u32 * 2);
@@ -121,7 +121,7 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Fills in the header. Its checksum is that of the batch.
+    /// Fills in the batch header, including the checksum, and returns the whole batch.
     pub(crate) fn finish(&mut self, base_offset: u64) -> &[u8] {
         let size = self.bytes.len() as u32 - 12;
         self.bytes[..8].copy_from_slice(&base_offset.to_be_bytes());
@@ -135,7 +135,7 @@ impl Batch {
         &self.bytes
     }
 
-    /// What compression is about.
+    /// Returns the encoded records without the batch header. This is the input of compression.
     pub(crate) fn records(&self) -> &[u8] {
         &self.bytes[HEADER_LEN..]
     }
@@ -146,7 +146,7 @@ impl Batch {
     }
 }
 
-/// A batch of one record, as it is stored.
+/// Returns the stored form of a batch with one record.
 pub(crate) fn batch_of(value: &[u8]) -> Vec<u8> {
     let mut batch = Batch::new(0);
     let body = batch.sizes(None, value).0;
@@ -154,14 +154,14 @@ pub(crate) fn batch_of(value: &[u8]) -> Vec<u8> {
     batch.finish(0).to_vec()
 }
 
-/// Up to 16 bytes that are put together in registers.
+/// A buffer of up to 16 bytes that is assembled in registers.
 #[derive(Default)]
-struct Word {
+struct SmallBuffer {
     bytes: u128,
     len: usize,
 }
 
-impl Word {
+impl SmallBuffer {
     #[inline(always)]
     fn put(&mut self, number: u32) {
         let mut number = number;
@@ -191,7 +191,7 @@ fn varint_size(number: u32) -> usize {
     (38 - (number | 1).leading_zeros() as usize) / 7
 }
 
-/// Files that are written one after the other, like the segments of a log.
+/// A sequence of files that are filled one after another, like the segments of a log.
 pub(crate) struct Files {
     file: File,
     number: usize,
@@ -230,7 +230,7 @@ fn create(dir: &Path, number: usize, segment_bytes: usize, preallocate: bool) ->
     file
 }
 
-/// A loop that encodes records, and with `files` also computes the checksum of each batch and writes it.
+/// An encoder of records. With `files`, it also computes the checksum of each batch and writes it.
 pub(crate) struct Encoder {
     batch: Batch,
     files: Option<Files>,
@@ -245,7 +245,7 @@ impl Encoder {
     #[inline]
     pub(crate) fn put(&mut self, key: Option<&[u8]>, value: &[u8]) {
         let (mut body, size) = self.batch.sizes(key, value);
-        if self.batch.has_no_room(size) {
+        if self.batch.is_too_full_for(size) {
             self.flush();
             body = self.batch.sizes(key, value).0;
         }
@@ -262,29 +262,29 @@ impl Encoder {
     }
 }
 
-/// What a file holds where it is going to be written.
+/// The initial content of the file region that a baseline writes to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Room {
-    /// Zeros that are on the disk: a sync has no metadata to write.
+pub(crate) enum FileContent {
+    /// Zeros that are already on disk, so a sync has no metadata to write.
     Zeros,
-    /// Room that was never written: a sync says that it is now.
+    /// Blocks that are allocated but unwritten, so a sync must mark them as written.
     Fallocated,
-    /// Nothing: a sync gives it blocks and a length.
+    /// Nothing, so a sync must allocate blocks and update the file's length.
     Growing,
 }
 
-/// A new file.
-pub(crate) fn prepare(directory: &Path, room: Room, len: usize) -> File {
+/// Creates a file with `len` bytes of the given initial content.
+pub(crate) fn prepare(directory: &Path, content: FileContent, len: usize) -> File {
     let (file, _) = NamedTempFile::new_in(directory).unwrap().keep().unwrap();
     let piece = vec![0; 1 << 20];
-    match room {
-        Room::Zeros => {
+    match content {
+        FileContent::Zeros => {
             for pos in (0..len).step_by(piece.len()) {
                 file.write_all_at(&piece[..piece.len().min(len - pos)], pos as u64).unwrap();
             }
         }
-        Room::Fallocated => fallocate(&file, FallocateFlags::empty(), 0, len as u64).unwrap(),
-        Room::Growing => {}
+        FileContent::Fallocated => fallocate(&file, FallocateFlags::empty(), 0, len as u64).unwrap(),
+        FileContent::Growing => {}
     }
     if !super::is_test() {
         file.sync_all().unwrap();

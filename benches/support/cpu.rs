@@ -1,15 +1,15 @@
-//! What turns take of the processor, which others who use the machine do not lengthen.
+//! Measurement of CPU time, which other load on the machine does not inflate.
 
 use std::fs;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{Turn, time};
+use super::{Sample, time};
 
-/// Measures the turns of one contestant.
+/// Measures the CPU time of the samples of one benchmark variant.
 pub(crate) struct Cpu {
     clock: ClockId,
-    /// Ticks of all turns so far, in user mode and in the kernel.
+    /// The clock ticks of all samples so far, in user mode and in the kernel.
     ticks: [f64; 2],
 }
 
@@ -22,12 +22,12 @@ impl Cpu {
         Cpu { clock: ClockId::ProcessCPUTime, ticks: [0.0; 2] }
     }
 
-    /// The time, and nanoseconds of the processor for each of `count` things, those in the kernel included and not. The
-    /// latter are as exact as the ticks by which the kernel counts them, and missing where it has no `/proc`.
-    pub(crate) fn measure(&mut self, count: usize, work: impl FnOnce()) -> Turn<2> {
-        let (before, began) = (self.now(), clock_gettime(self.clock));
+    /// Runs `work`, and returns the wall time with the total and the user-mode CPU nanoseconds for each of `count`
+    /// operations. The user-mode figure is only as precise as the kernel's ticks, and is NaN without `/proc`.
+    pub(crate) fn measure(&mut self, count: usize, work: impl FnOnce()) -> Sample<2> {
+        let (before, started) = (self.now(), clock_gettime(self.clock));
         let wall = time(work);
-        let took = clock_gettime(self.clock) - began;
+        let took = clock_gettime(self.clock) - started;
         let each = (took.tv_sec as f64 * 1e9 + took.tv_nsec as f64) / count as f64;
         let now = self.now();
         self.ticks = [0, 1].map(|mode| self.ticks[mode] + now[mode] - before[mode]);

@@ -1,4 +1,4 @@
-//! A partition that is written to and read.
+//! A single-partition broker for benchmarks to write to and read from.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use thalweg::{AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, FetchOptions, Offset};
 use thalweg::{Partition, Producer, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-/// The only partition of a broker.
+/// A broker with one partition and a producer.
 pub(crate) struct Log {
     pub(crate) producer: Producer,
     pub(crate) partition: Arc<Partition>,
@@ -27,7 +27,7 @@ impl Log {
         Log { _directory: Some(directory), ..log }
     }
 
-    /// In mode `os`, with so many records of one value.
+    /// Creates a log in mode `os` that holds `count` records with the same value.
     pub(crate) fn filled(count: usize, value: &[u8]) -> Self {
         let log = Log::new(os(), ProducerConfig::new());
         log.send(count, value);
@@ -35,7 +35,7 @@ impl Log {
         log
     }
 
-    /// In a directory that may have it already.
+    /// Opens the log in `directory`, and creates its topic if it does not exist.
     pub(crate) fn open(directory: &Path, topic: TopicConfig, producer: ProducerConfig) -> Self {
         let broker = Broker::open_with(directory, BrokerConfig::new().fetch_max_bytes(i32::MAX as usize)).unwrap();
         if broker.topics().is_empty() {
@@ -45,12 +45,12 @@ impl Log {
         Log { producer, partition: broker.partition(&name).unwrap(), name, broker, _directory: None }
     }
 
-    /// Sends a value again and again. Nobody waits for the answers.
+    /// Sends `value` `count` times, without waiting for acknowledgements.
     pub(crate) fn send(&self, count: usize, value: &[u8]) {
         (0..count).for_each(|_| self.producer.send(ProducerRecord::new("t", value)).unwrap().detach());
     }
 
-    /// Sends as well, waits for an answer when more than `outstanding` are missing, and for everything at the end.
+    /// Sends `value` `count` times with at most `outstanding` unacknowledged records, and waits for all at the end.
     pub(crate) fn stream(&self, count: usize, value: &[u8], outstanding: Option<usize>) {
         let Some(outstanding) = outstanding else {
             self.send(count, value);
@@ -75,7 +75,7 @@ impl Log {
         self.partition.high_watermark().unwrap()
     }
 
-    /// Everything that can be read, as it is stored.
+    /// Returns all readable batches in their stored form.
     pub(crate) fn slices(&self) -> Vec<Bytes> {
         let options = FetchOptions::new().max_bytes(i32::MAX as usize).max_partition_bytes(i32::MAX as usize);
         let (mut slices, mut offset) = (Vec::new(), self.partition.log_start().unwrap());
@@ -87,7 +87,7 @@ impl Log {
         slices
     }
 
-    /// Reads everything, batch by batch, with checksums compared. The sum of what `touch` returns for the values.
+    /// Reads the whole log batch by batch and verifies checksums. Returns the sum of `touch` over all values.
     #[inline]
     pub(crate) fn batches(&self, options: &FetchOptions, touch: impl Fn(&[u8]) -> u64) -> u64 {
         let (end, mut offset, mut total) = (self.end(), 0, 0_u64);
@@ -104,7 +104,7 @@ impl Log {
         total
     }
 
-    /// The same with whole fetches, over a range.
+    /// Reads like [`batches`](Log::batches), but decodes whole fetches, and only within `range`.
     #[inline]
     pub(crate) fn decode(&self, range: Range<Offset>, options: &FetchOptions, touch: impl Fn(&[u8]) -> u64) -> u64 {
         let (mut offset, mut total) = (range.start, 0_u64);
@@ -118,7 +118,7 @@ impl Log {
         total
     }
 
-    /// The same with a consumer.
+    /// Reads like [`batches`](Log::batches), but through a consumer.
     #[inline]
     pub(crate) fn poll(&self, consumer: &mut Consumer, touch: impl Fn(&[u8]) -> u64) -> u64 {
         consumer.seek(&self.name, 0).unwrap();
@@ -132,7 +132,7 @@ impl Log {
         total
     }
 
-    /// At the beginning.
+    /// Returns a consumer that starts at the first record.
     pub(crate) fn consumer(&self, max_poll_records: usize) -> Consumer {
         let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);
         let mut consumer = self.broker.consumer(config.max_poll_records(max_poll_records)).unwrap();
@@ -145,12 +145,12 @@ pub(crate) fn os() -> TopicConfig {
     TopicConfig::new().durability(Durability::Os)
 }
 
-/// A producer that writes each record at once.
-pub(crate) fn at_once() -> ProducerConfig {
+/// Returns producer settings that write each record immediately.
+pub(crate) fn no_linger() -> ProducerConfig {
     ProducerConfig::new().linger(Duration::ZERO)
 }
 
-/// The segments of the partition, sorted by offset.
+/// Returns the partition's segment files, sorted by offset.
 pub(crate) fn segments(directory: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(directory.join("t-0")).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect();

@@ -1,9 +1,9 @@
-//! What the benchmarks share: criterion's settings, the numbers that criterion has no place for, and the bare contestants.
+//! Shared benchmark code: criterion's settings, a table for additional metrics, and the baselines.
 //!
-//! The arguments are criterion's: a filter, `--save-baseline X`, `--baseline X`, `--test`. The data is below
-//! `THALWEG_BENCH_DIR`, or the current directory.
+//! The arguments are criterion's: a filter, `--save-baseline X`, `--baseline X`, `--test`. Data is written under
+//! `THALWEG_BENCH_DIR`, or else the current directory.
 
-#![allow(dead_code, reason = "each benchmark takes what it needs")]
+#![allow(dead_code, reason = "each benchmark uses only part of this module")]
 
 pub(crate) mod bare;
 pub(crate) mod cpu;
@@ -21,7 +21,7 @@ use criterion::{BenchmarkGroup, Criterion, SamplingMode, Throughput};
 use rustix::fs::syncfs;
 use tempfile::TempDir;
 
-/// Runs groups of benchmarks, with settings by which a file of them takes two minutes at most.
+/// Runs groups of benchmarks, with settings that keep each benchmark file under two minutes.
 pub(crate) fn run(benchmarks: &[fn(&mut Criterion)]) {
     let mut criterion = Criterion::default()
         .sample_size(10)
@@ -33,18 +33,18 @@ pub(crate) fn run(benchmarks: &[fn(&mut Criterion)]) {
     criterion.final_summary();
 }
 
-/// Whether each function runs only once, to see that it works: criterion's rule.
+/// Returns whether this is a smoke test in which each function runs only once, by the same rule as criterion.
 pub(crate) fn is_test() -> bool {
     let has = |name: &str| env::args().any(|argument| argument == name);
     has("--test") || !has("--bench")
 }
 
-/// The size of something, and the one that is enough for a test.
+/// Returns `full` for a benchmark run, and `test` for a smoke test.
 pub(crate) fn size<T>(full: T, test: T) -> T {
     if is_test() { test } else { full }
 }
 
-/// A directory on the disk that is measured.
+/// Creates a temporary directory on the disk that is being measured.
 pub(crate) fn directory() -> TempDir {
     tempfile::tempdir_in(disk()).unwrap()
 }
@@ -53,76 +53,78 @@ fn disk() -> OsString {
     env::var_os("THALWEG_BENCH_DIR").unwrap_or_else(|| ".".into())
 }
 
-/// Writes what the turns before left in the page cache.
-pub(crate) fn settle() {
+/// Flushes the dirty pages that earlier samples left in the page cache.
+pub(crate) fn flush_page_cache() {
     if !is_test() {
         syncfs(File::open(disk()).unwrap()).unwrap();
     }
 }
 
-/// What one turn of a contestant took, and other numbers of it.
-pub(crate) type Turn<const N: usize> = (Duration, [f64; N]);
+/// The duration of one sample of a benchmark variant, with its additional metrics.
+pub(crate) type Sample<const N: usize> = (Duration, [f64; N]);
 
-/// One of criterion's groups. It measures turns, which do the same work each; what a turn prepares is not measured. When
-/// the group ends, a table has the medians of the other numbers, and the ratio of each to the bare contestant's. Criterion
-/// measures one contestant after the other; after each turn comes one of the bare contestant, so that the ratios are about the
-/// same moments, whatever others do with the machine.
+/// A criterion benchmark group that compares variants with a baseline.
+///
+/// Every sample does the same work, and its preparation is not measured. Each sample is followed by a sample of the
+/// baseline, so that both see the same machine load. At the end, a table shows the median of each metric and its ratio
+/// to the baseline.
 pub(crate) struct Group<'a, const N: usize> {
     group: BenchmarkGroup<'a, WallTime>,
     name: String,
     work: Throughput,
     columns: [&'static str; N],
-    bare: Option<Box<dyn FnMut() -> Turn<N> + 'a>>,
+    bare: Option<Box<dyn FnMut() -> Sample<N> + 'a>>,
     rows: Vec<Row<N>>,
 }
 
-/// The turns of a contestant, each with the one of the bare contestant that came after it.
+/// The samples of one variant, each paired with the baseline sample that followed it.
 struct Row<const N: usize> {
     name: String,
-    turns: Vec<[Turn<N>; 2]>,
+    samples: Vec<[Sample<N>; 2]>,
 }
 
 impl<'a, const N: usize> Group<'a, N> {
-    /// `work` is that of a turn.
+    /// Creates a group. `work` is the amount of work in one sample.
     pub(crate) fn new(
         criterion: &'a mut Criterion,
         name: impl Display,
         work: Throughput,
         columns: [&'static str; N],
     ) -> Self {
-        let name = format!("{}/{name}", env!("CARGO_CRATE_NAME")); // reports and baselines of all files lie side by side
+        let name = format!("{}/{name}", env!("CARGO_CRATE_NAME")); // all files share one report directory
         let mut group = criterion.benchmark_group(&name);
         group.throughput(work.clone()).sampling_mode(SamplingMode::Flat);
         Group { group, name, work, columns, bare: None, rows: Vec::new() }
     }
 
-    /// Measures the contestant that those after it are compared with.
-    pub(crate) fn bare(&mut self, name: impl Into<String>, mut turn: impl FnMut() -> Turn<N> + 'a) {
-        self.function(name, &mut turn);
+    /// Measures the baseline with which later variants are compared.
+    pub(crate) fn bare(&mut self, name: impl Into<String>, mut sample: impl FnMut() -> Sample<N> + 'a) {
+        self.function(name, &mut sample);
         if !is_test() {
-            self.bare = Some(Box::new(turn));
+            self.bare = Some(Box::new(sample));
         }
     }
 
-    /// Measures a contestant, if it is wanted: what is expensive to prepare is made by its first turn.
-    pub(crate) fn function(&mut self, name: impl Into<String>, mut turn: impl FnMut() -> Turn<N>) {
-        let (name, mut turns) = (name.into(), Vec::new());
+    /// Measures a variant, unless the filter excludes it. Expensive setup should therefore happen lazily in the first
+    /// sample.
+    pub(crate) fn function(&mut self, name: impl Into<String>, mut sample: impl FnMut() -> Sample<N>) {
+        let (name, mut samples) = (name.into(), Vec::new());
         let mut both = || {
-            let measured = turn();
+            let measured = sample();
             [measured, self.bare.as_mut().map_or(measured, |bare| bare())]
         };
         self.group.bench_function(&name, |bencher| {
-            if turns.is_empty() && !is_test() {
-                both(); // criterion would take what is prepared for the length of a turn
+            if samples.is_empty() && !is_test() {
+                both(); // or criterion would count the lazy setup
             }
             bencher.iter_custom(|count| {
-                let before = turns.len();
-                turns.extend((0..count).map(|_| both()));
-                turns[before..].iter().map(|[turn, _]| turn.0).sum()
+                let before = samples.len();
+                samples.extend((0..count).map(|_| both()));
+                samples[before..].iter().map(|[sample, _]| sample.0).sum()
             });
         });
-        if !turns.is_empty() {
-            self.rows.push(Row { name, turns });
+        if !samples.is_empty() {
+            self.rows.push(Row { name, samples });
         }
     }
 
@@ -132,18 +134,18 @@ impl<'a, const N: usize> Group<'a, N> {
         let (amount, unit) = match self.work {
             Throughput::Bytes(bytes) | Throughput::BytesDecimal(bytes) => (bytes, "B/s"),
             Throughput::Elements(elements) => (elements, "/s"),
-            _ => unreachable!("no benchmark counts anything else"),
+            _ => unreachable!("benchmarks count only bytes or elements"),
         };
-        let rate = |turn: &Turn<N>| amount as f64 / turn.0.as_secs_f64();
+        let rate = |sample: &Sample<N>| amount as f64 / sample.0.as_secs_f64();
         let head: String = self.columns.iter().map(|column| format!("{column:>13}  ratio")).collect();
         let mut table = format!("{:<36}{:>10}  ratio{:>10}{head}\n", self.name, "median", "best");
         for row in &self.rows {
             let [median, ratio] = row.medians(rate);
-            let best = row.turns.iter().map(|[turn, _]| rate(turn)).fold(0.0, f64::max);
+            let best = row.samples.iter().map(|[sample, _]| rate(sample)).fold(0.0, f64::max);
             let (median, best) = (short(median, unit), short(best, unit));
             table += &format!("  {:<34}{median:>10}{ratio:>7.2}{best:>10}", row.name);
             for column in 0..N {
-                let [median, ratio] = row.medians(|turn| turn.1[column]);
+                let [median, ratio] = row.medians(|sample| sample.1[column]);
                 table += &format!("{:>13}{ratio:>7.2}", short(median, ""));
             }
             table.push('\n');
@@ -156,14 +158,14 @@ impl<'a, const N: usize> Group<'a, N> {
 }
 
 impl<const N: usize> Row<N> {
-    /// Of a number, and of its ratios to the bare contestant's.
-    fn medians(&self, number: impl Fn(&Turn<N>) -> f64) -> [f64; 2] {
-        let numbers = self.turns.iter().map(|[turn, _]| number(turn));
-        [median(numbers), median(self.turns.iter().map(|[turn, bare]| number(turn) / number(bare)))]
+    /// Returns the median of a metric, and the median of its ratios to the baseline.
+    fn medians(&self, number: impl Fn(&Sample<N>) -> f64) -> [f64; 2] {
+        let numbers = self.samples.iter().map(|[sample, _]| number(sample));
+        [median(numbers), median(self.samples.iter().map(|[sample, bare]| number(sample) / number(bare)))]
     }
 }
 
-/// Three digits, and how many thousands.
+/// Formats a number with three significant digits, and with an SI prefix if it has a unit.
 fn short(number: f64, unit: &str) -> String {
     let (number, prefix) = match number {
         _ if unit.is_empty() => (number, ""),
@@ -187,33 +189,33 @@ pub(crate) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     numbers[numbers.len() / 2]
 }
 
-/// p50 and p99 in µs.
+/// Returns p50 and p99 in µs.
 pub(crate) fn percentiles(mut latencies: Vec<Duration>) -> [f64; 2] {
     latencies.sort_unstable();
     [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e6)
 }
 
 pub(crate) fn time(work: impl FnOnce()) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     work();
-    began.elapsed()
+    started.elapsed()
 }
 
-/// Does it so many times: all the time, and the percentiles of one.
-pub(crate) fn latencies(count: usize, mut work: impl FnMut()) -> Turn<2> {
-    let began = Instant::now();
+/// Runs `work` `count` times. Returns the total time, and p50 and p99 of a single run.
+pub(crate) fn latencies(count: usize, mut work: impl FnMut()) -> Sample<2> {
+    let started = Instant::now();
     let latencies = (0..count).map(|_| time(&mut work)).collect();
-    (began.elapsed(), percentiles(latencies))
+    (started.elapsed(), percentiles(latencies))
 }
 
-/// Bytes of memory that only this process has, without mapped files.
+/// Returns the resident anonymous memory of this process in bytes, which excludes mapped files.
 pub(crate) fn resident() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     line.trim().trim_end_matches(" kB").trim().parse::<u64>().unwrap() * 1024
 }
 
-/// The same numbers in each run: xorshift64.
+/// A xorshift64 generator with a fixed seed, so that every run uses the same numbers.
 pub(crate) struct Random(u64);
 
 impl Default for Random {

@@ -1,4 +1,4 @@
-//! A thread that waits, and one that wakes it, again and again.
+//! Measurement of wake-up latency between a waiting thread and an appending thread.
 
 use std::future::Future;
 use std::hint::{black_box, spin_loop};
@@ -9,50 +9,52 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::{Turn, percentiles};
+use super::{Sample, percentiles};
 
-/// From the moment when a thread says that it is going to wait until it can be taken for parked.
+/// The time after which a thread that has announced its wait is assumed to be parked.
 const PARKS_WITHIN: Duration = Duration::from_micros(40);
 
-/// What the thread that appends does before and after it.
+/// The behaviour of the appending thread before and after each append.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Appender {
-    /// It has just been busy, and sleeps until the other thread has its answer.
+    /// It is busy before the append, and sleeps until the waiting thread has returned.
     Sleeps,
-    /// It computes all the time.
+    /// It never sleeps.
     Works,
-    /// Both threads have slept for [`LONG`].
+    /// Both threads sleep for [`CORE_SLEEP_DELAY`] before the append.
     Idles,
 }
 
-/// Time after which a core has gone to sleep.
-const LONG: Duration = Duration::from_millis(1);
+/// The idle time after which a core is assumed to be in a sleep state.
+const CORE_SLEEP_DELAY: Duration = Duration::from_millis(1);
 
-/// `count` times, has another thread wait for an append with `wait`, and then appends. The time is that from before each
-/// append until `wait` returned, of which there are p50 and p99 in µs, and p50 of what the append took, with the wake-up.
+/// Runs `count` rounds in which another thread blocks in `wait` and this thread calls `append`.
+///
+/// The latency runs from before the append until `wait` returns. Returns the total latency, its p50 and p99 in µs, and
+/// p50 of the append's own duration, which includes the wake-up.
 pub(crate) fn wake_ups(
     count: usize,
     appender: Appender,
     append: &mut dyn FnMut(),
     wait: &(dyn Fn(usize) + Sync),
-) -> Turn<3> {
-    let (appends, waiting, answered) = (thread::current(), &AtomicUsize::new(0), &AtomicUsize::new(0));
+) -> Sample<3> {
+    let (appends, waiting, returned) = (thread::current(), &AtomicUsize::new(0), &AtomicUsize::new(0));
     thread::scope(|scope| {
         let waits = scope.spawn(move || {
-            let answer = |round| {
+            let wait_once = |round| {
                 waiting.store(round + 1, Ordering::Release);
                 wait(round);
-                let answer = Instant::now();
-                answered.store(round + 1, Ordering::Release);
+                let returned_at = Instant::now();
+                returned.store(round + 1, Ordering::Release);
                 if appender != Appender::Works {
                     appends.unpark();
                 }
-                answer
+                returned_at
             };
-            (0..count).map(answer).collect::<Vec<_>>()
+            (0..count).map(wait_once).collect::<Vec<_>>()
         });
         let memory = vec![1_u64; 1 << 10];
-        let (mut began, mut took) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let (mut started, mut took) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for round in 0..count {
             while waiting.load(Ordering::Acquire) <= round {
                 spin_loop();
@@ -62,13 +64,13 @@ pub(crate) fn wake_ups(
                 spin_loop();
             }
             if appender == Appender::Idles {
-                thread::sleep(LONG);
+                thread::sleep(CORE_SLEEP_DELAY);
             }
             let before = Instant::now();
             append();
             took.push(before.elapsed());
-            began.push(before);
-            while answered.load(Ordering::Acquire) <= round {
+            started.push(before);
+            while returned.load(Ordering::Acquire) <= round {
                 if appender == Appender::Works {
                     black_box(memory.iter().sum::<u64>());
                 } else {
@@ -76,10 +78,11 @@ pub(crate) fn wake_ups(
                 }
             }
         }
-        let answers = waits.join().unwrap();
-        let answers: Vec<Duration> = began.into_iter().zip(answers).map(|(began, answer)| answer - began).collect();
-        let time = answers.iter().sum();
-        let [p50, p99] = percentiles(answers);
+        let return_times = waits.join().unwrap();
+        let latencies: Vec<Duration> =
+            started.into_iter().zip(return_times).map(|(started, returned_at)| returned_at - started).collect();
+        let time = latencies.iter().sum();
+        let [p50, p99] = percentiles(latencies);
         (time, [p50, p99, percentiles(took)[0]])
     })
 }

@@ -1,4 +1,4 @@
-//! A web service that answers at once and works in the background, and stops in order at Ctrl-C.
+//! A web service that responds immediately, does the work in background jobs, and shuts down cleanly on Ctrl-C.
 //!
 //! ```text
 //! cargo run --example background_jobs
@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for signal in [SIGINT, SIGTERM] {
         flag::register(signal, Arc::clone(&stop))?;
     }
-    let dir = tempfile::tempdir()?; // a service has one that stays
+    let dir = tempfile::tempdir()?; // a real service uses a permanent directory
     let broker = Broker::open(dir.path())?;
     let photos = broker.queue("photos")?;
     let queue = photos.clone();
@@ -35,24 +35,24 @@ fn main() -> Result<(), Box<dyn Error>> {
     for request in requests {
         assert_eq!(request.join().unwrap()?, 202);
     }
-    raise(SIGTERM)?; // somebody stops the service
+    raise(SIGTERM)?; // simulates an operator stopping the service
 
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(Duration::from_millis(10));
     }
-    photos.close(Duration::from_secs(10))?; // what was begun is finished, and nothing new begins
+    photos.close(Duration::from_secs(10))?; // finishes running jobs and starts no new ones
     working.join().unwrap()?;
     println!("stopped: {} photos are done, {} wait", DONE.lock()?.len(), photos.len()?);
     broker.close()?;
 
-    let broker = Broker::open(dir.path())?; // it starts again
+    let broker = Broker::open(dir.path())?; // the service restarts
     broker.queue("photos")?.work_until_empty(4, resize)?;
     println!("{} photos are done", DONE.lock()?.len());
     assert_eq!(DONE.lock()?.len(), 50);
     Ok(broker.close()?)
 }
 
-/// A request, on a thread of the web framework. It is answered when the job is on the disk.
+/// Handles a request on a thread of the web framework. It responds once the job is durable.
 fn upload(photos: &Queue, id: u32) -> thalweg::Result<u16> {
     photos.push(format!("photo {id}"))?.wait()?;
     Ok(202) // accepted

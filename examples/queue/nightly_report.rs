@@ -1,4 +1,4 @@
-//! Writes a report for every night, also for those in which the program was not running.
+//! Writes a report for every night, including nights on which the program was not running.
 //!
 //! ```text
 //! cargo run --example nightly_report
@@ -13,11 +13,11 @@ use std::time::{Duration, SystemTime};
 use thalweg::Broker;
 use thalweg::queue::Queue;
 
-/// Milliseconds from one night to the next: really 24 * 60 * 60 * 1000.
+/// The milliseconds from one night to the next. A real program would use 24 * 60 * 60 * 1000.
 const NIGHT: i64 = 100;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let dir = tempfile::tempdir()?; // a program has one that stays
+    let dir = tempfile::tempdir()?; // a real program uses a permanent directory
     for count in [3, 10] {
         run(dir.path(), count)?;
         println!("stopped after {} reports", nights(dir.path())?.len());
@@ -26,15 +26,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs until there are so many reports, one for each night.
+/// Runs until there are at least `count` reports, and no night between them is missing.
 fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
     let broker = Broker::open(dir.join("data"))?;
     let reports = broker.queue("reports")?;
     let now = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as i64;
     reports.push_at((now / NIGHT + 1) * NIGHT, "")?.wait()?; // the next night
 
-    let (queue, place) = (reports.clone(), dir.to_owned());
-    let working = thread::spawn(move || queue.work(1, |job| report(&queue, job.timestamp(), &place)));
+    let (queue, report_dir) = (reports.clone(), dir.to_owned());
+    let working = thread::spawn(move || queue.work(1, |job| report(&queue, job.timestamp(), &report_dir)));
     while nights(dir)?.len() < count || nights(dir)?.windows(2).any(|pair| pair[0] + NIGHT != pair[1]) {
         thread::sleep(Duration::from_millis(10));
     }
@@ -46,13 +46,13 @@ fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
 fn report(reports: &Queue, night: i64, dir: &Path) -> Result<(), Box<dyn Error>> {
     let file = dir.join(format!("{night}.txt"));
     if !file.exists() {
-        reports.push_at(night + NIGHT, "")?.wait()?; // first: whatever happens now, the next night comes
+        reports.push_at(night + NIGHT, "")?.wait()?; // first, so that a crash cannot break the chain
         fs::write(file, "all is well")?;
     }
-    Ok(()) // each start of the program schedules a night that may be there already
+    Ok(()) // a duplicate is harmless: each start schedules the next night again
 }
 
-/// Those that have a report.
+/// Returns the nights that have a report, in order.
 fn nights(dir: &Path) -> Result<Vec<i64>, Box<dyn Error>> {
     let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string().unwrap_or_default()));
     let names = names.collect::<Result<Vec<_>, std::io::Error>>()?;

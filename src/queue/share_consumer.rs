@@ -159,8 +159,7 @@ impl ShareConsumer {
             return Err(Error::illegal_state("cannot poll: the share consumer has not subscribed to any topic"));
         }
         if self.is_explicit() && self.polled.iter().any(|polled| polled.said.iter().any(Option::is_none)) {
-            let reason =
-                "cannot poll: a record of the last poll was not acknowledged, which \
+            let reason = "cannot poll: a record of the last poll was not acknowledged, which \
                  share.acknowledgement.mode=explicit requires";
             return Err(Error::illegal_state(reason));
         }

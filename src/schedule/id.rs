@@ -67,9 +67,7 @@ impl FromStr for ScheduledId {
     /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if the text is not a valid id.
     fn from_str(text: &str) -> Result<Self, Error> {
         ScheduledId::parse(text).ok_or_else(|| {
-            Error::illegal_argument(
-                "invalid id of a scheduled record: expected three numbers separated by \"-\"",
-            )
+            Error::illegal_argument("invalid id of a scheduled record: expected three numbers separated by \"-\"")
         })
     }
 }

@@ -50,7 +50,11 @@ fn hour_larger_than_the_memory_limit_is_sent_in_order() {
             assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings());
             broker.close().unwrap();
             broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
-            assert_eq!(*broker.topic(SCHEDULE_TOPIC).unwrap().config(), settings(), "the settings are unchanged after reopening");
+            assert_eq!(
+                *broker.topic(SCHEDULE_TOPIC).unwrap().config(),
+                settings(),
+                "the settings are unchanged after reopening"
+            );
             broker.engine().schedule.limit_memory(150);
         }
         disk.clock().advance(Duration::from_millis(1500));

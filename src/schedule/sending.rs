@@ -243,8 +243,11 @@ impl Sending {
                     let Some((partition, end)) = schedule.move_entries((slot, next), &entries, 1)? else { continue };
                     self.appended.push(Appended { partition, end, keys: Vec::new() });
                 }
-                tracing::error!("deferred {} scheduled records to the next hour, because their partition cannot be written: \
-                 {error}", keys.len());
+                tracing::error!(
+                    "deferred {} scheduled records to the next hour, because their partition cannot be written: \
+                 {error}",
+                    keys.len()
+                );
                 put_off
             }
         };

@@ -1,4 +1,4 @@
-//! What is done with each engine, and what is measured.
+//! The workloads that each engine runs, and their measurements.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
@@ -13,22 +13,22 @@ use memmap2::{Advice, MmapMut};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::Result;
-use crate::engines::{Engine, Log, Use};
+use crate::engines::{Engine, Log, LogOptions};
 use crate::jobs::push_and_work;
 use crate::report::Unit;
 
-type Workload = fn(&mut Turn<'_>) -> Result<()>;
+type Workload = fn(&mut WorkloadRun<'_>) -> Result<()>;
 
-/// The workloads by their names.
+/// The workloads by name.
 pub(crate) const WORKLOADS: [(&str, Workload); 5] = [
     ("append", append_and_read),
     ("batch", append_batches),
     ("durable", append_durably),
-    ("open", open_again),
+    ("open", reopen),
     ("jobs", push_and_work),
 ];
 
-/// How much is done. Who has not written so many bytes when the time is over has a smaller log.
+/// The size of the workloads. An engine that has not written `bytes` when `time` is up ends with a smaller log.
 #[derive(Clone, Copy)]
 pub(crate) struct Scale {
     pub(crate) name: &'static str,
@@ -48,21 +48,21 @@ pub(crate) const FULL: Scale = Scale {
 pub(crate) const QUICK: Scale =
     Scale { name: "quick", bytes: 1 << 18, time: Duration::from_millis(20), opened_bytes: 1 << 20, point_reads: 100 };
 
-/// One engine's turn at a workload.
-pub(crate) struct Turn<'a> {
+/// One run of a workload on one engine.
+pub(crate) struct WorkloadRun<'a> {
     pub(crate) engine: &'a Engine,
     pub(crate) scale: Scale,
     /// An empty directory.
     pub(crate) dir: &'a Path,
-    /// What was measured, as the report wants it.
+    /// The measurements so far, each with its table's title and its unit.
     pub(crate) figures: Vec<(String, Unit, f64)>,
 }
 
-impl Turn<'_> {
-    fn open(&self, name: &str, durable: bool, room: usize) -> Result<Box<dyn Log>> {
+impl WorkloadRun<'_> {
+    fn open(&self, name: &str, durable: bool, expected_bytes: usize) -> Result<Box<dyn Log>> {
         let dir = self.dir.join(name);
         std::fs::create_dir_all(&dir)?;
-        (self.engine.open)(&dir, Use { durable, room })
+        (self.engine.open)(&dir, LogOptions { durable, expected_bytes })
     }
 
     pub(crate) fn rate(&mut self, what: String, count: u64, time: Duration) {
@@ -76,8 +76,8 @@ impl Turn<'_> {
 
 const SIZES: [(&str, usize); 2] = [("100 B", 100), ("1 KiB", 1 << 10)];
 
-/// One record a call; then reads what is there.
-fn append_and_read(turn: &mut Turn<'_>) -> Result<()> {
+/// Appends one record per call, then scans the log and reads single records.
+fn append_and_read(turn: &mut WorkloadRun<'_>) -> Result<()> {
     let Scale { bytes, time, point_reads, .. } = turn.scale;
     for (name, size) in SIZES {
         let records = Records::new(size);
@@ -92,7 +92,7 @@ fn append_and_read(turn: &mut Turn<'_>) -> Result<()> {
         log.scan(&mut |record| digest = add(digest, record))?;
         let elapsed = began.elapsed();
         if digest != records.iter().take(count as usize).fold(0, add) {
-            return Err("a scan gave other records than were appended".into());
+            return Err("a scan returned different records than were appended".into());
         }
         turn.rate(format!("scan {name}, every byte summed"), count, elapsed);
 
@@ -105,7 +105,7 @@ fn append_and_read(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Reads records by their numbers, in an order that jumps. `None` if the engine cannot.
+/// Reads records by number in a scattered order, and returns the time. Returns `None` if the engine has no point reads.
 fn read_points(log: &dyn Log, records: &Records, count: u64, reads: u64) -> Result<Option<Duration>> {
     let (mut number, mut is_right, began) = (0, true, Instant::now());
     for _ in 0..reads {
@@ -116,12 +116,12 @@ fn read_points(log: &dyn Log, records: &Records, count: u64, reads: u64) -> Resu
         }
     }
     let elapsed = began.elapsed();
-    if is_right { Ok(Some(elapsed)) } else { Err("a point read gave another record".into()) }
+    if is_right { Ok(Some(elapsed)) } else { Err("a point read returned the wrong record".into()) }
 }
 
 const BATCH: usize = 100;
 
-fn append_batches(turn: &mut Turn<'_>) -> Result<()> {
+fn append_batches(turn: &mut WorkloadRun<'_>) -> Result<()> {
     let Scale { bytes, time, .. } = turn.scale;
     if !turn.engine.waits {
         return Ok(());
@@ -136,19 +136,19 @@ fn append_batches(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Threads that append until the time is over, and wait for the device each time.
-fn append_durably(turn: &mut Turn<'_>) -> Result<()> {
+/// Appends from several threads until the time is up, and waits for a sync after each call.
+fn append_durably(turn: &mut WorkloadRun<'_>) -> Result<()> {
     let Scale { bytes, time, .. } = turn.scale;
     if !turn.engine.syncs {
         return Ok(());
     }
-    // Files that were removed before this are being discarded on the device, which holds up whoever comes next.
+    // Wait while the device discards the blocks of recently deleted files, which would slow down this run.
     thread::sleep(time * 4);
     let records = Records::new(1 << 10);
     for (threads, batch) in [(1, 1), (8, 1), (64, 1), (1, BATCH)] {
         let what = format!("durable 1 KiB, {batch} a call, threads: {threads}");
         let log = turn.open(&what, true, bytes)?;
-        rustix::fs::sync(); // the first one would wait for what others have left to the device
+        rustix::fs::sync(); // or the first sync would flush earlier runs' data
         log.writer()?(&records.0[..1])?;
         let all_are_ready = Barrier::new(threads);
         let append = || -> Result<u64> {
@@ -176,19 +176,19 @@ fn append_durably(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Until it can be appended to: a log that was closed, and one whose process was killed.
-fn open_again(turn: &mut Turn<'_>) -> Result<()> {
-    let room = turn.scale.opened_bytes;
+/// Measures the time until a log accepts appends, after a clean close and after its process was killed.
+fn reopen(turn: &mut WorkloadRun<'_>) -> Result<()> {
+    let expected_bytes = turn.scale.opened_bytes;
     if !turn.engine.waits {
         return Ok(());
     }
-    let open = |turn: &Turn<'_>, name: &str| -> Result<(Box<dyn Log>, Duration)> {
+    let open = |turn: &WorkloadRun<'_>, name: &str| -> Result<(Box<dyn Log>, Duration)> {
         let began = Instant::now();
-        let log = turn.open(name, false, room)?;
+        let log = turn.open(name, false, expected_bytes)?;
         drop(log.writer()?);
         Ok((log, began.elapsed()))
     };
-    let log = turn.open("closed", false, room)?;
+    let log = turn.open("closed", false, expected_bytes)?;
     fill_to_open(&*log, turn.scale)?;
     log.close()?;
     let (log, elapsed) = open(turn, "closed")?;
@@ -199,8 +199,8 @@ fn open_again(turn: &mut Turn<'_>) -> Result<()> {
     std::fs::create_dir(&killed)?;
     let mut filling = Command::new(std::env::current_exe()?);
     filling.args([FILL_AND_DIE, turn.engine.name, turn.scale.name]).arg(killed).stderr(Stdio::inherit());
-    let said = String::from_utf8(filling.output()?.stdout)?;
-    let acknowledged: f64 = said.trim().parse().map_err(|_| "the process that was to be killed has failed")?;
+    let stdout = String::from_utf8(filling.output()?.stdout)?;
+    let acknowledged: f64 = stdout.trim().parse().map_err(|_| "the child process failed before it could be killed")?;
     let (log, elapsed) = open(turn, "killed")?;
     turn.millis("open after kill -9", elapsed);
     let mut count = 0;
@@ -214,12 +214,12 @@ fn open_again(turn: &mut Turn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The argument of a process that ends in [`fill_and_die`]. The engine, the scale and the directory follow.
+/// The argument that makes the process run [`fill_and_die`]. The engine, the scale and the directory follow it.
 pub(crate) const FILL_AND_DIE: &str = "--fill-and-die";
 
-/// Says how many records are acknowledged, and has this process killed.
+/// Fills a log, prints the number of acknowledged records, and kills this process with SIGKILL.
 pub(crate) fn fill_and_die(engine: &Engine, scale: Scale, dir: &Path) -> Result<()> {
-    let log = (engine.open)(dir, Use { durable: false, room: scale.opened_bytes })?;
+    let log = (engine.open)(dir, LogOptions { durable: false, expected_bytes: scale.opened_bytes })?;
     let count = fill_to_open(&*log, scale)?;
     writeln!(std::io::stdout(), "{count}")?;
     Ok(kill_process(getpid(), Signal::KILL)?)
@@ -229,12 +229,12 @@ fn fill_to_open(log: &dyn Log, scale: Scale) -> Result<u64> {
     Ok(fill(log, &Records::new(1 << 10), BATCH, scale.opened_bytes, scale.time * 4)?.0)
 }
 
-/// Appends until there are so many bytes or the time is over. How many records, and how long that took.
+/// Appends until `bytes` are written or `time` is up. Returns the number of records and the elapsed time.
 fn fill(log: &dyn Log, records: &Records, batch: usize, bytes: usize, time: Duration) -> Result<(u64, Duration)> {
     let mut write = log.writer()?;
-    let (mut count, wanted, began) = (0, bytes / records.size(), Instant::now());
+    let (mut count, target_count, began) = (0, bytes / records.size(), Instant::now());
     for (turn, records) in records.batches(batch).enumerate() {
-        if count >= wanted || turn % 64 == 63 && began.elapsed() >= time {
+        if count >= target_count || turn % 64 == 63 && began.elapsed() >= time {
             break;
         }
         write(records)?;
@@ -245,21 +245,21 @@ fn fill(log: &dyn Log, records: &Records, batch: usize, bytes: usize, time: Dura
     Ok((count as u64, began.elapsed()))
 }
 
-/// Has the system find memory for so many bytes of a log, more than once over, in large pages and in small ones. A virtual machine
-/// may have to get it from its host, ten times slower than an engine writes.
+/// Touches several times `bytes` of memory, in huge and in small pages. A virtual machine may otherwise have to get
+/// that memory from its host during the measurement, which is ten times slower than an engine writes.
 fn warm_memory(bytes: usize) -> Result<()> {
     for (pages, bytes) in [(Advice::HugePage, bytes * 4), (Advice::NoHugePage, bytes * 2)] {
         let memory = MmapMut::map_anon(bytes)?;
-        let _ = memory.advise(pages).and_then(|()| memory.advise(Advice::PopulateWrite)); // older systems go without
+        let _ = memory.advise(pages).and_then(|()| memory.advise(Advice::PopulateWrite)); // unsupported on older kernels
     }
     Ok(())
 }
 
-/// Random records of one size: a few of them, again and again.
+/// A small set of random records of one size, which is used cyclically.
 struct Records(Vec<Vec<u8>>);
 
 impl Records {
-    /// A multiple of [`BATCH`].
+    /// The number of distinct records. It is a multiple of [`BATCH`].
     const COUNT: usize = 5 * BATCH;
 
     fn new(size: usize) -> Self {
@@ -288,7 +288,7 @@ impl Records {
     }
 }
 
-/// A number that every byte of a record goes into, and its place among the others.
+/// Adds a record to a digest that depends on every byte and on the order of the records.
 fn add(digest: u64, record: &[u8]) -> u64 {
     let (words, rest) = record.as_chunks::<8>();
     let words = words.iter().fold(0_u64, |sum, word| sum.wrapping_add(u64::from_le_bytes(*word)));

@@ -1,4 +1,5 @@
-//! Jobs: some threads push them, others take one each, and say that it is done. Both wait for the disk.
+//! The job queue workload: some threads push jobs, and others take and acknowledge one at a time. Both wait for
+//! durability.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
@@ -14,32 +15,33 @@ use thalweg::Broker;
 use thalweg::queue::Queue;
 
 use crate::Result;
-use crate::engines::{ENGINES, Log, Use};
-use crate::harness::Turn;
+use crate::engines::{ENGINES, Log, LogOptions};
+use crate::harness::WorkloadRun;
 
-/// Jobs that are there until they are done, whatever happens.
+/// A durable job queue, which keeps each job until it is acknowledged.
 trait Jobs: Sync {
-    /// Returns when the device has it.
+    /// Adds a job, and returns once it is durable.
     fn push(&self, job: &[u8]) -> Result<()>;
 
-    /// Takes a job that nobody else has, and returns when the device knows that it is done. `None` if there is none for a while.
+    /// Takes a job exclusively, acknowledges it durably, and returns its size. Returns `None` if no job arrives within
+    /// a short timeout.
     fn work(&self) -> Result<Option<usize>>;
 }
 
-type Open = fn(&Path) -> Result<Box<dyn Jobs>>;
+type OpenJobs = fn(&Path) -> Result<Box<dyn Jobs>>;
 
-/// Those that have them, by the names of their engines.
-const QUEUES: [(&str, Open); 3] =
+/// The job queues, by the names of their engines.
+const QUEUES: [(&str, OpenJobs); 3] =
     [("bare loop", BareJobs::open), ("thalweg", ThalwegJobs::open), ("SQLite", SqliteJobs::open)];
 
 const WORKERS: usize = 8;
 const JOB: [u8; 100] = [7; 100];
 
-/// Pushes until the time is over, and works until all is done.
-pub(crate) fn push_and_work(turn: &mut Turn<'_>) -> Result<()> {
+/// Pushes jobs until the time is up, and runs workers until all jobs are done.
+pub(crate) fn push_and_work(turn: &mut WorkloadRun<'_>) -> Result<()> {
     let Some((_, open)) = QUEUES.iter().find(|(name, _)| *name == turn.engine.name) else { return Ok(()) };
     let time = turn.scale.time * 4;
-    thread::sleep(time); // as before durable appends
+    thread::sleep(time); // let the device finish discarding deleted files
     for pushing in [1, WORKERS] {
         let dir = turn.dir.join(pushing.to_string());
         std::fs::create_dir(&dir)?;
@@ -57,7 +59,7 @@ pub(crate) fn push_and_work(turn: &mut Turn<'_>) -> Result<()> {
         let work = || -> Result<()> {
             while !is_over.load(Ordering::Acquire) || done.load(Ordering::Relaxed) < pushed.load(Ordering::Relaxed) {
                 match jobs.work()? {
-                    Some(size) if size != JOB.len() => return Err("a job is not what was pushed".into()),
+                    Some(size) if size != JOB.len() => return Err("a job has a different size than was pushed".into()),
                     Some(_) => _ = done.fetch_add(1, Ordering::Relaxed),
                     None => {}
                 }
@@ -80,9 +82,9 @@ pub(crate) fn push_and_work(turn: &mut Turn<'_>) -> Result<()> {
 }
 
 /// How long a worker waits for a job.
-const PATIENCE: Duration = Duration::from_millis(10);
+const TAKE_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// A queue in memory, a log of what was pushed, and one of what is done.
+/// The baseline queue: an in-memory list, with one log of pushed jobs and one of finished jobs.
 struct BareJobs {
     logs: [Box<dyn Log>; 2],
     queued: Mutex<VecDeque<Vec<u8>>>,
@@ -94,7 +96,7 @@ impl BareJobs {
         let open = |name: &str| {
             let dir = dir.join(name);
             std::fs::create_dir(&dir)?;
-            (ENGINES[0].open)(&dir, Use { durable: true, room: 64 << 20 })
+            (ENGINES[0].open)(&dir, LogOptions { durable: true, expected_bytes: 64 << 20 })
         };
         let (queued, pushed) = (Mutex::default(), Condvar::new());
         Ok(Box::new(BareJobs { logs: [open("pushed")?, open("done")?], queued, pushed }))
@@ -112,7 +114,7 @@ impl Jobs for BareJobs {
 
     fn work(&self) -> Result<Option<usize>> {
         let mut queued = self.queued.lock();
-        self.pushed.wait_while_for(&mut queued, |queued| queued.is_empty(), PATIENCE);
+        self.pushed.wait_while_for(&mut queued, |queued| queued.is_empty(), TAKE_TIMEOUT);
         let Some(job) = queued.pop_front() else { return Ok(None) };
         drop(queued);
         self.logs[1].writer()?(&[vec![0; 8]])?;
@@ -139,14 +141,15 @@ impl Jobs for ThalwegJobs {
     }
 
     fn work(&self) -> Result<Option<usize>> {
-        let Some(job) = self.queue.take(PATIENCE)? else { return Ok(None) };
+        let Some(job) = self.queue.take(TAKE_TIMEOUT)? else { return Ok(None) };
         let size = job.value().len();
         job.accept().wait()?;
         Ok(Some(size))
     }
 }
 
-/// A table. One connection, since there is one writer at a time anyway: others would wait for it by sleeping.
+/// A job queue in an SQLite table. It uses one connection, because SQLite allows only one writer, and other connections
+/// would wait by sleeping.
 struct SqliteJobs(Mutex<Connection>);
 
 const TABLE: &str = "

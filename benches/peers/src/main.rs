@@ -1,46 +1,48 @@
-//! thalweg beside other engines that a Rust program can link, and beside a bare loop.
+//! A comparison of thalweg with other embedded engines for Rust, and with a bare loop.
 //!
 //! ```text
 //! cargo run --release --manifest-path benches/peers/Cargo.toml
 //! cargo run --release --manifest-path benches/peers/Cargo.toml -- --only lmdb,redb --reps 5 append open
 //! ```
 //!
-//! `--only` names engines, or parts of their names; thalweg and the bare loop always take part. The workloads are `append`,
-//! with the reading, `batch`, `durable`, `open` and `jobs`. `--quick` does a little of everything, to see that it works. The
-//! data, up to 3 GiB, goes to a directory beside the program, or in `THALWEG_BENCH_DIR`, which should be on the disk that
-//! counts; it is removed.
+//! `--only` selects engines by parts of their names. thalweg and the bare loop always run. The workloads are `append`
+//! (which includes the reads), `batch`, `durable`, `open` and `jobs`. `--quick` runs a small version of everything as a
+//! smoke test. The data, up to 3 GiB, is written next to the executable or in `THALWEG_BENCH_DIR`, which should be on
+//! the disk to be measured. It is removed afterwards.
 //!
-//! Each repetition (`--reps`, 3) runs all engines one after the other, so that a disturbance meets them alike. A table has medians,
-//! the least and the greatest, and how many times as good as the bare loop of the same repetition an engine was: more is better.
-//! The end of the output names what thalweg loses. Run nothing else meanwhile, and believe ratios rather than rates.
+//! Each repetition (`--reps`, 3 by default) runs all engines in sequence, so that noise affects them alike. A table
+//! shows the median, minimum and maximum, and each engine's ratio to the bare loop of the same repetition, where higher
+//! is better. The summary at the end marks where thalweg loses. Run nothing else meanwhile, and trust ratios more than
+//! rates.
 //!
-//! | table | what is done |
+//! | table | workload |
 //! |---|---|
-//! | `append`, one a call | the next record is appended when the last one is acknowledged, by one thread; `thalweg, streamed` waits at the end for all, inside the clock |
-//! | `append`, 100 a call | the same with 100 records together, by the call that the engine has for that |
-//! | `scan` | opens that log again, reads all of it in order and sums every byte |
-//! | `point read` | reads records by their numbers, in an order that jumps |
-//! | `durable` | as `append`, but acknowledged when the device has the records; so many threads append to one log |
-//! | `open` | until a log of 1 GiB (or what 2 seconds write) can be appended to, after a close and after its process was killed |
-//! | records that `kill -9` has left | of those that were acknowledged |
-//! | `jobs` | threads push jobs of 100 bytes, and 8 workers take one at a time and say that it is done; both wait for the device |
+//! | `append`, one a call | one thread appends each record after the previous one is acknowledged; `thalweg, streamed` waits for all at the end, within the measured time |
+//! | `append`, 100 a call | the same with 100 records at a time, through the engine's batch API |
+//! | `scan` | reopens that log, reads all of it in order and sums every byte |
+//! | `point read` | reads records by number, in a scattered order |
+//! | `durable` | like `append`, but acknowledged after a sync, with the given number of threads appending to one log |
+//! | `open` | the time until a log of 1 GiB (or what 2 seconds write) accepts appends, after a close and after its process was killed |
+//! | records that `kill -9` has left | the share of acknowledged records that survived |
+//! | `jobs` | threads push jobs of 100 bytes, and 8 workers take and acknowledge one at a time; both wait for a sync |
 //!
-//! What engines promise, beside durable appends:
+//! The guarantees of the engines for non-durable appends:
 //!
 //! | engine | an acknowledged record | checksums | a record is found by |
 //! |---|---|---|---|
-//! | bare loop | survives the process | none | its place, as all have one size |
-//! | thalweg | survives the process (mode `os`) | of every batch, compared by every read | offset, time |
+//! | bare loop | survives a process crash | none | its position, since all have one size |
+//! | thalweg | survives a process crash (mode `os`) | of every batch, verified by every read | offset, time |
 //! | thalweg, streamed | is in memory until its batch is full or 5 ms old | the same | the same |
-//! | LMDB | survives the process | none | key |
-//! | redb | is in memory until a durable transaction | of every page, compared after a crash | key |
-//! | fjall | survives the process | of every block and of the journal | key |
-//! | yaque | survives the process; never durable | of lengths only | nothing: in order |
-//! | SQLite | survives the process | of the write-ahead log, compared after a crash | key, and whatever has an index |
+//! | LMDB | survives a process crash | none | key |
+//! | redb | is in memory until a durable transaction | of every page, verified after a crash | key |
+//! | fjall | survives a process crash | of every block and of the journal | key |
+//! | yaque | survives a process crash; never durable | of lengths only | sequential reads only |
+//! | SQLite | survives a process crash | of the write-ahead log, verified after a crash | key, or any indexed column |
 //!
-//! The jobs are those of a queue, of a table in SQLite with `synchronous = FULL`, and of a list in memory beside two bare logs.
+//! The `jobs` workload compares a thalweg queue, an SQLite table with `synchronous = FULL`, and an in-memory list with
+//! two bare logs.
 //!
-//! The module of each engine says how it is set up: as its own documentation advises for such a use.
+//! Each engine's module describes its configuration, which follows that engine's own advice for this use.
 
 mod engines;
 mod harness;
@@ -53,14 +55,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use engines::{ENGINES, Engine};
-use harness::{FILL_AND_DIE, FULL, QUICK, Scale, Turn, WORKLOADS};
+use harness::{FILL_AND_DIE, FULL, QUICK, Scale, WORKLOADS, WorkloadRun};
 use report::Report;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 fn main() -> ExitCode {
     let Err(error) = run() else { return ExitCode::SUCCESS };
-    let _ = writeln!(std::io::stderr(), "{error}"); // there is nobody else to tell
+    let _ = writeln!(std::io::stderr(), "{error}"); // a failure here cannot be reported
     ExitCode::FAILURE
 }
 
@@ -73,25 +75,25 @@ fn run() -> Result<()> {
         let scale = if scale == QUICK.name { QUICK } else { FULL };
         return harness::fill_and_die(engine, scale, Path::new(dir));
     }
-    let plan = Plan::new(&arguments)?;
+    let plan = RunOptions::new(&arguments)?;
     let mut report = Report::default();
     let ended = plan.run(&mut report);
-    write!(std::io::stdout(), "{report}")?; // what there is, also after a failure
+    write!(std::io::stdout(), "{report}")?; // partial results, even after a failure
     ended
 }
 
-/// What the arguments ask for.
-struct Plan {
+/// The parsed command-line arguments.
+struct RunOptions {
     scale: Scale,
     repetitions: usize,
-    /// Parts of names, in small letters.
+    /// The comma-separated, lower-case parts of engine names from `--only`.
     only: Option<String>,
     workloads: Vec<String>,
 }
 
-impl Plan {
+impl RunOptions {
     fn new(arguments: &[String]) -> Result<Self> {
-        let mut plan = Plan { scale: FULL, repetitions: 3, only: None, workloads: Vec::new() };
+        let mut plan = RunOptions { scale: FULL, repetitions: 3, only: None, workloads: Vec::new() };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
@@ -127,14 +129,16 @@ impl Plan {
             for repetition in 1..=self.repetitions {
                 let mut engines: Vec<_> = ENGINES.iter().filter(|engine| self.has_engine(engine)).collect();
                 if repetition % 2 == 0 {
-                    engines.reverse(); // so that none has always the same before it
+                    engines.reverse(); // vary which engine runs before which
                 }
                 for engine in engines {
                     write!(std::io::stderr(), "\r{name}, {repetition} of {}: {:<20}", self.repetitions, engine.name)?;
                     let dir = tempfile::tempdir_in(&dir)?;
-                    let mut turn = Turn { engine, scale: self.scale, dir: dir.path(), figures: Vec::new() };
+                    let mut turn = WorkloadRun { engine, scale: self.scale, dir: dir.path(), figures: Vec::new() };
                     work(&mut turn).map_err(|error| format!("{}, {name}: {error}", engine.name))?;
-                    turn.figures.into_iter().for_each(|figure| report.add(engine.name, figure));
+                    for (what, unit, figure) in turn.figures {
+                        report.add(engine.name, what, unit, figure);
+                    }
                 }
             }
         }

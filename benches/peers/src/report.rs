@@ -1,10 +1,10 @@
-//! What was measured, as tables, and where thalweg stands in each.
+//! The result tables, and thalweg's rank in each.
 
 use std::fmt;
 
 use crate::engines::ENGINES;
 
-/// What a figure counts.
+/// The unit of a measurement.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Unit {
     ThousandsPerSecond,
@@ -22,19 +22,19 @@ impl fmt::Display for Unit {
     }
 }
 
-/// The tables, in the order in which their first figures came.
+/// The result tables, in the order of their first measurements.
 #[derive(Default)]
 pub(crate) struct Report(Vec<Table>);
 
 struct Table {
     what: String,
     unit: Unit,
-    /// Engines, and a figure of each repetition.
+    /// Each engine with one measurement for each repetition.
     rows: Vec<(&'static str, Vec<f64>)>,
 }
 
 impl Report {
-    pub(crate) fn add(&mut self, engine: &'static str, (what, unit, figure): (String, Unit, f64)) {
+    pub(crate) fn add(&mut self, engine: &'static str, what: String, unit: Unit, figure: f64) {
         let known = self.0.iter().position(|table| table.what == what).unwrap_or_else(|| {
             self.0.push(Table { what, unit, rows: Vec::new() });
             self.0.len() - 1
@@ -47,16 +47,16 @@ impl Report {
     }
 }
 
-/// How an engine did: each median, least and greatest.
+/// The result of one engine, as median, minimum and maximum.
 struct Standing {
     engine: &'static str,
     figures: [f64; 3],
-    /// How many times as good as the bare loop of the same repetition.
+    /// The ratio to the bare loop of the same repetition, where higher is better.
     ratios: [f64; 3],
 }
 
 impl Table {
-    /// The best first.
+    /// Returns the results of all engines, best first.
     fn standings(&self) -> Vec<Standing> {
         let bare = self.rows.iter().find(|row| row.0 == ENGINES[0].name).map_or(&[][..], |row| &row.1);
         let ratio = |(own, bare): (&f64, &f64)| if self.unit == Unit::Millis { bare / own } else { own / bare };
@@ -71,7 +71,7 @@ impl Table {
     }
 }
 
-/// Median, least and greatest.
+/// Returns the median, minimum and maximum.
 fn spread(mut figures: Vec<f64>) -> [f64; 3] {
     figures.sort_by(f64::total_cmp);
     match &figures[..] {
@@ -102,7 +102,7 @@ impl fmt::Display for Table {
 }
 
 impl Report {
-    /// Where thalweg stands in each table.
+    /// Writes one line for each table that compares thalweg with the best other engine.
     fn summary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "\n{:<52}{:>10}   the best of the others", "in times the bare loop", "thalweg")?;
         for table in &self.0 {
@@ -120,7 +120,7 @@ impl Report {
     }
 }
 
-/// With three digits that count, but not more than four decimals.
+/// Formats a number with three significant digits and at most four decimals.
 fn number(figure: f64) -> String {
     let decimals = (2 - figure.max(1e-2).log10().floor() as i32).max(0) as usize;
     format!("{figure:.decimals$}")
@@ -131,21 +131,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_taken_in_each_repetition() {
+    fn ratios_are_computed_within_each_repetition() {
         let mut report = Report::default();
         for (engine, figures) in [("bare loop", [10.0, 1000.0, 40.0]), ("thalweg", [5.0, 100.0, 30.0])] {
-            let figures = figures.map(|figure| ("append".to_owned(), Unit::ThousandsPerSecond, figure));
-            figures.into_iter().for_each(|figure| report.add(engine, figure));
+            for figure in figures {
+                report.add(engine, "append".to_owned(), Unit::ThousandsPerSecond, figure);
+            }
         }
         assert_eq!(report.0[0].standings()[1].ratios, [0.5, 0.1, 0.75]);
         assert!(report.to_string().contains("0.500"), "{report}");
     }
 
     #[test]
-    fn less_time_is_better() {
+    fn shorter_time_ranks_higher() {
         let mut report = Report::default();
         for (engine, millis) in [("bare loop", 10.0), ("thalweg", 5.0), ("redb", 2.0)] {
-            report.add(engine, ("open".to_owned(), Unit::Millis, millis));
+            report.add(engine, "open".to_owned(), Unit::Millis, millis);
         }
         assert_eq!(
             report.0[0].standings().iter().map(|standing| standing.engine).collect::<Vec<_>>(),
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_three_digits() {
+    fn numbers_are_formatted_with_three_significant_digits() {
         assert_eq!([0.0123, 1.2345, 22.44, 5678.9].map(number), ["0.0123", "1.23", "22.4", "5679"]);
     }
 }

@@ -1,15 +1,15 @@
-//! The program does all that it says, with little of everything.
+//! A smoke test that runs every workload at the smallest scale.
 
 use std::process::Command;
 
 #[test]
-fn every_engine_does_its_part() {
+fn quick_run_reports_every_engine_in_each_table() {
     let dir = tempfile::tempdir().unwrap();
     let mut program = Command::new(env!("CARGO_BIN_EXE_thalweg-peers"));
     let output = program.arg("--quick").env("THALWEG_BENCH_DIR", dir.path()).output().unwrap();
     let tables = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{tables}{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(dir.path().read_dir().unwrap().count(), 0, "what it made is removed");
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0, "the benchmark must remove its data");
 
     let engines_of = |title: &str| {
         let table = tables.split("\n\n").find(|table| table.trim_start().starts_with(title)).unwrap_or_default();

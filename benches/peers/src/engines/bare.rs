@@ -1,7 +1,7 @@
-//! No engine: the least that a log can do. A length before each record, in one file; no checksum, no index, no groups.
+//! The baseline without an engine: length-prefixed records in one file, without checksums, indexes or groups.
 //!
-//! Appends are stores into a map of the file, which the system keeps when the process dies. Durable ones are gathered while a sync
-//! runs, and then written and synced together, over zeros that were there before.
+//! Non-durable appends are copied into a memory map, which the page cache keeps if the process dies. Durable appends
+//! accumulate while a sync runs, and are then written over prefilled zeros and synced together.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -11,20 +11,20 @@ use memmap2::{Advice, MmapMut};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{Engine, Log, Use, Visit, Writer};
+use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
 pub(super) const BARE: Engine = Engine { name: "bare loop", waits: true, syncs: true, open };
 
-/// Bytes of a length.
+/// The size of the length prefix in bytes.
 const HEADER: usize = 4;
 
-fn open(dir: &Path, wanted: Use) -> Result<Box<dyn Log>> {
+fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
     let path = dir.join("log");
     let is_new = !path.exists();
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-    let size = wanted.room * 5 / 4; // lengths, and what comes after the last look at the clock
-    if wanted.durable {
+    let size = usage.expected_bytes * 5 / 4; // spare for length prefixes and overshoot
+    if usage.durable {
         if is_new {
             let zeros = vec![0; 1 << 20];
             (0..size).step_by(zeros.len()).try_for_each(|pos| file.write_all_at(&zeros, pos as u64))?;
@@ -42,24 +42,24 @@ fn open(dir: &Path, wanted: Use) -> Result<Box<dyn Log>> {
 
 fn map(file: &File) -> Result<MmapMut> {
     #[expect(unsafe_code, reason = "the file is mapped")]
-    // SAFETY: nobody else writes to the file or cuts it.
+    // SAFETY: no other process or handle writes to the file or truncates it.
     let bytes = unsafe { MmapMut::map_mut(file)? };
-    let _ = bytes.advise(Advice::HugePage); // not every system has them
+    let _ = bytes.advise(Advice::HugePage); // not every system has huge pages
     Ok(bytes)
 }
 
-/// All up to the first length that is zero.
+/// Returns the records up to the first length of zero.
 fn records(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
-        let (length, behind) = rest.split_first_chunk::<HEADER>()?;
-        let (record, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        rest = behind;
+        let (length, remainder) = rest.split_first_chunk::<HEADER>()?;
+        let (record, remainder) = remainder.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        rest = remainder;
         (!record.is_empty()).then_some(record)
     })
 }
 
-/// The log whose appends survive the process.
+/// The log whose appends survive a process crash.
 struct Mapped {
     file: File,
     log: Mutex<Stored>,
@@ -76,21 +76,21 @@ impl Log for Mapped {
         Ok(Box::new(move |records| {
             let Stored { bytes, end } = &mut *log;
             for record in records {
-                let place = bytes.get_mut(*end..*end + HEADER + record.len()).ok_or("the file is full")?;
-                place[HEADER..].copy_from_slice(record);
-                place[..HEADER].copy_from_slice(&(record.len() as u32).to_le_bytes());
-                *end += place.len();
+                let slot = bytes.get_mut(*end..*end + HEADER + record.len()).ok_or("the file is full")?;
+                slot[HEADER..].copy_from_slice(record);
+                slot[..HEADER].copy_from_slice(&(record.len() as u32).to_le_bytes());
+                *end += slot.len();
             }
             Ok(())
         }))
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         records(&self.log.lock().bytes).for_each(visit);
         Ok(())
     }
 
-    fn read(&self, number: u64, visit: Visit<'_>) -> Result<bool> {
+    fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let log = self.log.lock();
         let size = records(&log.bytes).next().map_or(0, |first| HEADER + first.len());
         visit(records(&log.bytes[number as usize * size..log.end]).next().ok_or("no such record")?);
@@ -114,7 +114,7 @@ struct Synced {
 #[derive(Default)]
 struct Pending {
     bytes: Vec<u8>,
-    /// Where `bytes` go. What is before it is durable, unless somebody is writing it.
+    /// The file position for `bytes`. Earlier data is durable, unless it is currently being written.
     pos: u64,
     durable: u64,
     is_writing: bool,
@@ -149,7 +149,7 @@ impl Log for Synced {
         }))
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         records(&map(&self.file)?).for_each(visit);
         Ok(())
     }

@@ -1,6 +1,7 @@
-//! LMDB by `heed`: numbered records in a B+ tree, one transaction a call.
+//! LMDB through `heed`: numbered records in a B+ tree, with one transaction per call.
 //!
-//! Transactions that need not be durable are stores into a shared map, which the system keeps when the process dies. No checksums.
+//! Non-durable transactions write to a shared memory map, which the page cache keeps if the process dies. There are no
+//! checksums.
 
 use std::path::Path;
 
@@ -8,12 +9,12 @@ use heed::byteorder::BE;
 use heed::types::{Bytes, U64};
 use heed::{Database, Env, EnvFlags, EnvOpenOptions, PutFlags};
 
-use super::{Engine, Log, Use, Visit, Writer};
+use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
 pub(super) const LMDB: Engine = Engine { name: "LMDB", waits: true, syncs: true, open };
 
-/// Of the address space: the file grows as it is filled.
+/// The size of the map in address space. The file grows as it is filled.
 const MAP: usize = 8 << 30;
 
 struct Lmdb {
@@ -21,12 +22,12 @@ struct Lmdb {
     records: Database<U64<BE>, Bytes>,
 }
 
-fn open(dir: &Path, wanted: Use) -> Result<Box<dyn Log>> {
-    let flags = if wanted.durable { EnvFlags::empty() } else { EnvFlags::WRITE_MAP | EnvFlags::NO_SYNC };
+fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
+    let flags = if usage.durable { EnvFlags::empty() } else { EnvFlags::WRITE_MAP | EnvFlags::NO_SYNC };
     let mut options = EnvOpenOptions::new();
     options.map_size(MAP);
     #[expect(unsafe_code, reason = "heed maps the file")]
-    // SAFETY: nobody else writes to the files in this directory, and it is opened once at a time.
+    // SAFETY: no other process writes to the files in this directory, and it is never open twice at the same time.
     let environment = unsafe { options.flags(flags).open(dir)? };
     let mut transaction = environment.write_txn()?;
     let records = environment.create_database(&mut transaction, None)?;
@@ -46,7 +47,7 @@ impl Log for Lmdb {
         }))
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         let transaction = self.environment.read_txn()?;
         for entry in self.records.iter(&transaction)? {
             visit(entry?.1);
@@ -54,7 +55,7 @@ impl Log for Lmdb {
         Ok(())
     }
 
-    fn read(&self, number: u64, visit: Visit<'_>) -> Result<bool> {
+    fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let transaction = self.environment.read_txn()?;
         visit(self.records.get(&transaction, &number)?.ok_or("no such record")?);
         Ok(true)

@@ -1,4 +1,4 @@
-//! The engines, one a file, and what the harness asks of them.
+//! The compared engines, one in each file, and the interface that the harness uses.
 
 mod bare;
 mod fjall;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 use crate::Result;
 
-/// The first is what the others are compared with.
+/// All engines. The first is the baseline for the others.
 pub(crate) const ENGINES: [Engine; 8] = [
     bare::BARE,
     thalweg::WAITING,
@@ -29,46 +29,47 @@ pub(crate) struct Engine {
     pub(crate) name: &'static str,
     /// Whether records are acknowledged when the call that appends them returns, rather than by [`Log::flush`].
     pub(crate) waits: bool,
-    /// Whether it can sync what it appends.
+    /// Whether the engine supports durable appends.
     pub(crate) syncs: bool,
-    /// Opens the log in a directory that is there, and makes it where there is none.
-    pub(crate) open: fn(&Path, Use) -> Result<Box<dyn Log>>,
+    /// Opens the log in an existing directory, and creates the log if it does not exist.
+    pub(crate) open: fn(&Path, LogOptions) -> Result<Box<dyn Log>>,
 }
 
-/// What a log is opened for.
+/// The options with which a log is opened.
 #[derive(Clone, Copy)]
-pub(crate) struct Use {
-    /// An append returns when the device has its records; otherwise when they survive the end of the process, if the engine can
-    /// promise that.
+pub(crate) struct LogOptions {
+    /// Whether an append returns only once its records are synced. Otherwise it returns once they survive a process
+    /// crash, if the engine can guarantee that.
     pub(crate) durable: bool,
-    /// Bytes of records that will be appended, about.
-    pub(crate) room: usize,
+    /// The approximate number of record bytes that will be appended.
+    pub(crate) expected_bytes: usize,
 }
 
-/// Appends records together, in one call of the engine.
+/// A function that appends several records with one call to the engine.
 pub(crate) type Writer<'a> = Box<dyn FnMut(&[Vec<u8>]) -> Result<()> + 'a>;
 
-/// Is shown a record.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8]);
+/// A callback that receives each record that is read.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8]);
 
 /// An open log. All its records have the same size.
 pub(crate) trait Log: Sync {
-    /// What one thread appends with. If the log is durable, several can at the same time.
+    /// Returns a writer for one thread. A durable log supports several writers at the same time.
     fn writer(&self) -> Result<Writer<'_>>;
 
-    /// Returns when all that was appended is acknowledged.
+    /// Waits until all appended records are acknowledged.
     fn flush(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Shows all records in order.
-    fn scan(&self, visit: Visit<'_>) -> Result<()>;
+    /// Passes all records to `visit`, in order.
+    fn scan(&self, visit: Visitor<'_>) -> Result<()>;
 
-    /// Shows the record that has so many before it. `false` if the engine finds records in order only.
-    fn read(&self, _number: u64, _visit: Visit<'_>) -> Result<bool> {
+    /// Passes the record with the given zero-based number to `visit`. Returns `false` if the engine only supports
+    /// sequential reads.
+    fn read(&self, _number: u64, _visit: Visitor<'_>) -> Result<bool> {
         Ok(false)
     }
 
-    /// Closes it as an application does that ends.
+    /// Closes the log as an application would on a clean shutdown.
     fn close(self: Box<Self>) -> Result<()>;
 }

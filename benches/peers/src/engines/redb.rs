@@ -1,12 +1,12 @@
-//! redb: numbered records in a copy-on-write B+ tree, one transaction a call.
+//! redb: numbered records in a copy-on-write B+ tree, with one transaction per call.
 //!
-//! Transactions that need not be durable stay in memory until one that is: they do not survive the end of the process.
+//! Non-durable transactions stay in memory until the next durable one, so they do not survive a process crash.
 
 use std::path::Path;
 
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::{Engine, Log, Use, Visit, Writer};
+use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
 pub(super) const REDB: Engine = Engine { name: "redb", waits: true, syncs: true, open };
@@ -18,12 +18,12 @@ struct Redb {
     durability: Durability,
 }
 
-fn open(dir: &Path, wanted: Use) -> Result<Box<dyn Log>> {
+fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
     let database = Database::create(dir.join("log.redb"))?;
     let transaction = database.begin_write()?;
     transaction.open_table(RECORDS)?;
     transaction.commit()?;
-    let durability = if wanted.durable { Durability::Immediate } else { Durability::None };
+    let durability = if usage.durable { Durability::Immediate } else { Durability::None };
     Ok(Box::new(Redb { database, durability }))
 }
 
@@ -43,20 +43,20 @@ impl Log for Redb {
         }))
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         for entry in self.database.begin_read()?.open_table(RECORDS)?.iter()? {
             visit(entry?.1.value());
         }
         Ok(())
     }
 
-    fn read(&self, number: u64, visit: Visit<'_>) -> Result<bool> {
+    fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let table = self.database.begin_read()?.open_table(RECORDS)?;
         visit(table.get(number)?.ok_or("no such record")?.value());
         Ok(true)
     }
 
-    /// A durable transaction takes those before it along.
+    /// Commits an empty durable transaction, which also persists the earlier non-durable ones.
     fn close(self: Box<Self>) -> Result<()> {
         Ok(self.database.begin_write()?.commit()?)
     }

@@ -1,6 +1,7 @@
-//! thalweg, twice: acknowledged call by call, and streamed by an application that has more to send.
+//! thalweg in two configurations: one waits for each call's acknowledgement, and one streams records without waiting.
 //!
-//! One topic with one partition, durability `os` or `fsync`. Every batch has a checksum, which readers compare.
+//! There is one topic with one partition, with durability `os` or `fsync`. Every batch has a checksum, which readers
+//! verify.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,15 +11,15 @@ use thalweg::{
     TopicPartition,
 };
 
-use super::{Engine, Log, Use, Visit, Writer};
+use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
 pub(super) const WAITING: Engine =
-    Engine { name: "thalweg", waits: true, syncs: true, open: |dir, wanted| open(dir, wanted, true) };
+    Engine { name: "thalweg", waits: true, syncs: true, open: |dir, usage| open(dir, usage, true) };
 
-/// What has not filled its batch yet is lost when the process ends.
+/// The streaming configuration. Records in an unfilled batch are lost if the process crashes.
 pub(super) const STREAMED: Engine =
-    Engine { name: "thalweg, streamed", waits: false, syncs: false, open: |dir, wanted| open(dir, wanted, false) };
+    Engine { name: "thalweg, streamed", waits: false, syncs: false, open: |dir, usage| open(dir, usage, false) };
 
 const TOPIC: &str = "log";
 
@@ -29,10 +30,10 @@ struct Thalweg {
     waits: bool,
 }
 
-fn open(dir: &Path, wanted: Use, waits: bool) -> Result<Box<dyn Log>> {
+fn open(dir: &Path, usage: LogOptions, waits: bool) -> Result<Box<dyn Log>> {
     let broker = Broker::open(dir)?;
     if broker.topics().is_empty() {
-        let durability = if wanted.durable { Durability::Fsync } else { Durability::Os };
+        let durability = if usage.durable { Durability::Fsync } else { Durability::Os };
         broker.create_topic(TOPIC, 1, TopicConfig::new().durability(durability))?;
     }
     let partition = broker.partition(&TopicPartition::new(TOPIC, 0))?;
@@ -59,10 +60,14 @@ impl Log for Thalweg {
 
     fn flush(&self) -> Result<()> {
         self.producer.flush()?;
-        if self.producer.stats().record_error_total > 0 { Err("records were refused".into()) } else { Ok(()) }
+        if self.producer.stats().record_error_total > 0 {
+            Err("the producer failed to send some records".into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         let options = FetchOptions::new();
         let (mut offset, end) = (self.partition.log_start()?, self.partition.high_watermark()?);
         while offset < end {
@@ -76,7 +81,7 @@ impl Log for Thalweg {
         Ok(())
     }
 
-    fn read(&self, number: u64, visit: Visit<'_>) -> Result<bool> {
+    fn read(&self, number: u64, visit: Visitor<'_>) -> Result<bool> {
         let one_batch = FetchOptions::new().max_bytes(0);
         let fetched = self.partition.fetch(number as Offset, &one_batch)?;
         let mut batches = fetched.batches(true);

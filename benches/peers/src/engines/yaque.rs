@@ -1,6 +1,7 @@
-//! yaque: a queue in files, with a length before each record.
+//! yaque: a file-based queue of length-prefixed records.
 //!
-//! The system has a record when the call returns. It is never synced, and only found in order. No checksums.
+//! A record is in the page cache when the call returns. It is never synced, and can only be read sequentially. Records
+//! have no checksums.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use yaque::queue::QueueIter;
 use yaque::{Sender, recovery};
 
-use super::{Engine, Log, Use, Visit, Writer};
+use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
 pub(super) const YAQUE: Engine = Engine { name: "yaque", waits: true, syncs: false, open };
@@ -18,9 +19,9 @@ struct Yaque {
     sender: Mutex<Sender>,
 }
 
-fn open(dir: &Path, _: Use) -> Result<Box<dyn Log>> {
+fn open(dir: &Path, _: LogOptions) -> Result<Box<dyn Log>> {
     if dir.join("send.lock").exists() {
-        recovery::recover(dir)?; // a process that ended while it had the queue
+        recovery::recover(dir)?; // a process died with the queue open
     }
     Ok(Box::new(Yaque { dir: dir.to_owned(), sender: Mutex::new(Sender::open(dir)?) }))
 }
@@ -34,7 +35,7 @@ impl Log for Yaque {
         }))
     }
 
-    fn scan(&self, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, visit: Visitor<'_>) -> Result<()> {
         for record in QueueIter::open(&self.dir)? {
             visit(&record?);
         }
