@@ -1,4 +1,4 @@
-//! The schedule: takes records, cancels them, and lets somebody turn the wheel.
+//! The broker's schedule, which accepts and cancels scheduled records, and runs the timing wheel on a timer.
 
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ use crate::topic::{
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::{Task, Timer};
 
-/// Holds records back until their time has come.
+/// Stores scheduled records, and appends each to its topic when it is due.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     pub(super) topics: Arc<Topics>,
@@ -40,63 +40,66 @@ pub(crate) struct Schedule {
     timer: Arc<Timer>,
     drops_oldest: bool,
     pub(super) position: RwLock<Position>,
-    /// Held for reading while an entry is checked against it and appended. Locked after `overdue` and `position`.
+    /// Read-locked while an entry is checked against the deletions and appended. Locked after `overdue` and `position`.
     deletions: RwLock<Deletions>,
     pub(super) overdue: Mutex<OverdueIndex>,
     seat: Mutex<Seat>,
-    /// Somebody has got up.
+    /// Notified when a thread returns the wheel to `wheel_cell`.
     is_free: Condvar,
     closed: AtomicBool,
     pub(super) counts: ScheduleCounts,
 }
 
-/// Where the wheel is. Whoever adds an entry holds it for reading meanwhile, so that the wheel never passes one by that is just
-/// being added. No code of applications runs under it.
+/// The position of the timing wheel. A thread that adds an entry holds the read lock meanwhile, so that the wheel
+/// cannot pass an entry that is being added. No application code runs under the lock.
 #[derive(Debug)]
 pub(super) struct Position {
-    /// What is due in it, or was due before, goes to its slot. `None` before the first record: the wheel begins with its hour.
+    /// The wheel's current hour. Entries due in or before it are added to its slot. `None` until the first record is
+    /// scheduled, which starts the wheel at the current hour.
     pub(super) hour: Option<Hour>,
-    /// What was due by then may have been taken to be sent.
+    /// The wall-clock time of the wheel's last check. Entries due by then may already be in the process of being sent.
     pub(super) looked_at: Timestamp,
-    /// What has been taken of the hour at hand: more than that, once the clock was set back.
+    /// The entries of the current hour that the wheel has taken for sending. After the clock was set back, this can be
+    /// ahead of `checked_at`.
     pub(super) taken: Progress,
 }
 
 impl Position {
-    /// Whether a record may have been taken to be sent.
+    /// Returns whether the wheel may already have taken the record for sending, so that it cannot be cancelled.
     fn has_passed(&self, id: ScheduledId) -> bool {
         let is_taken = |hour| self.taken.hour == hour && self.taken.covers((id.at(), id.offset()));
-        // What is due by now is in the slot of this hour, or was in that of an hour that is over.
+        // A record due by the current hour is either in that hour's slot, or was in the slot of an hour that has ended.
         let has_gone = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
         id.at() <= self.looked_at || self.hour.is_some_and(has_gone)
     }
 }
 
-/// What a new entry does.
+/// The kind of entry that is being appended to the schedule.
 #[derive(Clone, Copy)]
 enum Purpose<'a> {
     Add(&'a Topic),
     Cancel(ScheduledId),
 }
 
-/// Whoever turns the wheel takes it along, and holds no lock: tasks of the application may run inside.
+/// Holds the wheel between runs. A thread takes the wheel out to run it without a lock, because the run may wake
+/// application tasks.
 #[derive(Debug)]
 struct Seat {
     wheel: Option<Box<Wheel>>,
     taken_by: Option<ThreadId>,
 }
 
-/// Longest time between two looks at the wall clock, which may be set.
+/// The longest interval between two checks of the wall clock, which can be changed at any time.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time after which it is tried again while somebody else turns the wheel.
+/// The delay before the timer retries while another thread is running the wheel.
 const TAKEN_PAUSE: Duration = Duration::from_millis(5);
 
-/// Largest record that can be scheduled, with what is stored beside it, and size of a segment.
+/// The segment size of the schedule topic. It also limits the size of a scheduled record, including its added headers.
 const SEGMENT_BYTES: u64 = 128 << 20;
 
 impl Schedule {
-    /// Goes on where the broker before has stopped. Nothing is read before somebody turns the wheel.
+    /// Opens the schedule at its last committed progress. No slot is read until the timer runs the wheel.
     pub(crate) fn open(
         topics: &Arc<Topics>,
         coordinator: &Arc<Coordinator>,
@@ -105,7 +108,7 @@ impl Schedule {
         config: &BrokerConfig,
     ) -> Arc<Self> {
         let now = clock.now();
-        // Where nothing was noted, nobody knows how far it has come.
+        // Without committed progress, the wheel must scan all slots.
         let is_there = topics.get(SCHEDULE_TOPIC).is_ok();
         let noted = if is_there { Wheel::committed(coordinator) } else { None };
         let wheel = Wheel::new(noted, first_hour(hour_of(now)));
@@ -121,7 +124,7 @@ impl Schedule {
             drops_oldest: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             position: RwLock::new(Position {
                 hour: is_there.then(|| wheel.hour()),
-                looked_at: if is_there { now } else { Timestamp::MIN }, // there is nothing that could have been sent
+                looked_at: if is_there { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
                 taken: wheel.progress(),
             }),
             seat: Mutex::new(Seat { wheel: Some(Box::new(wheel)), taken_by: None }),
@@ -138,8 +141,8 @@ impl Schedule {
         schedule
     }
 
-    /// Has `record` enter its topic at `at`, in `partition` if that is given. It waits for its time when this returns, and is
-    /// durable when the acknowledgement says so.
+    /// Schedules `record` to be appended to its topic at time `at`, in `partition` if that is given. The record is
+    /// scheduled on return, and durable once the acknowledgement resolves.
     pub(crate) fn add(
         &self,
         record: &ProducerRecord<'_>,
@@ -147,10 +150,10 @@ impl Schedule {
         at: Timestamp,
     ) -> Result<ScheduleAck> {
         if at < 0 {
-            return Err(Error::illegal_argument(format!("a time cannot be negative, as {at} is")));
+            return Err(Error::illegal_argument(format!("cannot schedule a record for the negative timestamp {at}")));
         }
         if let Some((name, _)) = record.get_headers().find(|(name, _)| name.starts_with(PREFIX)) {
-            let reason = format!("a header of a scheduled record cannot be called {name}: {PREFIX}* is the engine's");
+            let reason = format!("a header of a scheduled record cannot be called {name}: the prefix {PREFIX} is reserved");
             return Err(Error::illegal_argument(reason));
         }
         let topic = self.topics.get(record.get_topic())?;
@@ -159,14 +162,15 @@ impl Schedule {
         check_size(topic.config(), record, at)?;
         let headers = headers_of(record, partition);
         let appended = self.append((record.get_key(), record.get_value()), &headers, at, Purpose::Add(&topic))?;
-        let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule takes no records"))?;
+        let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule did not accept the record"))?;
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
         self.timer.wake_at(self, self.clock.instant() + due.min(LOOK_INTERVAL));
         Ok(ScheduleAck::new(id, PendingWrite::new(slot, end)))
     }
 
-    /// Lets a record never enter its topic, if that is still possible. Durable when it returns.
+    /// Cancels a scheduled record if that is still possible, and returns whether it was. The cancellation is durable on
+    /// return.
     pub(crate) fn cancel(&self, id: ScheduledId) -> Result<bool> {
         let Some(topic) = self.topic()? else { return Ok(false) };
         if !has_been(&topic, id)? {
@@ -176,8 +180,8 @@ impl Schedule {
         appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
     }
 
-    /// Appends an entry to the slot of its time, unless it is to cancel a record that the wheel may have sent by then. Returns
-    /// where, and its end.
+    /// Appends an entry to the slot for time `at`, and returns the slot and the entry's end offset. Returns `None` for
+    /// the cancellation of a record that the wheel may already have sent.
     fn append(
         &self,
         record: (Option<&[u8]>, Option<&[u8]>),
@@ -203,7 +207,7 @@ impl Schedule {
                 _ => {}
             }
             if position.hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
-                continue; // the wheel has gone on meanwhile
+                continue; // the wheel has advanced meanwhile
             }
             let appended = slot.append(batch, Durability::Os, false);
             drop((deletions, position));
@@ -214,14 +218,14 @@ impl Schedule {
 
     /// Returns the topic that the entry at `offset` of `slot` was scheduled for, unless that has been deleted.
     pub(super) fn target(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
-        // In this order: a deletion is recorded before the name is free again.
+        // The topic is looked up first, because a deletion is recorded before its name can be reused.
         let topic = self.topics.get(name)?;
         if self.deletions.read().is_void(name, slot, offset) { Err(deleted(name)) } else { Ok(topic) }
     }
 
     /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
     pub(crate) fn forget_topic(&self, name: &str) -> Result<()> {
-        // A schedule that cannot be opened must not keep topics from being deleted.
+        // A schedule that cannot be opened must not prevent the deletion of topics.
         let Ok(Some(slots)) = self.topic() else { return Ok(()) };
         let end_if_used = |slot: &Arc<Partition>| {
             let (start, end) = (slot.log_start().ok()?, slot.log_end().ok()?);
@@ -233,7 +237,8 @@ impl Schedule {
             let obsolete = deletions.prune(|slot| slots.partition(slot).ok()?.log_start().ok());
             ((!ends.is_empty()).then(|| deletions.insert(name, ends.clone())), ends, obsolete)
         };
-        // If a power cut shortened a slot, later entries would get offsets below its recorded end, and be dropped.
+        // Sync the slots first. If a power failure truncated one, later entries would get offsets below its recorded
+        // end, and be dropped.
         for (slot, end) in ends {
             slots.partition(slot)?.sync_to(end)?;
         }
@@ -245,7 +250,7 @@ impl Schedule {
         commit.map_or(Ok(()), |commit| self.coordinator.note_progress(GROUP, &[commit]))
     }
 
-    /// The hour that the wheel is at.
+    /// Returns the wheel's current hour, and starts the wheel at the wall clock's hour if it has none.
     fn hour(&self) -> Hour {
         let known = self.position.read().hour;
         known.unwrap_or_else(|| {
@@ -254,8 +259,11 @@ impl Schedule {
         })
     }
 
-    /// Appends the first `count` of `entries`, which lie in `slot`, to that of `hour`. Returns where, and their end. If that takes
-    /// nothing any more they go to a slot that comes next, and on from there. Entries for deleted topics are dropped.
+    /// Copies the first `count` of `entries` from `slot` to the slot of `hour`, and returns the target slot and its end
+    /// offset.
+    ///
+    /// If that slot's partition has failed, the slots of the next two hours are tried, from which the wheel later moves
+    /// the entries again. Entries for deleted topics are dropped.
     pub(super) fn move_entries(
         &self,
         (slot, hour): (&Partition, Hour),
@@ -294,13 +302,15 @@ impl Schedule {
         outcome
     }
 
-    /// The entry at `offset` of a slot; `None` if it cannot be read, which is counted.
+    /// Reads the entry at `offset` of a slot. Returns `None` if it is missing or corrupt. Corruption is counted and
+    /// logged.
     pub(super) fn read_entry(&self, slot: &Partition, offset: Offset) -> Result<Option<Records>> {
         let entries = self.read(slot, offset, &one_batch())?;
         Ok(entries.iter().next().is_some_and(|first| first.offset() == offset).then_some(entries))
     }
 
-    /// Entries of a slot from `offset` on. None, with the offset to go on with, where they are damaged, which is counted.
+    /// Reads the entries of a slot, starting at `offset`. Corruption is counted and logged, and yields an empty result
+    /// whose next offset skips it.
     pub(super) fn read(&self, slot: &Partition, offset: Offset, options: &FetchOptions) -> Result<Records> {
         let error = match slot.fetch(offset, options).and_then(|fetched| fetched.decode(true)) {
             Ok(records) => return Ok(records),
@@ -308,11 +318,12 @@ impl Schedule {
         };
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
-        tracing::error!("scheduled records are lost: {error}");
+        tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
 
-    /// Makes room in a store that is full, if its policy is to drop what is old.
+    /// Checks that `len` more bytes fit within `store.max.bytes`. With the policy to drop the oldest data, it frees
+    /// space if necessary.
     pub(super) fn make_room(&self, len: u64) -> Result<()> {
         let usage = self.topics.usage();
         if usage.has_room(len) {
@@ -324,12 +335,12 @@ impl Schedule {
         }
     }
 
-    /// The topic of the schedule, if anything was ever scheduled.
+    /// Returns the schedule's topic, or `None` if nothing was ever scheduled.
     pub(super) fn topic(&self) -> Result<Option<Arc<Topic>>> {
         self.slots.existing()
     }
 
-    /// Has fewer entries of an hour in memory.
+    /// Lowers the number of entries of an hour that are held in memory.
     #[cfg(all(test, feature = "simulation"))]
     pub(super) fn limit_memory(&self, entries: usize) {
         self.seat.lock().wheel.iter_mut().for_each(|wheel| wheel.limit_memory(entries));
@@ -339,7 +350,7 @@ impl Schedule {
         self.counts.read()
     }
 
-    /// Lets nothing be sent any more, and notes how far it has come.
+    /// Stops sending records, and commits the wheel's progress.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         let mut seat = self.seat.lock();
@@ -352,7 +363,7 @@ impl Schedule {
         if let Some(mut wheel) = wheel
             && let Err(error) = wheel.commit(self)
         {
-            tracing::warn!("the last scheduled records may be sent again: {error}");
+            tracing::warn!("cannot commit the progress of the schedule; the latest scheduled records may be sent again: {error}");
         }
     }
 }
@@ -369,14 +380,14 @@ impl Task for Schedule {
     }
 }
 
-/// The wheel while somebody turns it.
+/// Exclusive ownership of the wheel while a thread runs it. Dropping the guard returns the wheel.
 struct Turning<'a> {
     schedule: &'a Schedule,
     wheel: Option<Box<Wheel>>,
 }
 
 impl<'a> Turning<'a> {
-    /// `None` while somebody else does.
+    /// Takes the wheel, or returns `None` if another thread is running it.
     fn begin(schedule: &'a Schedule) -> Option<Self> {
         let mut seat = schedule.seat.lock();
         let wheel = seat.wheel.take()?;
@@ -389,7 +400,7 @@ impl Drop for Turning<'_> {
     fn drop(&mut self) {
         let schedule = self.schedule;
         let wheel = match self.wheel.take() {
-            // After a panic nobody knows what it was at. What was noted is right, and the rest is read again.
+            // After a panic, the wheel's state is unreliable. Restart from the last commit and reread the slot.
             Some(wheel) if thread::panicking() => {
                 let wheel = wheel.anew();
                 *schedule.overdue.lock() = OverdueIndex::new(wheel.progress());
@@ -404,8 +415,8 @@ impl Drop for Turning<'_> {
     }
 }
 
-/// Records are deleted when they are done with, and never by their age or their number. Segments do not roll by their age either:
-/// the times of two records in a slot can lie weeks apart.
+/// Returns the settings of the schedule topic. The wheel deletes processed entries itself, so retention is off.
+/// Segments do not roll by age, because the timestamps in one slot can be weeks apart.
 pub(super) fn settings() -> TopicConfig {
     let len_max = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Delete).retention(None).retention_bytes(None);
@@ -427,7 +438,7 @@ fn deleted(topic: &str) -> Error {
     Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
 }
 
-/// Refuses a record that its topic would refuse when its time has come.
+/// Rejects a record that would be too large for its topic when it is due.
 fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
     let limit = batch_len_max(config);
     let (key, value) = (record.get_key(), record.get_value());
@@ -442,25 +453,25 @@ fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) 
     if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
 }
 
-/// Whether there has been a record with this id, as far as that can be known.
+/// Returns whether a record with this id was scheduled. It returns true if that can no longer, or not yet, be checked.
 fn has_been(topic: &Topic, id: ScheduledId) -> Result<bool> {
     let Ok(slot) = topic.partition(id.slot()) else { return Ok(false) };
     if slot.log_end()? <= id.offset() {
         return Ok(false);
     }
     if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
-        return Ok(true); // it has moved, or is not durable yet
+        return Ok(true); // the entry has moved, or is not durable yet
     }
     let found = slot.fetch(id.offset(), &one_batch())?.decode(true)?;
     Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_first_place_of(&entry, id)))
 }
 
-/// For a single batch.
+/// Returns fetch options that read a single batch.
 fn one_batch() -> FetchOptions {
     FetchOptions::new().max_partition_bytes(1)
 }
 
-/// Where a slot is, by its number.
+/// Returns the topic partition of the slot with this number.
 pub(super) fn slot_name(number: i32) -> TopicPartition {
     TopicPartition::new(SCHEDULE_TOPIC, number)
 }

@@ -15,15 +15,15 @@ use crate::types::{Durability, Offset};
 
 pub(in crate::share) type Settings = BTreeMap<String, String>;
 
-/// The contents of the topic, read on demand.
+/// The contents of the settings topic, which is read on demand.
 #[derive(Debug, Default)]
 pub(in crate::share) struct StoredSettings {
-    /// Held from reading a group's settings until the new ones are durable. Locked before `known`.
+    /// Held from reading a group's settings until the new ones are durable. Locked before `cache`.
     pub(in crate::share) altering: Mutex<()>,
     known: Mutex<Known>,
 }
 
-/// The records that were read so far.
+/// The settings of each group, from the records of the settings topic that were read so far.
 #[derive(Debug, Default)]
 pub(in crate::share) struct Known {
     next_offset: Offset,
@@ -33,7 +33,7 @@ pub(in crate::share) struct Known {
 }
 
 impl StoredSettings {
-    /// Reads the topic up to its end.
+    /// Reads the settings topic up to its end, and returns the locked cache.
     pub(in crate::share) fn read(&self, shared: &Shared) -> Result<MutexGuard<'_, Known>> {
         let mut known = self.known.lock();
         if let Some(topic) = settings_topic(shared).existing()? {

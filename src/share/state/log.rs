@@ -1,8 +1,11 @@
-//! The topic `__share_group_state`: where the state of a shared partition is, how it gets there, and how it is read back.
+//! The internal topic `__share_group_state`: writing and replaying the state of share-partitions.
 //!
-//! A snapshot has all of a partition's state, the updates behind it what has changed. When these have more bytes than the
-//! snapshot, and 64 KiB, a new snapshot is written: state is written twice at most. A large one goes on in updates; who reads
-//! it keeps the former state until all are there. What lies before the oldest snapshot that counts is deleted.
+//! A snapshot holds the whole state of a share-partition, and the updates after it hold the changes. A new snapshot is
+//! written once the updates are larger than both the snapshot and 64 KiB, so snapshots at most double the bytes
+//! written.
+//!
+//! A large snapshot continues in updates, and a reader keeps the previous state until it has read all of them. Records
+//! before the oldest live snapshot are deleted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -21,69 +24,72 @@ use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
-/// Bytes of updates behind a snapshot before there is a new one, at least.
+/// The minimum number of update bytes after a snapshot before the next snapshot is written.
 const SNAPSHOT_AFTER: usize = 64 << 10;
 
-/// Ranges in one record: what is more goes on in the next. One takes at most 30 bytes.
+/// The maximum number of ranges in one state record. Further ranges continue in the next record. A range takes at most
+/// 30 bytes.
 const RANGES_MAX: usize = (512 << 10) / 30;
 
-/// Notes in one record. One takes at most 4.2 KiB.
+/// The maximum number of annotations in one state record. An annotation takes at most 4.2 KiB.
 const NOTES_MAX: usize = 100;
 
-/// The topic, and how it is made.
+/// The topic `__share_group_state`, with what the replay found out about corrupt and lost states.
 #[derive(Debug)]
 pub(in crate::share) struct StateLog {
     topic: InternalTopic,
     pub(in crate::share) durability: Durability,
-    /// Partitions that could not be read as a whole.
+    /// The partitions of the state topic that could not be read completely.
     damaged: Mutex<HashMap<i32, Damaged>>,
-    /// States that Kafka has made and that say nothing of any record yet: members begin where their rules say.
+    /// States that Kafka has initialized without a start offset or ranges. The group's reset policy decides where they
+    /// start.
     unused: HashMap<StateKey, Place>,
-    /// The states that `__consumer_offsets` lists and damage has destroyed, with the names of their topics. `None` if both topics
-    /// are damaged, so that any state may be lost.
+    /// The states that `__consumer_offsets` lists but corruption has destroyed, with the names of their topics. `None`
+    /// if both internal topics are corrupt, so that any state may be lost.
     lost: Mutex<Option<BTreeMap<StateKey, String>>>,
-    /// States of topics whose files cannot be read. They are kept for the time after a repair.
+    /// The states of topics whose metadata files cannot be read. They are preserved for use after a repair.
     orphans: Mutex<Vec<(StateKey, Stored)>>,
     owner: OnceLock<Weak<ShareGroups>>,
 }
 
-/// A partition of the topic of which a part cannot be read.
+/// A partition of the state topic that could not be read completely.
 #[derive(Debug)]
 struct Damaged {
     error: Error,
-    /// States that were written anew behind the damage. Any other state in this partition is lost.
+    /// The states that have a snapshot after the corruption. Any other state in this partition is lost.
     known: BTreeSet<StateKey>,
 }
 
-/// What the log says of a shared partition.
+/// The state of one share-partition, as replayed from the state log.
 #[derive(Clone, Debug, Default)]
 pub(in crate::share) struct Stored {
     pub(in crate::share) start: Option<Offset>,
     ranges: Spans<StateRange>,
-    /// Those behind all of them, as they came: a snapshot has millions in order, which are put there together.
+    /// Sorted ranges that follow all of `ranges`. A snapshot can have millions, so they are inserted into `ranges` in
+    /// bulk.
     behind: Vec<StateRange>,
     notes: Notes,
-    /// The longest time from the writing of a range until its records were to be free, in milliseconds. They wait no longer
-    /// after an open: clocks may have been set meanwhile.
+    /// The longest delay of any range at the time it was written, in milliseconds. It caps the delays after an open,
+    /// because the wall clock may have been changed meanwhile.
     pub(in crate::share) wait_max: Timestamp,
     pub(in crate::share) place: Place,
-    /// A later snapshot of which parts are missing, and how many.
+    /// A later snapshot that is still incomplete, with the number of its missing continuation updates.
     unfinished: Option<(Box<Stored>, i32)>,
 }
 
-/// What is to be known of the log to go on with it.
+/// The epochs and sizes that a writer needs to continue the state of one share-partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::share) struct Place {
     snapshot_epoch: i32,
     state_epoch: i32,
     created: Timestamp,
     snapshot_len: usize,
-    /// Bytes of the updates behind it.
+    /// The total size in bytes of the updates after the latest snapshot.
     behind: usize,
 }
 
 impl Place {
-    /// Bytes that count.
+    /// Returns the size of the live state: the latest snapshot plus the updates after it.
     pub(in crate::share) fn bytes(&self) -> u64 {
         (self.snapshot_len + self.behind) as u64
     }
@@ -114,8 +120,8 @@ impl Stored {
         settled.chain(self.behind.iter().copied()).collect()
     }
 
-    /// What members find, as far as it lies below `end`. A group of which the log does not say where it is begins at the first
-    /// record. `now` is the present by both clocks.
+    /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
+    /// the first record of the partition.
     pub(in crate::share) fn in_flight(&self, partition: &Partition, end: Offset, now: (Micros, Timestamp)) -> InFlight {
         let start = self.start.unwrap_or_else(|| partition.log_start().unwrap_or(0));
         let mut ranges = self.ranges();
@@ -136,7 +142,7 @@ impl Stored {
         update.notes.into_iter().for_each(|note| self.notes.apply(note));
     }
 
-    /// Takes in what was written at a time.
+    /// Applies the ranges and the start offset of a state record whose timestamp is `written`.
     fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written: Timestamp) {
         let waits = ranges.iter().filter_map(|range| Some(range.not_before?.saturating_sub(written)));
         self.wait_max = waits.fold(self.wait_max, Timestamp::max);
@@ -160,7 +166,7 @@ impl Stored {
         }
     }
 
-    /// Puts what came in order where all is.
+    /// Moves the buffered ranges from `tail` into `ranges`.
     fn settle(&mut self) {
         let behind = std::mem::take(&mut self.behind);
         if self.ranges.len() == 0 {
@@ -197,11 +203,11 @@ impl StateLog {
         }
     }
 
-    /// Reads all states that are in use. A partition of the topic that is damaged keeps the others from nothing.
+    /// Reads all states that are in use. A corrupt partition of the state topic does not affect the other partitions.
     ///
     /// # Errors
     ///
-    /// Why something could not be read that the next open can read: nothing may be appended anywhere before that.
+    /// Fails on a read error that may be transient. The broker must not accept appends until an open succeeds.
     pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, Stored>> {
         let mut states = BTreeMap::new();
         let Some(topic) = self.topic.existing_for_replay()? else { return Ok(states) };
@@ -222,22 +228,23 @@ impl StateLog {
         Ok(used)
     }
 
-    /// Where the state of a partition begins that has none in use. Kafka refuses what goes back behind its own.
+    /// Returns the initial epochs for a new share-partition. They continue those of an unused state that Kafka has
+    /// written, because Kafka rejects lower epochs.
     pub(in crate::share) fn first_place(&self, key: &StateKey) -> Place {
         self.unused.get(key).copied().unwrap_or_default()
     }
 
-    /// The state of `key` is going to be written anew, whatever it was.
+    /// Allows the state of `key` to be overwritten, even if its partition of the state topic is corrupt.
     pub(in crate::share) fn forgive(&self, key: &StateKey) {
         self.damaged.lock().values_mut().for_each(|damaged| _ = damaged.known.insert(key.clone()));
     }
 
-    /// Whether a partition was read as a whole, so that all that counts in it is known.
+    /// Returns whether a partition of the state topic was read completely, so that all of its live states are known.
     pub(in crate::share) fn is_known(&self, number: i32) -> bool {
         !self.damaged.lock().contains_key(&number)
     }
 
-    /// Returns the damage of each partition that has some.
+    /// Returns each corrupt partition of the state topic with its error.
     pub(in crate::share) fn damage(&self) -> Vec<(TopicPartition, Error)> {
         let named = |(number, damaged): (&i32, &Damaged)| {
             (TopicPartition::new(SHARE_STATE_TOPIC, *number), damaged.error.clone())
@@ -252,7 +259,7 @@ impl StateLog {
         Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.place(), topic.partition_count())))
     }
 
-    /// Returns the damage that has destroyed the state of `key`, if it had any.
+    /// Returns the corruption that has destroyed the state of `key`, assuming that it had a state.
     fn damage_at(&self, key: &StateKey) -> Option<Error> {
         let number = match self.number_of(key) {
             Ok(number) => number?,
@@ -265,7 +272,7 @@ impl StateLog {
             .map(|damaged| damaged.error.clone())
     }
 
-    /// Determines which states the damage has destroyed. Called once, after the replay.
+    /// Determines which states the corruption has destroyed. Called once, after the replay.
     pub(in crate::share) fn find_lost(&self, coordinator: &Coordinator, may_exist: impl Fn(&Uuid) -> bool) {
         if self.damaged.lock().is_empty() && self.existing_topic().is_ok() {
             return;
@@ -312,13 +319,13 @@ impl StateLog {
     ///
     /// # Errors
     ///
-    /// The damage that has destroyed it.
+    /// The corruption that has destroyed the state.
     pub(in crate::share) fn check(&self, key: &StateKey) -> Result<()> {
         let may_be_lost = self.lost.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
         if may_be_lost { self.damage_at(key).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
-    /// Keeps the state of a topic whose file cannot be read.
+    /// Preserves the state of a topic whose metadata file cannot be read.
     pub(in crate::share) fn keep_orphan(&self, key: StateKey, stored: Stored) {
         self.orphans.lock().push((key, stored));
     }
@@ -342,26 +349,26 @@ impl StateLog {
         Ok(())
     }
 
-    /// Sets the groups whose state this is.
+    /// Sets the back-reference to the group registry that owns this log.
     pub(in crate::share) fn set_owner(&self, groups: &Arc<ShareGroups>) {
         let _ = self.owner.set(Arc::downgrade(groups));
     }
 
-    /// Returns the groups whose state this is, unless they were dropped.
+    /// Returns the group registry that owns this log, unless it was dropped.
     pub(in crate::share) fn owner(&self) -> Option<Arc<ShareGroups>> {
         self.owner.get()?.upgrade()
     }
 
-    /// Gives the topic the settings that it would be made with now: it may come from Kafka.
+    /// Applies this broker's settings to the state topic, which Kafka may have created with different ones.
     pub(in crate::share) fn correct_settings(&self) {
         self.topic.apply_config();
     }
 
-    /// The partition that has the state of `key`, made if there is none.
+    /// Returns the partition of the state topic that stores the state of `key`, and creates it if necessary.
     ///
     /// # Errors
     ///
-    /// Why nobody knows what is recorded there.
+    /// Fails if the state of `key` was lost to corruption, or if the partition cannot be created.
     pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
         self.check(key)?;
         self.topic.partition_for(&key.place())
@@ -372,7 +379,7 @@ impl StateLog {
     }
 }
 
-/// Appends the state of one shared partition. One at a time does.
+/// Appends the state records of one share-partition. Only one thread uses it at a time.
 #[derive(Debug)]
 pub(in crate::share) struct StateWriter {
     key: StateKey,
@@ -387,7 +394,7 @@ impl StateWriter {
         StateWriter { key, log, place, batch: BatchBuilder::new(), buffers: Default::default() }
     }
 
-    /// Appends what has changed. Returns the end of the log behind it.
+    /// Appends an update, and returns the end offset of the log after it.
     pub(in crate::share) fn update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
         let mut end = 0;
         for mut part in in_parts(update) {
@@ -399,12 +406,13 @@ impl StateWriter {
         Ok(end)
     }
 
-    /// Whether it is time for a new snapshot.
+    /// Returns whether the updates have grown large enough for a new snapshot.
     pub(in crate::share) fn wants_snapshot(&self) -> bool {
         self.place.snapshot_len.max(SNAPSHOT_AFTER) <= self.place.behind
     }
 
-    /// Appends all of the state. With `is_reset` it has nothing to do with the former one.
+    /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,
+    /// because the new state does not continue the previous one.
     pub(in crate::share) fn snapshot(
         &mut self,
         (start, ranges, done_count): (Option<Offset>, Vec<StateRange>, i64),
@@ -443,7 +451,7 @@ impl StateWriter {
         Ok(end)
     }
 
-    /// Says that there is no state any more.
+    /// Appends a tombstone that deletes the state, and returns the end offset of the log after it.
     pub(in crate::share) fn forget(&mut self, now: Timestamp) -> Result<Offset> {
         self.batch.clear();
         self.buffers.0.clear();
@@ -476,10 +484,10 @@ impl StateWriter {
     }
 }
 
-/// An update as records that are not too long. Only the last one moves the start: who reads it forgets what is below, and it must
-/// stay where it is if one of them cannot be written.
+/// Splits an update into records of bounded size. Only the last one advances the start offset, because a reader
+/// discards the ranges below it, and a later part may fail to be written.
 fn in_parts(mut update: Update) -> Vec<Update> {
-    // Notes go first, so that no record is given up without its reason.
+    // Annotations are written first, so that no record is archived without its failure reason.
     let notes = update.notes.drain(..update.notes.len().saturating_sub(NOTES_MAX));
     let mut parts: Vec<_> = note_parts(notes.as_slice()).collect();
     drop(notes);
@@ -496,12 +504,13 @@ fn note_parts(notes: &[Note]) -> impl Iterator<Item = Update> + '_ {
 }
 
 fn too_long(cause: crate::primitive::TooLong) -> Error {
-    Error::illegal_argument(format!("the state of the share group cannot be recorded: {cause}"))
+    Error::illegal_argument(format!("cannot encode the state of the share group: {cause}"))
 }
 
-/// Reads a partition. Also returns what is damaged in it: then the states are those that were written anew behind that.
+/// Replays one partition of the state topic. If it is corrupt, the error is returned too, and the result holds only the
+/// states that have a snapshot after the corruption.
 ///
-/// Another process may write it, and delete what it has replaced by new snapshots: then those have all that counts.
+/// Another process may write the partition meanwhile, and delete records that newer snapshots have superseded.
 pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, Stored>, Option<Error>)> {
     let mut replayed = ReplayedStates::default();
     match topic::replay(partition, &mut 0, &mut replayed) {
@@ -516,7 +525,7 @@ pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateK
     Ok((states, damage))
 }
 
-/// Records that are looked at behind damage, to find where it ends.
+/// The maximum number of corrupt offsets that a replay skips while it searches for readable records.
 const DAMAGED_MAX: usize = 100_000;
 
 /// The states that the replay of one partition has found so far.
@@ -572,7 +581,7 @@ fn apply(states: &mut BTreeMap<StateKey, Stored>, record: StateRecord, len: usiz
                 Some(former) if 0 < snapshot.parts_behind => {
                     former.unfinished = Some((Box::new(stored), snapshot.parts_behind));
                 }
-                // The first one: whatever is there of it says more than nothing.
+                // Without a previous state, even an incomplete snapshot is better than nothing.
                 _ => _ = states.insert(key, stored),
             }
         }
