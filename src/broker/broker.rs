@@ -173,8 +173,8 @@ impl Broker {
         // I/O.
         let (coordinator, clamped) = Coordinator::open(&topics, &clock, &lingering, &config, &resumed, may_have_lost)?;
         transactions.begin(&coordinator);
-        let known = (&topics, &coordinator);
-        let (shares, clamped_shares) = ShareGroups::open(known, &clock, &lingering, &config, may_have_lost)?;
+        let (shares, clamped_shares) =
+            ShareGroups::open(&topics, &coordinator, &clock, &lingering, &config, may_have_lost)?;
         for (name, error) in shares.damage() {
             // Corruption that the log's own recovery found is already in the report.
             let is_reported = topics.partition(&name).is_ok_and(|found| found.check_goes_on().is_err());

@@ -85,7 +85,9 @@ impl Pool {
     pub(super) fn note_end(&self) {
         if self.in_hand.fetch_sub(1, Ordering::AcqRel) == 1 {
             let closers = self.closers.lock().clone();
-            closers.iter().for_each(|closer| closer.wake_among_others());
+            for closer in &closers {
+                closer.wake_among_others();
+            }
         }
     }
 

@@ -26,7 +26,9 @@ impl Idle {
     /// Wakes all idle workers, so that they notice that the pool is closing.
     pub(super) fn wake_all(&self) {
         let all: Vec<_> = self.0.lock().iter().cloned().collect();
-        all.iter().for_each(|waiter| waiter.wake_among_others());
+        for waiter in &all {
+            waiter.wake_among_others();
+        }
     }
 }
 

@@ -328,7 +328,9 @@ impl ShareConsumer {
         for (partition, _) in failed {
             for polled in self.polled.iter_mut().filter(|polled| polled.records.partition() == partition) {
                 let last = polled.sendings;
-                polled.sent.iter_mut().filter(|sent| **sent == last).for_each(|sent| *sent = 0);
+                for sent in polled.sent.iter_mut().filter(|sent| **sent == last) {
+                    *sent = 0;
+                }
             }
         }
     }

@@ -11,7 +11,9 @@ use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 fn turn(broker: &Broker) {
-    (0..200).for_each(|_| Background::of(broker).run_timers());
+    for _ in 0..200 {
+        Background::of(broker).run_timers();
+    }
 }
 
 /// Returns the timestamps of all records in topic `t`.

@@ -25,8 +25,9 @@ impl Progress {
     }
 
     /// Returns whether the entry with this key was already sent or moved.
-    pub(super) fn covers(&self, (time, offset): Key) -> bool {
-        offset < self.moved || (offset < self.late && (time, offset) < self.sent)
+    pub(super) fn covers(&self, key: Key) -> bool {
+        let (_, offset) = key;
+        offset < self.moved || (offset < self.late && key < self.sent)
     }
 
     /// Formats the progress as commit metadata. `late` is stored as the committed offset.

@@ -153,7 +153,8 @@ impl Schedule {
             return Err(Error::illegal_argument(format!("cannot schedule a record for the negative timestamp {at}")));
         }
         if let Some((name, _)) = record.get_headers().find(|(name, _)| name.starts_with(PREFIX)) {
-            let reason = format!("a header of a scheduled record cannot be called {name}: the prefix {PREFIX} is reserved");
+            let reason =
+                format!("a header of a scheduled record cannot be called {name}: the prefix {PREFIX} is reserved");
             return Err(Error::illegal_argument(reason));
         }
         let topic = self.topics.get(record.get_topic())?;
@@ -161,7 +162,7 @@ impl Schedule {
         check_key(topic.config(), record.get_key())?;
         check_size(topic.config(), record, at)?;
         let headers = headers_of(record, partition);
-        let appended = self.append((record.get_key(), record.get_value()), &headers, at, Purpose::Add(&topic))?;
+        let appended = self.append(record.get_key(), record.get_value(), &headers, at, Purpose::Add(&topic))?;
         let (slot, end) = appended.ok_or_else(|| Error::illegal_state("the schedule did not accept the record"))?;
         let id = ScheduledId::new(at, slot.name().partition(), end - 1);
         let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
@@ -176,7 +177,7 @@ impl Schedule {
         if !has_been(&topic, id)? {
             return Ok(false);
         }
-        let appended = self.append((None, None), &cancellation(id), id.at(), Purpose::Cancel(id))?;
+        let appended = self.append(None, None, &cancellation(id), id.at(), Purpose::Cancel(id))?;
         appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
     }
 
@@ -184,13 +185,14 @@ impl Schedule {
     /// the cancellation of a record that the wheel may already have sent.
     fn append(
         &self,
-        record: (Option<&[u8]>, Option<&[u8]>),
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
         headers: &HeaderList<'_>,
         at: Timestamp,
         purpose: Purpose<'_>,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
         let mut batch = BatchBuilder::new();
-        batch.push(at, record.0, record.1, borrowed(headers));
+        batch.push(at, key, value, borrowed(headers));
         let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
         let batch = batch.finish(Compression::None, None).map_err(|malformed| unwritable(&malformed, limit))?;
         loop {
@@ -266,7 +268,8 @@ impl Schedule {
     /// the entries again. Entries for deleted topics are dropped.
     pub(super) fn move_entries(
         &self,
-        (slot, hour): (&Partition, Hour),
+        slot: &Partition,
+        hour: Hour,
         entries: &Records,
         count: usize,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
@@ -343,7 +346,9 @@ impl Schedule {
     /// Lowers the number of entries of an hour that are held in memory.
     #[cfg(all(test, feature = "simulation"))]
     pub(super) fn limit_memory(&self, entries: usize) {
-        self.seat.lock().wheel.iter_mut().for_each(|wheel| wheel.limit_memory(entries));
+        if let Some(wheel) = &mut self.seat.lock().wheel {
+            wheel.limit_memory(entries);
+        }
     }
 
     pub(crate) fn stats(&self) -> ScheduleStats {
@@ -363,7 +368,9 @@ impl Schedule {
         if let Some(mut wheel) = wheel
             && let Err(error) = wheel.commit(self)
         {
-            tracing::warn!("cannot commit the progress of the schedule; the latest scheduled records may be sent again: {error}");
+            tracing::warn!(
+                "cannot commit the progress of the schedule; the latest scheduled records may be sent again: {error}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use super::waiting::Waiting;
 use crate::client::partition_for_key;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Malformed};
+use crate::record::{BatchBuilder, Malformed, Record};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, Topic};
 use crate::types::{Compression, Durability, Offset};
@@ -30,6 +30,16 @@ pub(super) struct Sending {
     turn: usize,
     /// Whether each record gets its own batch, because a topic has rejected a batch of several.
     alone: bool,
+}
+
+/// The source of the entries that are being sent.
+#[derive(Clone, Copy)]
+struct SendContext<'a> {
+    schedule: &'a Schedule,
+    /// The slot that stores the entries.
+    slot: &'a Arc<Partition>,
+    /// The hour to which entries for a failed partition are deferred.
+    next_hour: Hour,
 }
 
 /// A batch of records that is being built for one target partition.
@@ -108,20 +118,16 @@ impl Sending {
         waiting: &Waiting,
         next: Hour,
     ) -> Result<()> {
+        let context = SendContext { schedule, slot, next_hour: next };
         let mut settled = HashSet::new();
-        let packed = self.send_left(schedule, (slot, next), waiting, &mut settled);
+        let packed = self.send_left(context, waiting, &mut settled);
         self.left.retain(|key| !settled.contains(key));
         packed?;
-        self.make_durable(schedule, (slot, next))
+        self.make_durable(context)
     }
 
-    fn send_left(
-        &mut self,
-        schedule: &Schedule,
-        (slot, next): (&Arc<Partition>, Hour),
-        waiting: &Waiting,
-        settled: &mut HashSet<Key>,
-    ) -> Result<()> {
+    fn send_left(&mut self, context: SendContext<'_>, waiting: &Waiting, settled: &mut HashSet<Key>) -> Result<()> {
+        let SendContext { schedule, slot, .. } = context;
         let (mut parcels, mut bytes) = (Vec::<Parcel>::new(), 0);
         for key in self.left.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
@@ -136,13 +142,12 @@ impl Sending {
                 settled.insert(key);
                 continue;
             };
-            let record = (entry.key(), entry.value());
             let topic = schedule.target(scheduled.topic, slot.name().partition(), key.1);
             let topic_id = topic.as_ref().ok().map(|topic| topic.id());
-            let (topic, partition) = match topic.and_then(|topic| self.destination(topic, &scheduled, record.0)) {
+            let (topic, partition) = match topic.and_then(|topic| self.destination(topic, &scheduled, entry.key())) {
                 Ok(found) => found,
                 Err(error) => {
-                    self.give_up(schedule, (slot, next), &[key], &error, settled)?;
+                    self.give_up(context, &[key], &error, settled)?;
                     schedule.overdue.lock().settle(slot.name().partition(), &[key], topic_id);
                     continue;
                 }
@@ -154,20 +159,20 @@ impl Sending {
                 parcels.len() - 1
             });
             let Some(parcel) = parcels.get_mut(place) else { continue };
-            if !parcel.push(len_max, key, &scheduled, record) {
+            if !parcel.push(len_max, key, &scheduled, &entry) {
                 let full = std::mem::replace(parcel, Parcel::new(&partition));
-                self.append(schedule, (slot, next), full, settled)?;
-                parcel.push(usize::MAX, key, &scheduled, record);
+                self.append(context, full, settled)?;
+                parcel.push(usize::MAX, key, &scheduled, &entry);
             }
             bytes += entry.size();
             if PACKED_BYTES_MAX <= bytes {
                 bytes = 0;
                 for parcel in std::mem::take(&mut parcels) {
-                    self.append(schedule, (slot, next), parcel, settled)?;
+                    self.append(context, parcel, settled)?;
                 }
             }
         }
-        parcels.into_iter().try_for_each(|parcel| self.append(schedule, (slot, next), parcel, settled))
+        parcels.into_iter().try_for_each(|parcel| self.append(context, parcel, settled))
     }
 
     /// Returns the topic and partition to which a due record is appended.
@@ -188,17 +193,11 @@ impl Sending {
         Ok((topic, partition))
     }
 
-    fn append(
-        &mut self,
-        schedule: &Schedule,
-        place: (&Arc<Partition>, Hour),
-        mut parcel: Parcel,
-        settled: &mut HashSet<Key>,
-    ) -> Result<()> {
+    fn append(&mut self, context: SendContext<'_>, mut parcel: Parcel, settled: &mut HashSet<Key>) -> Result<()> {
         if parcel.keys.is_empty() {
             return Ok(());
         }
-        let slot = place.0.name().partition();
+        let (schedule, slot) = (context.schedule, context.slot.name().partition());
         match parcel.append(schedule, slot) {
             Ok(end) => {
                 let Parcel { partition, keys, .. } = parcel;
@@ -213,7 +212,7 @@ impl Sending {
                 Ok(())
             }
             Err(error) => {
-                self.give_up(schedule, place, &parcel.keys, &error, settled)?;
+                self.give_up(context, &parcel.keys, &error, settled)?;
                 schedule.overdue.lock().settle(slot, &parcel.keys, Some(parcel.partition.topic_id()));
                 Ok(())
             }
@@ -223,12 +222,12 @@ impl Sending {
     /// Retries, drops or defers records that could not be appended, depending on the error.
     fn give_up(
         &mut self,
-        schedule: &Schedule,
-        (slot, next): (&Arc<Partition>, Hour),
+        context: SendContext<'_>,
         keys: &[Key],
         error: &Error,
         settled: &mut HashSet<Key>,
     ) -> Result<()> {
+        let SendContext { schedule, slot, next_hour } = context;
         let ScheduleCounts { without_topic, refused, put_off, .. } = &schedule.counts;
         let count = match Fate::of(error) {
             Fate::Wait => return Err(error.clone()),
@@ -240,12 +239,12 @@ impl Sending {
             Fate::PutOff => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let Some((partition, end)) = schedule.move_entries((slot, next), &entries, 1)? else { continue };
+                    let Some((partition, end)) = schedule.move_entries(slot, next_hour, &entries, 1)? else { continue };
                     self.appended.push(Appended { partition, end, keys: Vec::new() });
                 }
                 tracing::error!(
                     "deferred {} scheduled records to the next hour, because their partition cannot be written: \
-                 {error}",
+                     {error}",
                     keys.len()
                 );
                 put_off
@@ -257,12 +256,12 @@ impl Sending {
     }
 
     /// Syncs the appended records in every durability mode: once they count as sent, they are the only copy.
-    fn make_durable(&mut self, schedule: &Schedule, place: (&Arc<Partition>, Hour)) -> Result<()> {
+    fn make_durable(&mut self, context: SendContext<'_>) -> Result<()> {
         let is_behind = |appended: &&Appended| appended.partition.durable_end() < appended.end;
         let behind = self.appended.iter().filter(is_behind);
         let behind: Vec<_> = behind.map(|appended| (Arc::clone(&appended.partition), appended.end)).collect();
         if behind.len() > 1 {
-            schedule.topics.flusher().committer.sync_to(&behind);
+            context.schedule.topics.flusher().committer.sync_to(&behind);
         }
         while let Some(appended) = self.appended.last() {
             if is_behind(&appended)
@@ -273,7 +272,7 @@ impl Sending {
                 }
                 // The sync failed, so the records may or may not be stored.
                 let keys = appended.keys.clone();
-                self.give_up(schedule, place, &keys, &error, &mut HashSet::new())?;
+                self.give_up(context, &keys, &error, &mut HashSet::new())?;
                 self.appended.retain(|appended| appended.keys != keys);
                 continue;
             }
@@ -290,14 +289,9 @@ impl Parcel {
     }
 
     /// Adds a record and returns true, unless the batch is not empty and would exceed `len_max` bytes.
-    fn push(
-        &mut self,
-        len_max: usize,
-        key: Key,
-        scheduled: &Scheduled<'_>,
-        record: (Option<&[u8]>, Option<&[u8]>),
-    ) -> bool {
+    fn push(&mut self, len_max: usize, key: Key, scheduled: &Scheduled<'_>, entry: &Record<'_>) -> bool {
         let len_max = if self.keys.is_empty() { usize::MAX } else { len_max };
+        let record = (entry.key(), entry.value());
         let is_in =
             self.batch.push_within(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
         if is_in {

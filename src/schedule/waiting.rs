@@ -38,7 +38,8 @@ impl Waiting {
         }
     }
 
-    pub(super) fn add_late(&mut self, (time, offset): Key) {
+    pub(super) fn add_late(&mut self, key: Key) {
+        let (time, offset) = key;
         self.late.insert(offset, time);
     }
 
@@ -84,7 +85,9 @@ impl Waiting {
     pub(super) fn take(&mut self, now: Timestamp, count: usize) -> Taken {
         let late = self.late.iter().filter(|(_, time)| **time <= now).take(count);
         let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
-        keys.iter().for_each(|(_, offset)| _ = self.late.remove(offset));
+        for (_, offset) in &keys {
+            self.late.remove(offset);
+        }
         let mut last = None;
         while keys.len() < count
             && let Some(Reverse(key)) = self.due.peek().copied().filter(|Reverse((time, _))| *time <= now)
@@ -121,8 +124,12 @@ mod tests {
     #[test]
     fn entries_are_ordered_by_due_time_and_late_entries_by_offset() {
         let mut waiting = Waiting::new(100);
-        [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)].into_iter().for_each(|key| waiting.add(key));
-        [(9, 6), (8, 5), (95, 7)].into_iter().for_each(|key| waiting.add_late(key));
+        for key in [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)] {
+            waiting.add(key);
+        }
+        for key in [(9, 6), (8, 5), (95, 7)] {
+            waiting.add_late(key);
+        }
         let taken = waiting.take(50, 4);
         assert_eq!((taken.keys, taken.last), (vec![(8, 5), (9, 6), (10, 1), (10, 3)], Some((10, 3))));
         assert_eq!(waiting.take(50, 9).keys, [(20, 2), (30, 0)]);
@@ -138,7 +145,9 @@ mod tests {
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));
         loop {
             reads += 1;
-            hour.iter().filter(|key| last < **key).for_each(|key| waiting.add(*key));
+            for key in hour.iter().filter(|key| last < **key) {
+                waiting.add(*key);
+            }
             assert!(waiting.due.len() < 1000);
             sent.extend(waiting.take(Timestamp::MAX, usize::MAX).keys);
             last = *sent.last().unwrap();

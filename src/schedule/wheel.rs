@@ -265,7 +265,9 @@ impl Wheel {
             // Entries above the high watermark were never acknowledged, and stay invisible until the broker is
             // reopened.
             self.goal = slot.high_watermark()?;
-            self.ending.iter_mut().for_each(|ending| ending.end = self.goal);
+            if let Some(ending) = &mut self.ending {
+                ending.end = self.goal;
+            }
         }
         for _ in 0..READS_AT_A_TIME {
             let Some(read_to) = self.read_to.filter(|read_to| *read_to < self.goal) else { return Ok(true) };
@@ -274,7 +276,9 @@ impl Wheel {
             }
             let (from, goal) = (read_to.max(slot.log_start()?), self.goal);
             let entries = schedule.read(slot, from, &FetchOptions::new())?;
-            entries.iter().take_while(|entry| entry.offset() < goal).for_each(|entry| self.note_entry(&entry));
+            for entry in entries.iter().take_while(|entry| entry.offset() < goal) {
+                self.note_entry(&entry);
+            }
             let next = entries.next_offset().min(goal);
             self.read_to = Some(if next <= read_to { goal } else { next }); // without progress, no more entries are visible
         }
@@ -373,7 +377,7 @@ impl Wheel {
             let count = rest().take(together).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {
-                self.moved_to.extend(schedule.move_entries((slot, hour), &run, count)?);
+                self.moved_to.extend(schedule.move_entries(slot, hour, &run, count)?);
                 moved += count;
             }
             self.progress.moved = run.next_offset();

@@ -224,7 +224,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         until: Some(left(held.until, now)),
         reason: reason(first),
     });
-    let waiting = state.in_flight.waiting().map(|(first, last, until, delivery_count)| ShareRecordDescription {
+    let waiting = state.in_flight.waiting_runs().map(|(first, last, until, delivery_count)| ShareRecordDescription {
         first,
         last,
         state: ShareRecordState::Waiting,
@@ -233,7 +233,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         until: until.map(|until| left(until, now)),
         reason: reason(first),
     });
-    let dead = state.in_flight.dead().map(|(first, last, delivery_count)| ShareRecordDescription {
+    let dead = state.in_flight.archiving_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
         first,
         last,
         state: ShareRecordState::DeadLettering,

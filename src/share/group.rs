@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::in_flight::{InFlight, Micros};
+use super::in_flight::{ClockReading, InFlight, Micros};
 use super::isolation::Isolation;
 use super::partition::{Round, SharePartition, micros};
 use super::settings::rules::Rules;
 use super::settings::stored::StoredSettings;
-use super::state::log::{StateLog, StateWriter};
+use super::state::log::{SnapshotContent, StateLog, StateWriter};
 use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
@@ -49,6 +49,10 @@ impl Shared {
 
     pub(super) fn micros(&self, instant: Instant) -> Micros {
         micros(instant.saturating_duration_since(self.opened))
+    }
+
+    pub(super) fn read_clocks(&self) -> ClockReading {
+        ClockReading { monotonic: self.micros(self.clock.instant()), wall: self.clock.now() }
     }
 
     pub(super) fn instant(&self, at: Micros) -> Instant {
@@ -318,7 +322,9 @@ impl ShareGroup {
         if !fresh.is_empty() {
             fresh.iter().try_for_each(|share| share.sync_beginning())?;
             self.record_topics()?;
-            fresh.iter().for_each(|share| share.note_begun());
+            for share in &fresh {
+                share.note_begun();
+            }
         }
         Ok(shares)
     }
@@ -341,7 +347,7 @@ impl ShareGroup {
             let key = self.key_of(partition);
             let (log, place) = (self.shared.log.partition(&key)?, self.shared.log.first_place(&key));
             let mut writer = StateWriter::new(key, log, place);
-            writer.snapshot((Some(start), Vec::new(), 0), &[], false, self.shared.clock.now())?;
+            writer.snapshot(SnapshotContent::starting_at(start), false, self.shared.clock.now())?;
             let share = SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
             let log = partition.log()?;
             self.insert(Arc::clone(&share));
@@ -405,7 +411,9 @@ impl ShareGroup {
         if self.shared.isolation.take_wake_request()
             && let Some(groups) = self.shared.log.owner()
         {
-            groups.all().iter().for_each(|group| group.wake_members());
+            for group in groups.all() {
+                group.wake_members();
+            }
         }
     }
 
@@ -441,7 +449,9 @@ type Begun = (Arc<Round>, Arc<SharePartition>);
 
 /// Writes the state changes that new settings have caused. The timer retries writes that fail.
 fn write_begun(begun: &[Begun]) {
-    begun.iter().for_each(|(round, share)| drop(share.write(round)));
+    for (round, share) in begun {
+        let _ = share.write(round);
+    }
 }
 
 /// Returns the offset at which a new share-partition starts under the given reset policy.

@@ -9,7 +9,7 @@ use super::member::ShareMember;
 use super::partition::SharePartition;
 use super::retention::Space;
 use super::settings::stored::StoredSettings;
-use super::state::log::{StateLog, StateWriter, Stored};
+use super::state::log::{SnapshotContent, StateLog, StateWriter, Stored};
 use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
@@ -39,7 +39,8 @@ impl ShareGroups {
     ///
     /// Fails if the state cannot be read or truncated. The broker must not accept appends in that case.
     pub(crate) fn open(
-        (topics, coordinator): (&Arc<Topics>, &Arc<Coordinator>),
+        topics: &Arc<Topics>,
+        coordinator: &Arc<Coordinator>,
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
@@ -97,15 +98,14 @@ impl ShareGroups {
         written: &mut Vec<(Arc<Partition>, Offset)>,
     ) -> Result<bool> {
         let group = self.find_or_make(&key.group);
-        let now = (self.shared.micros(self.shared.clock.instant()), self.shared.clock.now());
+        let now = self.shared.read_clocks();
         let mut in_flight = stored.in_flight(partition, Offset::MAX, now);
         let log = self.shared.log.partition(&key)?;
         let mut writer = StateWriter::new(key, log, stored.place);
         let lost_from = partition.log_end().ok().filter(|end| may_have_lost && *end < in_flight.end());
         if let Some(end) = lost_from {
             in_flight = stored.in_flight(partition, end, now);
-            let all = (Some(in_flight.start()), in_flight.ranges(now), in_flight.done_count());
-            let end = writer.snapshot(all, &in_flight.notes().all(), false, now.1)?;
+            let end = writer.snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
             written.push((Arc::clone(&writer.log), end));
         }
         let share = SharePartition::new(&group, Arc::clone(partition), writer, in_flight);
@@ -224,7 +224,7 @@ impl ShareGroups {
             }
             if let Some(share) = group.find(&partition) {
                 let mut writer = share.writing.lock();
-                let end = writer.snapshot((Some(*offset), Vec::new(), 0), &[], true, self.shared.clock.now())?;
+                let end = writer.snapshot(SnapshotContent::starting_at(*offset), true, self.shared.clock.now())?;
                 written.push((Arc::clone(&writer.log), end));
                 share.begin_anew(*offset)?;
                 share.partition.log()?.note_share_begins(*offset);
@@ -338,14 +338,18 @@ impl ShareGroups {
                 );
             }
         }
-        self.all().iter().for_each(|group| group.tell_free());
+        for group in self.all() {
+            group.tell_free();
+        }
     }
 }
 
 impl Drop for ShareGroups {
     /// Breaks the reference cycle between each group and its share-partitions.
     fn drop(&mut self) {
-        self.all().iter().for_each(|group| _ = group.remove(|_| true));
+        for group in self.all() {
+            group.remove(|_| true);
+        }
     }
 }
 

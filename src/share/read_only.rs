@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use uuid::Uuid;
 
 use super::description::{ShareGroupDescription, SharePartitionDescription, describe_state, oldest};
-use super::in_flight::InFlight;
+use super::in_flight::{ClockReading, InFlight};
 use super::state::log::{Stored, replay};
 use super::state::record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
@@ -88,7 +88,8 @@ impl Unfinished {
         let log_start = partition.log_start()?;
         let stored = states.take(group).into_iter().find(|(key, _)| is_its(key));
         let Some((_, stored)) = stored else { return Ok(Unfinished::all_from(log_start)) };
-        let mut in_flight = stored.in_flight(partition, Offset::MAX, (0, place.clock.now()));
+        let mut in_flight =
+            stored.in_flight(partition, Offset::MAX, ClockReading { monotonic: 0, wall: place.clock.now() });
         in_flight.raise(log_start);
         Ok(Unfinished(in_flight))
     }
@@ -150,7 +151,8 @@ impl States {
 }
 
 fn describe_stored(place: &TopicPlace, partition: &Partition, stored: &Stored) -> Result<SharePartitionDescription> {
-    let mut in_flight = stored.in_flight(partition, Offset::MAX, (0, place.clock.now()));
+    let mut in_flight =
+        stored.in_flight(partition, Offset::MAX, ClockReading { monotonic: 0, wall: place.clock.now() });
     in_flight.raise(partition.log_start()?);
     let in_hand = in_flight.cut_count();
     let oldest = oldest(partition, in_flight.start());

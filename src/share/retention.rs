@@ -309,7 +309,9 @@ fn keeps_dead_letters(config: &TopicConfig) -> bool {
 }
 
 fn wake(partitions: &[Arc<Partition>]) {
-    partitions.iter().for_each(|partition| partition.wake_all());
+    for partition in partitions {
+        partition.wake_all();
+    }
 }
 
 #[cfg(test)]
@@ -325,7 +327,9 @@ mod tests {
         let broker = Broker::open(dir.path()).unwrap();
         let topic = TopicConfig::new().retention_bytes(Some(0)).internal_segment_bytes(1000);
         let queue = broker.queue_with("q", QueueConfig::new().topic(topic)).unwrap();
-        (0..5).for_each(|_| _ = queue.push([0; 600]).unwrap().wait().unwrap());
+        for _ in 0..5 {
+            queue.push([0; 600]).unwrap().wait().unwrap();
+        }
         let log_start = || {
             broker.enforce_retention().unwrap();
             broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap()

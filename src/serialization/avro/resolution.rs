@@ -94,7 +94,7 @@ impl Resolution {
             known: HashMap::new(),
             gap: None,
         };
-        let root = comparison.step((writer.schema(), Side::Written), (reader.schema(), Side::Read))?;
+        let root = comparison.step(Side::Written.with(writer.schema()), Side::Read.with(reader.schema()))?;
         Ok(Resolution { root, records: comparison.records, gap: comparison.gap })
     }
 
@@ -112,7 +112,26 @@ enum Side {
     Read,
 }
 
-type Sided<'s> = (&'s Schema, Side);
+/// A schema, or a record type, with the side whose named types its references refer to.
+struct Sided<'s, T = Schema> {
+    schema: &'s T,
+    side: Side,
+}
+
+// Implemented by hand, because the derives would require `T: Copy`.
+impl<T> Clone for Sided<'_, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Sided<'_, T> {}
+
+impl Side {
+    fn with<T>(self, schema: &T) -> Sided<'_, T> {
+        Sided { schema, side: self }
+    }
+}
 
 struct Comparison<'s> {
     written: &'s NamesRef<'s>,
@@ -143,7 +162,7 @@ enum Base<'s> {
 }
 
 impl<'s> Comparison<'s> {
-    fn resolved(&self, (schema, side): Sided<'s>) -> Result<&'s Schema, String> {
+    fn resolved(&self, Sided { schema, side }: Sided<'s>) -> Result<&'s Schema, String> {
         let names = if side == Side::Written { self.written } else { self.read };
         match schema {
             Schema::Ref { name } => names.get(name).copied().ok_or_else(|| format!("{name} is not defined")),
@@ -155,10 +174,10 @@ impl<'s> Comparison<'s> {
         let (written, read) = (self.resolved(writer)?, self.resolved(reader)?);
         let (from, to) = (base(written), base(read));
         if let Base::Union(union) = from {
-            return self.union(union, writer.1, reader);
+            return self.union(union, writer.side, reader);
         }
         if let Base::Union(union) = to {
-            return self.branch(writer, union, reader.1);
+            return self.branch(writer, union, reader.side);
         }
         if let Some(difference) = difference_in_meaning(written, read) {
             return Err(difference);
@@ -184,15 +203,15 @@ impl<'s> Comparison<'s> {
                 check_names(written, read)?;
                 self.symbols(from, to)
             }
-            (Base::Array(from), Base::Array(to)) => {
-                Step::Array(self.step((from, writer.1), (to, reader.1)).map_err(within("an element"))?.into())
-            }
-            (Base::Map(from), Base::Map(to)) => {
-                Step::Map(self.step((from, writer.1), (to, reader.1)).map_err(within("a value of a map"))?.into())
-            }
+            (Base::Array(from), Base::Array(to)) => Step::Array(
+                self.step(writer.side.with(from), reader.side.with(to)).map_err(within("an element"))?.into(),
+            ),
+            (Base::Map(from), Base::Map(to)) => Step::Map(
+                self.step(writer.side.with(from), reader.side.with(to)).map_err(within("a value of a map"))?.into(),
+            ),
             (Base::Record(from), Base::Record(to)) => {
                 check_names(written, read)?;
-                self.record((from, writer.1), (to, reader.1))?
+                self.record(writer.side.with(from), reader.side.with(to))?
             }
             _ => return Err(format!("{written} was written, and {read} is expected")),
         })
@@ -202,7 +221,7 @@ impl<'s> Comparison<'s> {
     fn union(&mut self, union: &'s UnionSchema, side: Side, reader: Sided<'s>) -> Result<Step, String> {
         let (mut steps, mut refused) = (Vec::new(), None);
         for variant in union.variants() {
-            steps.push(self.step((variant, side), reader).unwrap_or_else(|reason| {
+            steps.push(self.step(side.with(variant), reader).unwrap_or_else(|reason| {
                 refused.get_or_insert_with(|| reason.clone());
                 Step::Refused(reason)
             }));
@@ -222,7 +241,7 @@ impl<'s> Comparison<'s> {
         let written = self.resolved(writer)?;
         let mut order = Vec::new();
         for (index, variant) in union.variants().iter().enumerate() {
-            let read = self.resolved((variant, side))?;
+            let read = self.resolved(side.with(variant))?;
             let same_type = discriminant(&base(written)) == discriminant(&base(read));
             let same_name = written.name() == read.name();
             order.push((!(same_type && same_name), !same_type, index, variant));
@@ -231,7 +250,7 @@ impl<'s> Comparison<'s> {
         let mut reasons = Vec::new();
         for (.., index, variant) in order {
             let gap = self.gap.clone();
-            match self.step(writer, (variant, side)) {
+            match self.step(writer, side.with(variant)) {
                 Ok(step) => return Ok(Step::Branch(i64::try_from(index).unwrap_or_default(), step.into())),
                 Err(reason) => reasons.push(reason),
             }
@@ -252,8 +271,8 @@ impl<'s> Comparison<'s> {
         Step::Enum(numbers)
     }
 
-    fn record(&mut self, writer: (&'s RecordSchema, Side), reader: (&'s RecordSchema, Side)) -> Result<Step, String> {
-        let (from, to) = (writer.0, reader.0);
+    fn record(&mut self, writer: Sided<'s, RecordSchema>, reader: Sided<'s, RecordSchema>) -> Result<Step, String> {
+        let (from, to) = (writer.schema, reader.schema);
         let pair = [from_ref(from), from_ref(to)];
         if let Some(known) = self.known.get(&pair) {
             return Ok(Step::Record(*known)); // also while its fields are being compared
@@ -272,11 +291,9 @@ impl<'s> Comparison<'s> {
         outcome
     }
 
-    fn fields(
-        &mut self,
-        (from, written): (&'s RecordSchema, Side),
-        (to, read): (&'s RecordSchema, Side),
-    ) -> Result<Fields, String> {
+    fn fields(&mut self, writer: Sided<'s, RecordSchema>, reader: Sided<'s, RecordSchema>) -> Result<Fields, String> {
+        let Sided { schema: from, side: written } = writer;
+        let Sided { schema: to, side: read } = reader;
         // Find the writer's field by name or alias. Names and aliases are unique within a schema.
         let named = |name: &String| from.fields.iter().position(|field| field.name == *name);
         let source = |field: &RecordField| named(&field.name).or_else(|| field.aliases.iter().find_map(named));
@@ -300,8 +317,8 @@ impl<'s> Comparison<'s> {
         let mut steps = Vec::new();
         for (number, field) in from.fields.iter().enumerate() {
             let target = sources.iter().position(|source| *source == Some(number));
-            let reader = target.and_then(|target| to.fields.get(target)).map(|field| (&field.schema, read));
-            let writer = (&field.schema, written);
+            let reader = target.and_then(|target| to.fields.get(target)).map(|field| read.with(&field.schema));
+            let writer = written.with(&field.schema);
             steps.push(self.step(writer, reader.unwrap_or(writer)).map_err(within(&field.name))?);
         }
         let in_order = sources.len() == from.fields.len()
@@ -403,7 +420,7 @@ mod tests {
 
     /// Asserts that `value`, written with the schema `writer`, is read as `expected` with the schema `reader`.
     #[track_caller]
-    fn reads((writer, value): (&str, &str), (reader, expected): (&str, &str)) {
+    fn reads(writer: &str, value: &str, reader: &str, expected: &str) {
         let (writer, reader) = (parse(writer), parse(reader));
         let resolution = Resolution::new(&writer, &reader).unwrap();
         let written = bytes(&writer, value);
@@ -431,13 +448,13 @@ mod tests {
     fn fields_are_matched_by_name() {
         let (a, b) = (field("a", "\"int\""), field("b", "\"string\""));
         let written = record(&format!("{a}, {b}"));
-        let value = (written.as_str(), r#"{"a": 1, "b": "x"}"#);
-        reads(value, (&record(&format!("{b}, {a}")), value.1));
-        reads(value, (&record(&a), r#"{"a": 1}"#));
-        reads(value, (&record(&b), r#"{"b": "x"}"#));
-        reads(value, (&record(""), "{}"));
+        let value = r#"{"a": 1, "b": "x"}"#;
+        reads(&written, value, &record(&format!("{b}, {a}")), value);
+        reads(&written, value, &record(&a), r#"{"a": 1}"#);
+        reads(&written, value, &record(&b), r#"{"b": "x"}"#);
+        reads(&written, value, &record(""), "{}");
         let more = r#"{"name": "c", "type": ["null", "long"], "default": null}"#;
-        reads(value, (&record(&format!("{b}, {more}, {a}")), r#"{"a": 1, "b": "x", "c": null}"#));
+        reads(&written, value, &record(&format!("{b}, {more}, {a}")), r#"{"a": 1, "b": "x", "c": null}"#);
         assert!(refuses(&written, &record(&field("c", "\"int\""))).contains("no field c"));
         assert!(refuses(&written, &record(&field("b", "\"int\""))).starts_with("b: "));
     }
@@ -448,13 +465,23 @@ mod tests {
         let renamed = |name: &str, alias: &str| {
             format!(r#"{{"name": "{name}", "aliases": ["{alias}"], "type": "int", "default": 0}}"#)
         };
-        let value = (written.as_str(), r#"{"a": 1, "b": 2}"#);
-        reads(value, (&record(&renamed("c", "b")), r#"{"c": 2}"#));
-        reads(value, (&record(&format!("{}, {}", renamed("c", "z"), renamed("b", "y"))), r#"{"c": 0, "b": 2}"#));
+        let value = r#"{"a": 1, "b": 2}"#;
+        reads(&written, value, &record(&renamed("c", "b")), r#"{"c": 2}"#);
+        reads(
+            &written,
+            value,
+            &record(&format!("{}, {}", renamed("c", "z"), renamed("b", "y"))),
+            r#"{"c": 0, "b": 2}"#,
+        );
         let other = |aliases: &str| record(&field("a", "\"int\"")).replace("\"R\"", &format!("\"Other\"{aliases}"));
-        reads(value, (&other(r#", "aliases": ["R"]"#), r#"{"a": 1}"#));
+        reads(&written, value, &other(r#", "aliases": ["R"]"#), r#"{"a": 1}"#);
         assert!(refuses(&written, &other("")).contains("no such alias"));
-        reads(value, (&record(&field("a", "\"int\"")).replace("\"R\"", "\"R\", \"namespace\": \"n\""), r#"{"a": 1}"#));
+        reads(
+            &written,
+            value,
+            &record(&field("a", "\"int\"")).replace("\"R\"", "\"R\", \"namespace\": \"n\""),
+            r#"{"a": 1}"#,
+        );
     }
 
     #[test]
@@ -468,32 +495,31 @@ mod tests {
             for to in ["int", "long", "float", "double"] {
                 let (from, to_schema) = (format!("\"{from}\""), format!("\"{to}\""));
                 if wider.contains(&to) {
-                    reads((&from, "-70"), (&to_schema, "-70"));
+                    reads(&from, "-70", &to_schema, "-70");
                 } else {
                     refuses(&from, &to_schema);
                 }
             }
         }
-        reads(("\"string\"", "\"text\""), ("\"bytes\"", "\"text\""));
-        reads(("\"bytes\"", "\"text\""), ("\"string\"", "\"text\""));
+        reads("\"string\"", "\"text\"", "\"bytes\"", "\"text\"");
+        reads("\"bytes\"", "\"text\"", "\"string\"", "\"text\"");
         refuses("\"string\"", "\"int\"");
+        reads(r#"{"type": "array", "items": "int"}"#, "[1, 2]", r#"{"type": "array", "items": "double"}"#, "[1, 2]");
         reads(
-            (r#"{"type": "array", "items": "int"}"#, "[1, 2]"),
-            (r#"{"type": "array", "items": "double"}"#, "[1, 2]"),
+            r#"{"type": "map", "values": "int"}"#,
+            r#"{"a": 1}"#,
+            r#"{"type": "map", "values": "long"}"#,
+            r#"{"a": 1}"#,
         );
-        reads(
-            (r#"{"type": "map", "values": "int"}"#, r#"{"a": 1}"#),
-            (r#"{"type": "map", "values": "long"}"#, r#"{"a": 1}"#),
-        );
-        reads((r#"{"type": "map", "values": "int"}"#, "{}"), (r#"{"type": "map", "values": "long"}"#, "{}"));
+        reads(r#"{"type": "map", "values": "int"}"#, "{}", r#"{"type": "map", "values": "long"}"#, "{}");
     }
 
     #[test]
     fn unions_are_resolved_by_the_branch_that_was_written() {
-        reads(("\"int\"", "1"), (r#"["null", "int"]"#, "1"));
-        reads((r#"["null", "int"]"#, "1"), (r#"["int", "null"]"#, "1"));
-        reads((r#"["null", "int"]"#, "null"), (r#"["int", "null"]"#, "null"));
-        reads((r#"["null", "int"]"#, "1"), (r#"["string", "double", "null"]"#, "1"));
+        reads("\"int\"", "1", r#"["null", "int"]"#, "1");
+        reads(r#"["null", "int"]"#, "1", r#"["int", "null"]"#, "1");
+        reads(r#"["null", "int"]"#, "null", r#"["int", "null"]"#, "null");
+        reads(r#"["null", "int"]"#, "1", r#"["string", "double", "null"]"#, "1");
         let text = parse(r#"["int", "string"]"#);
         let resolution = Resolution::new(&text, &parse("\"long\"")).unwrap();
         assert_eq!(resolution.translate(&bytes(&text, "1")).unwrap(), bytes(&parse("\"long\""), "1"));
@@ -509,12 +535,12 @@ mod tests {
     fn enum_symbols_match_by_name_and_fixed_sizes_must_be_equal() {
         let symbols = |symbols: &str| format!(r#"{{"type": "enum", "name": "E", "symbols": [{symbols}]}}"#);
         let (ab, ca) = (symbols(r#""a", "b""#), symbols(r#""c", "a""#));
-        reads((&ab, "\"a\""), (&ca, "\"a\""));
+        reads(&ab, "\"a\"", &ca, "\"a\"");
         assert!(refuses(&ab, &ca).contains("b is not a symbol of E"));
         let with_default = ca.replace("\"symbols\"", "\"default\": \"c\", \"symbols\"");
-        reads((&ab, "\"b\""), (&with_default, "\"c\""));
+        reads(&ab, "\"b\"", &with_default, "\"c\"");
         let fixed = |size| format!(r#"{{"type": "fixed", "name": "F", "size": {size}}}"#);
-        reads((&fixed(2), "\"ab\""), (&fixed(2), "\"ab\""));
+        reads(&fixed(2), "\"ab\"", &fixed(2), "\"ab\"");
         assert!(refuses(&fixed(2), &fixed(3)).contains("has 2 bytes, and 3"));
     }
 
@@ -524,13 +550,13 @@ mod tests {
         let (millis, micros) = (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"));
         assert!(refuses(&millis, &micros).contains("TimestampMillis was written"));
         refuses(&logical("int", "date"), &logical("int", "time-millis"));
-        reads((&millis, "5"), ("\"long\"", "5"));
-        reads(("\"int\"", "5"), (&millis, "5"));
-        reads((&logical("string", "uuid"), "\"x\""), ("\"string\"", "\"x\""));
+        reads(&millis, "5", "\"long\"", "5");
+        reads("\"int\"", "5", &millis, "5");
+        reads(&logical("string", "uuid"), "\"x\"", "\"string\"", "\"x\"");
         let decimal = |precision, scale| {
             format!(r#"{{"type": "bytes", "logicalType": "decimal", "precision": {precision}, "scale": {scale}}}"#)
         };
-        reads((&decimal(4, 2), "\"a\""), (&decimal(6, 2), "\"a\""));
+        reads(&decimal(4, 2), "\"a\"", &decimal(6, 2), "\"a\"");
         assert!(refuses(&decimal(4, 2), &decimal(4, 3)).contains("precision 4 and scale 3"));
         refuses(&decimal(6, 2), &decimal(4, 2));
     }
@@ -540,8 +566,10 @@ mod tests {
         let list = |value: &str| record(&format!("{}, {value}", field("next", r#"["null", "R"]"#)));
         let (ints, longs, texts) = (field("v", "\"int\""), field("v", "\"long\""), field("v", "\"string\""));
         reads(
-            (&list(&ints), r#"{"next": {"next": null, "v": 2}, "v": 1}"#),
-            (&list(&longs), r#"{"next": {"next": null, "v": 2}, "v": 1}"#),
+            &list(&ints),
+            r#"{"next": {"next": null, "v": 2}, "v": 1}"#,
+            &list(&longs),
+            r#"{"next": {"next": null, "v": 2}, "v": 1}"#,
         );
         assert!(refuses(&list(&texts), &list(&longs)).starts_with("v: "));
         // A nested reference to an unreadable record stays unreadable, even in a union with another branch.

@@ -314,7 +314,9 @@ mod tests {
         // Nested arrays share one budget of zero-length elements.
         let mut nested = vec![20];
         let million = [0x80, 0x80, 0x80, 0x01, 0];
-        (0..10).for_each(|_| nested.extend(million));
+        for _ in 0..10 {
+            nested.extend(million);
+        }
         nested.push(0);
         assert!(same(&array(&array("\"null\""))).translate(&nested).is_err());
         assert_eq!(*same(&array("\"null\"")).translate(&[6, 0]).unwrap(), [6, 0]);

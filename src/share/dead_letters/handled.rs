@@ -215,7 +215,9 @@ impl SharePartition {
         writer.update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
         let (start, done_count) = {
             let in_flight = &mut self.state.lock().in_flight;
-            ranges.iter().for_each(|range| in_flight.mark_done(range.first, range.last));
+            for range in &ranges {
+                in_flight.mark_done(range.first, range.last);
+            }
             (Some(in_flight.start()), Some(i32::try_from(in_flight.done_count()).unwrap_or(i32::MAX)))
         };
         let end = writer.update(Update { start, done_count, ..Update::default() }, now)?;

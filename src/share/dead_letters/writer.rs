@@ -121,7 +121,7 @@ impl SharePartition {
         };
         let (mut end, mut outcome, mut reader) = (first, Ok(()), Reader::default());
         for (offset, count, reason) in letters {
-            outcome = self.send_one(rules, &target, &mut reader, (*offset, *count, reason.as_deref()));
+            outcome = self.send_one(rules, &target, &mut reader, *offset, *count, reason.as_deref());
             if outcome.is_err() {
                 break;
             }
@@ -138,7 +138,9 @@ impl SharePartition {
         rules: &Rules,
         target: &Arc<Partition>,
         reader: &mut Reader,
-        (offset, count, reason): (Offset, i16, Option<&str>),
+        offset: Offset,
+        count: i16,
+        reason: Option<&str>,
     ) -> Result<()> {
         let topics = &self.group.shared.topics;
         // Ignore the group's isolation level: the record may have been delivered under other settings.
@@ -146,13 +148,13 @@ impl SharePartition {
         let records = match reader.read(&self.partition, &InFlight::look_at(offset, offset), 1, false, &options) {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
             Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                let mut letter = self.letter((offset, NO_TIMESTAMP), count, reason, None);
+                let mut letter = self.letter(offset, NO_TIMESTAMP, count, reason, None);
                 return append_moved(topics, target, &mut letter, false, false).map(drop);
             }
             records => records?,
         };
         for record in &records {
-            let letter = |copied| self.letter((record.offset(), record.timestamp()), count, reason, copied);
+            let letter = |copied| self.letter(record.offset(), record.timestamp(), count, reason, copied);
             // The size limit of the dead-letter topic applies only to the added headers. The record itself has already
             // passed the limit of its own topic.
             let is_accepted = letter(None).len() <= target.log()?.config().get_max_message_bytes();
@@ -166,7 +168,8 @@ impl SharePartition {
     /// included.
     fn letter(
         &self,
-        (offset, timestamp): (Offset, Timestamp),
+        offset: Offset,
+        timestamp: Timestamp,
         count: i16,
         reason: Option<&str>,
         copied: Option<&Record<'_>>,

@@ -31,6 +31,13 @@ use crate::types::{Offset, Timestamp};
 /// Microseconds since the broker was opened.
 pub(super) type Micros = u64;
 
+/// The current time by both clocks. Locks and delays use the monotonic clock, and the state log stores wall-clock times.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClockReading {
+    pub(super) monotonic: Micros,
+    pub(super) wall: Timestamp,
+}
+
 /// Maximum number of runs of key-blocked records, unless `share.partition.max.waiting.records` is larger. A run takes
 /// 16 to 64 bytes.
 const BLOCKED_RUNS_MAX: usize = 2_000_000;
@@ -161,7 +168,7 @@ impl InFlight {
 
     /// Returns the runs that [`waiting_count`](InFlight::waiting_count) counts: first and last offset, due time, and delivery
     /// count. The due time is 0 if a run is runnable, and `None` if its key blocks it.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
+    pub(super) fn waiting_runs(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
         let free = self.free.iter().chain(self.suspects.iter()).map(|(first, run)| (first, run.last, run.count));
         let ready = self.ready.runs().iter().map(|(first, run)| (first, run.last, run.count));
         let runnable = free.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
@@ -171,7 +178,7 @@ impl InFlight {
     }
 
     /// Returns the runs whose dead letters are being written: first and last offset, and delivery count.
-    pub(super) fn dead(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
+    pub(super) fn archiving_runs(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
         self.dead.iter().map(|(first, dead)| (first, dead.last, dead.count))
     }
 
@@ -236,17 +243,16 @@ impl InFlight {
         self.waiting.insert(first, waiting);
     }
 
-    /// Queues the retries that are due, and returns whether there were any. `now` is the monotonic and the wall-clock
-    /// time.
-    pub(super) fn free_due(&mut self, now: (Micros, Timestamp)) -> bool {
+    /// Queues the retries that are due, and returns whether there were any.
+    pub(super) fn free_due(&mut self, now: ClockReading) -> bool {
         let mut frees = false;
-        while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now.0) {
+        while let Some(Reverse((until, first))) = self.times.peek().copied().filter(|due| due.0.0 <= now.monotonic) {
             self.times.pop();
             if self.waits_until(first, until)
                 && let Some(waiting) = self.waiting.remove(first)
             {
-                let since = now.1.saturating_sub_unsigned((now.0 - until) / 1000);
-                self.ready.push_retry((first, waiting.last), waiting.count, since, Some(self.log_end));
+                let since = now.wall.saturating_sub_unsigned((now.monotonic - until) / 1000);
+                self.ready.push_retry(first, waiting.last, waiting.count, since, Some(self.log_end));
                 frees = true;
             }
         }

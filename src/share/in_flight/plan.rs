@@ -75,7 +75,7 @@ impl InFlight {
             if free.was_cut {
                 self.notes.set_reason(first, free.last, &format!("the process ended during delivery {}", free.count));
             }
-            self.give_up((first, free.last), free.count, rules)
+            self.give_up(first, free.last, free.count, rules)
         });
         changes.collect()
     }
@@ -118,11 +118,11 @@ impl InFlight {
     /// Archives the unreadable record at `offset`. Earlier offsets of the plan hold no record and count as finished.
     pub(in crate::share) fn give_up_unreadable(&mut self, plan: &Plan, offset: Offset, rules: &Rules) -> Change {
         self.take_out(plan, offset + 1);
-        self.give_up((offset, offset), plan.count, rules)
+        self.give_up(offset, offset, plan.count, rules)
     }
 
     /// Marks a run as pending archival or dead-lettering. The caller must have removed the run from its previous state.
-    fn give_up(&mut self, (first, last): (Offset, Offset), count: i16, rules: &Rules) -> Change {
+    fn give_up(&mut self, first: Offset, last: Offset, count: i16, rules: &Rules) -> Change {
         self.last_delivery += 1;
         let part = Part { first, last, len: last - first + 1, delivery: self.last_delivery };
         let next = rules.given_up();

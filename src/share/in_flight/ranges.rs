@@ -4,21 +4,15 @@ use std::cmp::Reverse;
 
 use super::ready::ReadyQueue;
 use super::runs::{Dead, Free, Waiting};
-use super::{Change, InFlight, Micros, Next, Part};
+use super::{Change, ClockReading, InFlight, Micros, Next, Part};
 use crate::share::run_map::Spans;
 use crate::share::state::annotations::Note;
 use crate::share::state::record::{RecordState, StateRange};
-use crate::types::{Offset, Timestamp};
+use crate::types::Offset;
 
 impl InFlight {
-    /// Builds the state from stored `ranges`, which must be sorted. Offsets between the ranges are available. `now` is
-    /// the monotonic and the wall-clock time, and `wait_max` caps the remaining delay of any record.
-    pub(in crate::share) fn load(
-        start: Offset,
-        ranges: &[StateRange],
-        now: (Micros, Timestamp),
-        wait_max: Micros,
-    ) -> Self {
+    /// Builds the state from stored `ranges`, which must be sorted. Offsets between the ranges are available. `wait_max` caps the remaining delay of any record.
+    pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: ClockReading, wait_max: Micros) -> Self {
         let (mut free, mut due, mut waiting, mut dead) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let mut end = start;
         for range in ranges.iter().filter(|range| start <= range.last) {
@@ -31,11 +25,11 @@ impl InFlight {
                 (RecordState::Archiving, _) => dead.push((first, Dead { last, count, is_sent: false, goes: false })),
                 (_, None) => free.push((first, Free { last, count, was_cut: 0 < count })),
                 (_, Some(..=0)) => free.push((first, Free { last, count, was_cut: false })),
-                (_, Some(time)) if time <= now.1 => due.push((time, first, last, count)),
+                (_, Some(time)) if time <= now.wall => due.push((time, first, last, count)),
                 (_, Some(time)) => {
                     let wait =
-                        u64::try_from(time.saturating_sub(now.1)).unwrap_or(0).saturating_mul(1000).min(wait_max);
-                    waiting.push((first, Waiting { last, until: now.0.saturating_add(wait), count }));
+                        u64::try_from(time.saturating_sub(now.wall)).unwrap_or(0).saturating_mul(1000).min(wait_max);
+                    waiting.push((first, Waiting { last, until: now.monotonic.saturating_add(wait), count }));
                 }
             }
             end = last + 1;
@@ -43,7 +37,7 @@ impl InFlight {
         due.sort_unstable();
         let mut ready = ReadyQueue::default();
         for (time, first, last, count) in due {
-            ready.push_retry((first, last), count, time, None);
+            ready.push_retry(first, last, count, time, None);
         }
         InFlight {
             end,
@@ -72,8 +66,8 @@ impl InFlight {
         join(ranges)
     }
 
-    /// Returns the ranges of a full snapshot. `now` is the monotonic and the wall-clock time.
-    pub(in crate::share) fn ranges(&self, now: (Micros, Timestamp)) -> Vec<StateRange> {
+    /// Returns the ranges of a full snapshot.
+    pub(in crate::share) fn ranges(&self, now: ClockReading) -> Vec<StateRange> {
         let available = |first, last, count, not_before| StateRange {
             first,
             last,
@@ -84,8 +78,8 @@ impl InFlight {
         let free = self.free.iter().chain(self.suspects.iter());
         let free = free.map(|(first, free)| available(first, free.last, free.count, (!free.was_cut).then_some(0)));
         let waiting = self.waiting.iter().map(|(first, run)| {
-            let wait = i64::try_from(run.until.saturating_sub(now.0) / 1000).unwrap_or(i64::MAX);
-            available(first, run.last, run.count, Some(now.1.saturating_add(wait).max(0)))
+            let wait = i64::try_from(run.until.saturating_sub(now.monotonic) / 1000).unwrap_or(i64::MAX);
+            available(first, run.last, run.count, Some(now.wall.saturating_add(wait).max(0)))
         });
         let ready = self.ready.runs().iter().map(|(first, run)| available(first, run.last, run.count, Some(run.since)));
         let blocked = self.keys.blocked().iter().map(|(first, run)| available(first, run.last, run.count, Some(0)));

@@ -78,17 +78,24 @@ impl ReadyQueue {
         !self.retries.is_empty()
     }
 
-    pub(super) fn push_retry(&mut self, run: (Offset, Offset), count: i16, since: Timestamp, log_end: Option<Offset>) {
-        let entry = self.insert(run, count, since.max(1), log_end);
+    pub(super) fn push_retry(
+        &mut self,
+        first: Offset,
+        last: Offset,
+        count: i16,
+        since: Timestamp,
+        log_end: Option<Offset>,
+    ) {
+        let entry = self.insert(first, last, count, since.max(1), log_end);
         self.retries.push_back(entry);
     }
 
     pub(super) fn push_successor(&mut self, offset: Offset, count: i16, log_end: Offset) {
-        let entry = self.insert((offset, offset), count, 0, Some(log_end));
+        let entry = self.insert(offset, offset, count, 0, Some(log_end));
         self.successors.push_back(entry);
     }
 
-    fn insert(&mut self, (first, last): (Offset, Offset), count: i16, since: i64, log_end: Option<Offset>) -> Entry {
+    fn insert(&mut self, first: Offset, last: Offset, count: i16, since: i64, log_end: Option<Offset>) -> Entry {
         self.last_ticket += 1;
         self.runs.insert(first, Ready { last, count, since, ticket: self.last_ticket });
         Entry { first, last, ticket: self.last_ticket, log_end }

@@ -91,9 +91,15 @@ fn observe(state: &InFlight) -> Cells {
     for (first, run) in state.ready.runs().iter() {
         add(first, run.last, Place::Ready { is_retry: 0 < run.since }, run.count);
     }
-    state.keys.iter().for_each(|(offset, count)| add(offset, offset, Place::Behind, count));
-    state.waiting.iter().for_each(|(first, run)| add(first, run.last, Place::Waiting(run.until), run.count));
-    state.dead.iter().for_each(|(first, dead)| add(first, dead.last, Place::Dead { goes: dead.goes }, dead.count));
+    for (offset, count) in state.keys.iter() {
+        add(offset, offset, Place::Behind, count);
+    }
+    for (first, run) in state.waiting.iter() {
+        add(first, run.last, Place::Waiting(run.until), run.count);
+    }
+    for (first, dead) in state.dead.iter() {
+        add(first, dead.last, Place::Dead { goes: dead.goes }, dead.count);
+    }
     for (first, held) in state.held.iter() {
         let Held { delivery, until, member, is_suspect, changing, .. } = held;
         add(first, held.last, Place::Held { delivery, until, member, is_suspect, changing }, held.count);
@@ -135,6 +141,10 @@ impl World {
 
     fn wall(&self) -> Timestamp {
         1_700_000_000_000 + (self.now / 1000) as Timestamp
+    }
+
+    fn clock_reading(&self) -> ClockReading {
+        ClockReading { monotonic: self.now, wall: self.wall() }
     }
 
     fn step(&mut self) {
@@ -263,7 +273,9 @@ impl World {
         let was = self.cells.get(&plan.first).map(|(place, _)| *place);
         let begun = self.live.hold(&plan, &runs, next, key_of, hold);
         // Apply the same acquisition to the model.
-        (plan.first..next).for_each(|offset| _ = self.cells.remove(&offset));
+        for offset in plan.first..next {
+            self.cells.remove(&offset);
+        }
         self.end = self.end.max(next);
         let is_busy = |first| self.cells.range(..first).any(|(offset, _)| key_of.is_some() && key(*offset) == key_of);
         match found.first() {
@@ -434,7 +446,7 @@ impl World {
 
     fn pass(&mut self) {
         self.now += self.random.below(4000) * 1000;
-        self.live.free_due((self.now, self.wall()));
+        self.live.free_due(self.clock_reading());
         let mut due = Vec::new();
         for (offset, (place, _)) in &mut self.cells {
             if let Place::Waiting(until) = *place
@@ -462,7 +474,9 @@ impl World {
             }
             return;
         }
-        expired.into_iter().for_each(|part| self.end_with(part, 5));
+        for part in expired {
+            self.end_with(part, 5);
+        }
     }
 
     fn bury(&mut self) {
@@ -495,7 +509,7 @@ impl World {
 
     fn take_snapshot(&mut self) {
         if self.marked.is_empty() && self.writing.is_none() {
-            let ranges = self.live.ranges((self.now, self.wall()));
+            let ranges = self.live.ranges(self.clock_reading());
             assert!(ranges.is_sorted_by(|one, next| one.last < next.first));
             self.stored = (self.live.start(), BTreeMap::new());
             self.store(self.live.start(), &ranges);
@@ -512,7 +526,7 @@ impl World {
         self.publish(&marked, false);
         let start = self.live.start();
         let ranges: Vec<_> = self.stored.1.values().copied().collect();
-        self.live = InFlight::load(self.stored.0, &ranges, (self.now, self.wall()), WAIT_MAX);
+        self.live = InFlight::load(self.stored.0, &ranges, self.clock_reading(), WAIT_MAX);
         self.live.raise(start.min(self.log_end));
         let by_key = self.rules.by_key;
         let expected = |(place, count): (Place, i16)| match place {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Round, SharePartition, ShareState, micros};
 use crate::error::Result;
-use crate::share::in_flight::{Change, Micros, Next, Part};
+use crate::share::in_flight::{Change, ClockReading, Micros, Next, Part};
 use crate::share::settings::rules::Rules;
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -71,26 +71,20 @@ impl SharePartition {
         if verdicts.is_empty() {
             return Ok(None);
         }
-        let now = (self.now(), self.group.shared.clock.now());
-        state.seen = now.0;
+        let now = self.group.shared.read_clocks();
+        state.seen = now.monotonic;
         for (part, verdict) in verdicts {
             self.mark(state, part, verdict, rules.as_deref(), now);
         }
         Ok(Some(Arc::clone(&state.round)))
     }
 
-    fn mark(
-        &self,
-        state: &mut ShareState,
-        part: Part,
-        verdict: Verdict,
-        rules: Option<&Rules>,
-        now: (Micros, Timestamp),
-    ) {
+    fn mark(&self, state: &mut ShareState, part: Part, verdict: Verdict, rules: Option<&Rules>, now: ClockReading) {
         let len = u64::try_from(part.len).unwrap_or(0);
         let given_up = rules.map_or(Next::Archived, Rules::given_up);
-        let since = state.in_flight.since(part.first).unwrap_or(now.0);
-        state.counts.in_hand = state.counts.in_hand.saturating_add(now.0.saturating_sub(since).saturating_mul(len));
+        let since = state.in_flight.since(part.first).unwrap_or(now.monotonic);
+        state.counts.in_hand =
+            state.counts.in_hand.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
         let attempts = state.in_flight.attempts_of_held(part);
         let is_out = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
@@ -159,7 +153,7 @@ impl SharePartition {
             if held.is_empty() {
                 return Ok(0);
             }
-            let now = (self.now(), self.group.shared.clock.now());
+            let now = self.group.shared.read_clocks();
             let rules = self.group.rules();
             let len = held.iter().map(|part| u64::try_from(part.len).unwrap_or(0)).sum();
             for part in held {
@@ -200,7 +194,13 @@ impl SharePartition {
                 }
                 state.counts.expired += u64::try_from(part.len).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
-                self.mark(&mut state, part, Verdict::Fail(reason), rules.as_deref(), (now, wall));
+                self.mark(
+                    &mut state,
+                    part,
+                    Verdict::Fail(reason),
+                    rules.as_deref(),
+                    ClockReading { monotonic: now, wall },
+                );
             }
             Arc::clone(&state.round)
         };
@@ -216,7 +216,11 @@ impl SharePartition {
     }
 }
 
-fn waits(wait: Duration, counts: bool, now: (Micros, Timestamp)) -> Next {
+fn waits(wait: Duration, counts: bool, now: ClockReading) -> Next {
     let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
-    Next::Waits { until: now.0.saturating_add(micros(wait)), not_before: now.1.saturating_add(millis), counts }
+    Next::Waits {
+        until: now.monotonic.saturating_add(micros(wait)),
+        not_before: now.wall.saturating_add(millis),
+        counts,
+    }
 }

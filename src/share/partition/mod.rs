@@ -23,9 +23,9 @@ pub(crate) use self::acquire::{Acquired, Want};
 use self::overruns::Overruns;
 use self::reader::Reader;
 use super::group::ShareGroup;
-use super::in_flight::{Change, InFlight, Micros};
+use super::in_flight::{Change, ClockReading, InFlight, Micros};
 use super::settings::rules::Rules;
-use super::state::log::StateWriter;
+use super::state::log::{SnapshotContent, StateWriter};
 use super::state::record::Update;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
@@ -251,7 +251,7 @@ impl SharePartition {
             return false;
         }
         self.observe_log_end(state);
-        state.in_flight.free_due((now, self.group.shared.clock.now()))
+        state.in_flight.free_due(ClockReading { monotonic: now, wall: self.group.shared.clock.now() })
     }
 
     /// Exempts the deliveries that a crash has interrupted from the delivery limit, and appends that to the state log.
@@ -272,12 +272,9 @@ impl SharePartition {
 
     /// Appends a snapshot of the whole state.
     pub(super) fn write_snapshot(&self, writer: &mut StateWriter, is_reset: bool) -> Result<Offset> {
-        let now = (self.now(), self.group.shared.clock.now());
-        let (all, notes) = {
-            let in_flight = &self.state.lock().in_flight;
-            ((Some(in_flight.start()), in_flight.ranges(now), in_flight.done_count()), in_flight.notes().all())
-        };
-        writer.snapshot(all, &notes, is_reset, now.1)
+        let now = self.group.shared.read_clocks();
+        let content = SnapshotContent::capture(&self.state.lock().in_flight, now);
+        writer.snapshot(content, is_reset, now.wall)
     }
 
     /// Frees the group's slot for a suspected poison record if that record's delivery has ended. Returns whether it

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::group::{Coordinator, SharedTopic};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::groups::ShareGroups;
-use crate::share::in_flight::{InFlight, Micros};
+use crate::share::in_flight::{ClockReading, InFlight};
 use crate::share::run_map::{Span, Spans};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
@@ -122,11 +122,13 @@ impl Stored {
 
     /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
     /// the first record of the partition.
-    pub(in crate::share) fn in_flight(&self, partition: &Partition, end: Offset, now: (Micros, Timestamp)) -> InFlight {
+    pub(in crate::share) fn in_flight(&self, partition: &Partition, end: Offset, now: ClockReading) -> InFlight {
         let start = self.start.unwrap_or_else(|| partition.log_start().unwrap_or(0));
         let mut ranges = self.ranges();
         ranges.retain(|range| range.first < end);
-        ranges.iter_mut().for_each(|range| range.last = range.last.min(end - 1));
+        for range in &mut ranges {
+            range.last = range.last.min(end - 1);
+        }
         let wait_max = u64::try_from(self.wait_max).unwrap_or(0).saturating_mul(1000);
         let mut in_flight = InFlight::load(start.min(end), &ranges, now, wait_max);
         in_flight.load_notes(self.notes.all());
@@ -139,7 +141,9 @@ impl Stored {
 
     fn apply_update(&mut self, update: Update, written: Timestamp) {
         self.apply(&update.ranges, update.start, written);
-        update.notes.into_iter().for_each(|note| self.notes.apply(note));
+        for note in update.notes {
+            self.notes.apply(note);
+        }
     }
 
     /// Applies the ranges and the start offset of a state record whose timestamp is `written`.
@@ -153,7 +157,9 @@ impl Stored {
             self.behind.extend_from_slice(ranges);
         } else {
             self.settle();
-            ranges.iter().for_each(|range| self.set(*range));
+            for range in ranges {
+                self.set(*range);
+            }
         }
         if let Some(start) = start {
             self.start = Some(start);
@@ -172,7 +178,9 @@ impl Stored {
         if self.ranges.len() == 0 {
             self.ranges = Spans::in_order(behind.into_iter().map(|range| (range.first, range)));
         } else {
-            behind.into_iter().for_each(|range| self.set(range));
+            for range in behind {
+                self.set(range);
+            }
         }
     }
 
@@ -236,7 +244,9 @@ impl StateLog {
 
     /// Allows the state of `key` to be overwritten, even if its partition of the state topic is corrupt.
     pub(in crate::share) fn forgive(&self, key: &StateKey) {
-        self.damaged.lock().values_mut().for_each(|damaged| _ = damaged.known.insert(key.clone()));
+        for damaged in self.damaged.lock().values_mut() {
+            damaged.known.insert(key.clone());
+        }
     }
 
     /// Returns whether a partition of the state topic was read completely, so that all of its live states are known.
@@ -342,7 +352,13 @@ impl StateLog {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.number_of(key)? == Some(log.name().partition()) {
                 let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.place);
-                writer.snapshot((stored.start, stored.ranges(), 0), &stored.notes.all(), false, now)?;
+                let content = SnapshotContent {
+                    start: stored.start,
+                    ranges: stored.ranges(),
+                    done_count: 0,
+                    annotations: stored.notes.all(),
+                };
+                writer.snapshot(content, false, now)?;
                 stored.place = writer.place;
             }
         }
@@ -376,6 +392,33 @@ impl StateLog {
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
         self.topic.existing()
+    }
+}
+
+/// The state of a share-partition that a snapshot stores.
+#[derive(Debug)]
+pub(in crate::share) struct SnapshotContent {
+    start: Option<Offset>,
+    ranges: Vec<StateRange>,
+    /// The number of finished records above the start offset.
+    done_count: i64,
+    annotations: Vec<Note>,
+}
+
+impl SnapshotContent {
+    /// Returns the state of a share-partition that starts at `start` and has delivered nothing.
+    pub(in crate::share) fn starting_at(start: Offset) -> Self {
+        SnapshotContent { start: Some(start), ranges: Vec::new(), done_count: 0, annotations: Vec::new() }
+    }
+
+    /// Captures the current state of `in_flight`.
+    pub(in crate::share) fn capture(in_flight: &InFlight, now: ClockReading) -> Self {
+        SnapshotContent {
+            start: Some(in_flight.start()),
+            ranges: in_flight.ranges(now),
+            done_count: in_flight.done_count(),
+            annotations: in_flight.notes().all(),
+        }
     }
 }
 
@@ -415,15 +458,15 @@ impl StateWriter {
     /// because the new state does not continue the previous one.
     pub(in crate::share) fn snapshot(
         &mut self,
-        (start, ranges, done_count): (Option<Offset>, Vec<StateRange>, i64),
-        notes: &[Note],
+        content: SnapshotContent,
         is_reset: bool,
         now: Timestamp,
     ) -> Result<Offset> {
+        let SnapshotContent { start, ranges, done_count, annotations } = content;
         let mut chunks = ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec);
         let ranges = chunks.next().unwrap_or_default();
         let parts: Vec<_> =
-            chunks.map(|ranges| Update { ranges, ..Update::default() }).chain(note_parts(notes)).collect();
+            chunks.map(|ranges| Update { ranges, ..Update::default() }).chain(note_parts(&annotations)).collect();
         let snapshot_epoch = self.place.snapshot_epoch.wrapping_add(1);
         let state_epoch = self.place.state_epoch.wrapping_add(i32::from(is_reset));
         let created = if self.place.created == 0 { now } else { self.place.created };

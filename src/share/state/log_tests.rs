@@ -17,7 +17,9 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     let parts = in_parts(Update { start: Some(100_000), ranges: others, done_count: Some(0), ..Update::default() });
     let (last, parts) = parts.split_last().unwrap();
     assert!(parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= RANGES_MAX));
-    parts.iter().for_each(|part| stored.apply(&part.ranges, part.start, 0));
+    for part in parts {
+        stored.apply(&part.ranges, part.start, 0);
+    }
     assert!(done.iter().all(|range| stored.ranges.find(range.first) == Some((range.first, *range))));
     stored.apply(&last.ranges, last.start, 0);
     assert_eq!((stored.start, stored.ranges.len()), (Some(100_000), 0));
@@ -41,10 +43,10 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     let log = StateLog::new(&broker.engine().topics, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
     let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), Place::default());
-    writer.snapshot((Some(0), ranges(3), 0), &[], false, 0).unwrap();
+    writer.snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
     writer.update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();
-    writer.snapshot((Some(9), ranges(2), 0), &[], false, 0).unwrap();
+    writer.snapshot(SnapshotContent { ranges: ranges(2), ..SnapshotContent::starting_at(9) }, false, 0).unwrap();
     let new = writer.log.size().unwrap();
 
     // Copy the directory and truncate the log, as a crash during the snapshot would leave it.
@@ -53,7 +55,9 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join(name.to_string())).unwrap();
     let files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap()).filter(|entry| entry.path().is_file());
-    files.for_each(|file| _ = fs::copy(file.path(), copy.path().join(file.file_name())).unwrap());
+    for file in files {
+        fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+    }
     let (mut first, mut last) = (0, 0);
     for cut in (0..=6).map(|step| old + (new - old) * step / 6).chain([old + 1, new - 1]) {
         fs::write(copy.path().join(name.to_string()).join(NAME), &content[..usize::try_from(cut).unwrap()]).unwrap();

@@ -1,9 +1,9 @@
 //! Acknowledgements from remote members, which identify records only by their offsets.
 
-use super::super::in_flight::Part;
 use crate::error::{Error, Result};
-use crate::topic::PendingWrite;
+use crate::share::in_flight::Part;
 use crate::share::partition::{SharePartition, Verdict};
+use crate::topic::PendingWrite;
 use crate::types::Offset;
 
 /// Kafka's `AcknowledgementBatch`.

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::super::group::{MemberInfo, MemberKind};
-use super::super::groups::ShareGroups;
-use super::super::member::ShareMember;
 use super::session::{MemberName, Sessions};
 use super::settings::Timing;
 use crate::config::ServerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
+use crate::share::group::{MemberInfo, MemberKind};
+use crate::share::groups::ShareGroups;
+use crate::share::member::ShareMember;
 use crate::share::settings::rules::Rules;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::wait::Task;
@@ -218,7 +218,9 @@ fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<Assignment,
         member.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
     }
     let mut assignment = Assignment::new();
-    member.shares()?.iter().for_each(|share| *assignment.entry(share.partition.topic_id()).or_default() += 1);
+    for share in member.shares()? {
+        *assignment.entry(share.partition.topic_id()).or_default() += 1;
+    }
     Ok(assignment)
 }
 

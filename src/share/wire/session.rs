@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::super::ack::ShareAck;
-use super::super::group::ShareGroup;
-use super::super::member::Watch;
 use super::acknowledgement::Acknowledgement;
 use super::acquired_batches::Taken;
 use super::members::RemoteMembers;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::ack::ShareAck;
+use crate::share::group::ShareGroup;
+use crate::share::member::Watch;
 use crate::share::partition::{SharePartition, Verdict, Want};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;

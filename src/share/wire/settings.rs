@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::super::groups::{ShareGroups, check_dead_letter_topic};
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::groups::{ShareGroups, check_dead_letter_topic};
 use crate::share::settings::queue::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
 use crate::share::settings::rules::Rules;
 use crate::share::settings::stored::{Settings, to_text};
