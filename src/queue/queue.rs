@@ -19,7 +19,7 @@ use crate::types::{Durability, Timestamp};
 /// A durable job queue. [`Broker::queue`] opens a queue, and clones refer to the same queue.
 ///
 /// Each job goes to one worker at a time. The queue keeps it until a worker marks it as done, regardless of age or size limits. A
-/// failed job is retried later. After five tries by default, it is moved to the topic `dlq.<name>`. The disk space of finished
+/// failed job is retried later. After five attempts by default, it is moved to the topic `dlq.<name>`. The disk space of finished
 /// jobs is freed.
 ///
 /// A queue is a topic with a share group of the same name, so all calls for topics and share groups also work on it.
@@ -40,7 +40,7 @@ pub struct Queue {
 /// # fn main() -> thalweg::Result<()> {
 /// # let dir = tempfile::tempdir().unwrap();
 /// let broker = thalweg::Broker::open(dir.path())?;
-/// let config = QueueConfig::new().tries(20).first_retry_after(Duration::from_secs(10)).one_at_a_time_by_key();
+/// let config = QueueConfig::new().max_attempts(20).retry_backoff(Duration::from_secs(10)).one_at_a_time_by_key();
 /// let queue = broker.queue_with("payments", config)?;
 /// # drop(queue);
 /// # broker.close()
@@ -59,33 +59,50 @@ const SETTING_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl QueueConfig {
-    /// Returns the defaults: five tries within six minutes, up to five minutes per try, and jobs that survive a power loss.
+    /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
+    /// power loss.
     pub fn new() -> Self {
         let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
         QueueConfig { group: ShareConsumerConfig::new(), topic }
     }
 
-    /// Sets how often a job is tried before it goes to the dead-letter topic. The range is 1 to 32767, and the default is 5.
-    pub fn tries(mut self, count: i32) -> Self {
+    /// Sets the number of attempts after which a job moves to the dead-letter topic. The range is 1 to 32767, and the
+    /// default is 5.
+    pub fn max_attempts(mut self, count: i32) -> Self {
         self.group = self.group.share_delivery_count_limit(count);
         self
     }
 
-    /// Sets the delay after a job's first failed try. The default is one second.
+    /// Same as [`max_attempts`](QueueConfig::max_attempts).
+    pub fn tries(self, count: i32) -> Self {
+        self.max_attempts(count)
+    }
+
+    /// Sets the delay after a job's first failed attempt. The default is one second.
     ///
-    /// The delay after the nth try is n⁴ times as long, up to one day.
-    pub fn first_retry_after(mut self, wait: Duration) -> Self {
+    /// The delay after the nth attempt is n⁴ times as long, up to one day.
+    pub fn retry_backoff(mut self, wait: Duration) -> Self {
         self.group = self.group.share_retry_backoff(wait.min(SETTING_MAX));
         self
     }
 
+    /// Same as [`retry_backoff`](QueueConfig::retry_backoff).
+    pub fn first_retry_after(self, wait: Duration) -> Self {
+        self.retry_backoff(wait)
+    }
+
     /// Sets how long a worker may take for a job. The default is five minutes, and the value saturates at about 25 days.
     ///
-    /// The attempt then fails, unless its worker [renews](Delivery::renew) the time limit. [`Queue::work`] does not start the job
+    /// The attempt then fails, unless its worker [renews](Delivery::renew) the lock. [`Queue::work`] does not start the job
     /// again while its handler is still running.
-    pub fn time_for_a_job(mut self, time: Duration) -> Self {
+    pub fn job_timeout(mut self, time: Duration) -> Self {
         self.group = self.group.max_poll_interval(time.min(SETTING_MAX));
         self
+    }
+
+    /// Same as [`job_timeout`](QueueConfig::job_timeout).
+    pub fn time_for_a_job(self, time: Duration) -> Self {
+        self.job_timeout(time)
     }
 
     /// Makes jobs with the same key run one at a time, in the order of sending.
@@ -414,5 +431,22 @@ impl Queue {
     pub fn describe(&self) -> Result<ShareGroupDescription> {
         self.engine.check_open()?;
         self.engine.describe_share_group(&self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_setter_names_configure_the_same_settings() {
+        let (backoff, timeout) = (Duration::from_secs(7), Duration::from_secs(11));
+        let new = QueueConfig::new().max_attempts(3).retry_backoff(backoff).job_timeout(timeout);
+        let old = QueueConfig::new().tries(3).first_retry_after(backoff).time_for_a_job(timeout);
+        for QueueConfig { group, .. } in [new, old] {
+            assert_eq!(group.get_share_delivery_count_limit(), 3);
+            assert_eq!(group.get_share_retry_backoff(), backoff);
+            assert_eq!(group.get_max_poll_interval(), timeout);
+        }
     }
 }

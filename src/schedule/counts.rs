@@ -19,6 +19,14 @@ pub struct ScheduleStats {
     pub unreadable: u64,
 }
 
+impl ScheduleStats {
+    /// Returns the number of records that were deferred to the next hour, because their partition accepts no writes
+    /// until the broker is reopened or the partition is repaired. A record counts again for each hour that it waits.
+    pub fn deferred(&self) -> u64 {
+        self.put_off
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct ScheduleCounts {
     pub(super) sent: AtomicU64,
@@ -34,5 +42,15 @@ impl ScheduleCounts {
             [&self.sent, &self.without_topic, &self.refused, &self.put_off, &self.unreadable]
                 .map(|count| count.load(Ordering::Relaxed));
         ScheduleStats { sent, without_topic, refused, put_off, unreadable }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deferred_returns_the_field_with_the_old_name() {
+        assert_eq!(ScheduleStats { put_off: 7, ..ScheduleStats::default() }.deferred(), 7);
     }
 }

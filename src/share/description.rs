@@ -81,6 +81,30 @@ pub struct SharePartitionDescription {
     pub mean_time_in_hand: Option<Duration>,
 }
 
+impl SharePartitionDescription {
+    /// Returns the number of records that members have currently acquired, each under an acquisition lock.
+    pub fn locked_records(&self) -> i64 {
+        self.in_hand
+    }
+
+    /// Returns whether no new records are delivered, because the partition has reached
+    /// `share.partition.max.record.locks` or `share.partition.max.waiting.records`.
+    pub fn is_at_capacity(&self) -> bool {
+        self.is_held_up
+    }
+
+    /// Returns the number of records that wait to be written to the dead-letter topic.
+    pub fn pending_dead_letters(&self) -> i64 {
+        self.dead_letters_under_way
+    }
+
+    /// Returns the mean time from the acquisition of a record to the end of its delivery, or `None` if no delivery has
+    /// ended since the broker was opened.
+    pub fn mean_processing_time(&self) -> Option<Duration> {
+        self.mean_time_in_hand
+    }
+}
+
 /// An unfinished record below the share-partition end offset, or a run of such records. See
 /// [`Broker::share_records`](crate::Broker::share_records).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +139,11 @@ pub enum ShareRecordState {
     DeadLettering,
 }
 
+impl ShareRecordState {
+    /// A member has acquired the record, and holds its acquisition lock. The constant can be used in patterns.
+    pub const ACQUIRED: Self = ShareRecordState::InHand;
+}
+
 /// Prints one line for each partition, like Kafka's `kafka-share-groups` tool.
 impl fmt::Display for ShareGroupDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -124,11 +153,14 @@ impl fmt::Display for ShareGroupDescription {
             let backlog = partition.backlog.map_or_else(|| "-".to_owned(), |backlog| backlog.to_string());
             write!(
                 f,
-                "  {}: start {}, backlog {backlog}, {} in hand, {} waiting",
-                partition.partition, partition.start, partition.in_hand, partition.waiting
+                "  {}: start {}, backlog {backlog}, {} acquired, {} waiting",
+                partition.partition,
+                partition.start,
+                partition.locked_records(),
+                partition.waiting
             )?;
-            if 0 < partition.dead_letters_under_way {
-                write!(f, ", {} on their way to the dead letters", partition.dead_letters_under_way)?;
+            if 0 < partition.pending_dead_letters() {
+                write!(f, ", {} pending dead letters", partition.pending_dead_letters())?;
             }
             if 0 < partition.lost {
                 write!(f, ", {} lost", partition.lost)?;
@@ -218,7 +250,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
     let held = state.in_flight.held().map(|(first, held)| ShareRecordDescription {
         first,
         last: held.last,
-        state: ShareRecordState::InHand,
+        state: ShareRecordState::ACQUIRED,
         delivery_count: held.count,
         since: Some(left(now, held.since)),
         until: Some(left(held.until, now)),
@@ -249,4 +281,28 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
 
 fn left(later: Micros, earlier: Micros) -> Duration {
     Duration::from_micros(later.saturating_sub(earlier))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::Broker;
+
+    #[test]
+    fn accessors_return_the_fields_with_the_old_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let description = SharePartitionDescription {
+            in_hand: 2,
+            is_held_up: true,
+            dead_letters_under_way: 3,
+            mean_time_in_hand: Some(Duration::from_secs(4)),
+            ..broker.queue("mails").unwrap().describe().unwrap().partitions.remove(0)
+        };
+        assert_eq!(description.locked_records(), 2);
+        assert!(description.is_at_capacity());
+        assert_eq!(description.pending_dead_letters(), 3);
+        assert_eq!(description.mean_processing_time(), Some(Duration::from_secs(4)));
+        assert!(matches!(ShareRecordState::InHand, ShareRecordState::ACQUIRED));
+    }
 }
