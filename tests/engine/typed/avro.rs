@@ -142,7 +142,7 @@ fn record_without_schema_id_is_read_with_reader_schema() {
         Ok(vec![LOCATION]),
         "with_unnamed should supply the writer schema"
     );
-    assert_eq!(read::<f64>(&broker, "\"double\"").unwrap_err(), "8 bytes behind the value");
+    assert_eq!(read::<f64>(&broker, "\"double\"").unwrap_err(), "8 trailing bytes after the value");
     assert!(broker.topic("__thalweg_schemas").is_err(), "reading must not create the schema topic");
 }
 
@@ -257,7 +257,7 @@ fn schemas_are_available_to_read_only_brokers_and_backups() {
         "the reader's own schema has this id"
     );
     let error = read::<Location>(&elsewhere, &location_schema(&["lon", "lat"])).unwrap_err();
-    assert!(error.contains("this data directory has not"), "{error}");
+    assert!(error.contains("not stored in this data directory"), "{error}");
     let by_name = AvroDeserializer::new(&location_schema(&["lon", "lat"])).unwrap();
     let by_name = by_name.with_schemas(RecordPart::Value, &broker.schemas());
     assert_eq!(
