@@ -179,7 +179,12 @@ impl ShareGroup {
     ///
     /// `IllegalState` if a local member's settings differ from those of the current members, or if the group is being
     /// reset or deleted. With `share.order=key`, also any error from reading the keys of unfinished records.
-    pub(super) fn join(&self, config: &ShareConsumerConfig, kind: MemberKind) -> Result<u32> {
+    pub(super) fn join(
+        self: &Arc<Self>,
+        config: &ShareConsumerConfig,
+        kind: MemberKind,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<u32> {
         let (number, begun) = {
             let mut members = self.members.lock();
             members.check_not_kept_empty(&self.name)?;
@@ -205,8 +210,8 @@ impl ShareGroup {
             members.by_number.insert(number, MemberInfo { client_id, topics: Vec::new(), kind });
             (number, begun)
         };
-        write_begun(&begun);
-        self.tell_free(); // the limits may have been raised
+        wakeups.rule_changes.extend(begun);
+        wakeups.joined.push(Arc::clone(self));
         Ok(number)
     }
 
@@ -426,14 +431,12 @@ impl ShareGroup {
 #[cfg(feature = "server")]
 impl ShareGroup {
     /// Applies `rules` to the group if all of its members are remote.
-    pub(super) fn follow(&self, rules: Rules) -> Result<()> {
+    pub(super) fn follow(&self, rules: Rules, wakeups: &mut DeferredWakeups) -> Result<()> {
         let members = self.members.lock();
         if members.by_number.is_empty() || members.has_local() {
             return Ok(());
         }
-        let begun = self.adopt(&members, rules)?;
-        drop(members);
-        write_begun(&begun);
+        wakeups.rule_changes.extend(self.adopt(&members, rules)?);
         Ok(())
     }
 
@@ -446,6 +449,26 @@ impl ShareGroup {
 
 /// The unwritten state changes that new settings have caused in a share-partition.
 type Begun = (Arc<Round>, Arc<SharePartition>);
+
+/// The last steps of a join or a change of settings, which wake the members of a group. They run when this is dropped.
+///
+/// A waker is application code, and may itself open a queue. A caller that holds a lock must therefore create this value
+/// before it takes the lock, so that the lock is released first.
+#[derive(Debug, Default)]
+pub(super) struct DeferredWakeups {
+    rule_changes: Vec<Begun>,
+    /// The groups that a member has joined. Their limits may have been raised, so their other members must be woken.
+    joined: Vec<Arc<ShareGroup>>,
+}
+
+impl Drop for DeferredWakeups {
+    fn drop(&mut self) {
+        write_begun(&self.rule_changes);
+        for group in &self.joined {
+            group.tell_free();
+        }
+    }
+}
 
 /// Writes the state changes that new settings have caused. The timer retries writes that fail.
 fn write_begun(begun: &[Begun]) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
-use super::group::{Empty, MemberKind, ShareGroup, Shared};
+use super::group::{DeferredWakeups, Empty, MemberKind, ShareGroup, Shared};
 use super::isolation::Isolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
@@ -135,15 +135,20 @@ impl ShareGroups {
     /// `InconsistentGroupProtocol` if the name belongs to another kind of group, `IllegalState` if the current members
     /// have different settings.
     pub(crate) fn join(&self, config: &ShareConsumerConfig) -> Result<Arc<ShareMember>> {
-        self.join_as(config, MemberKind::Consumer)
+        self.join_as(config, MemberKind::Consumer, &mut DeferredWakeups::default())
     }
 
-    pub(super) fn join_as(&self, config: &ShareConsumerConfig, kind: MemberKind) -> Result<Arc<ShareMember>> {
+    pub(super) fn join_as(
+        &self,
+        config: &ShareConsumerConfig,
+        kind: MemberKind,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<Arc<ShareMember>> {
         check_dead_letter_topic(config)?;
         loop {
             self.shared.coordinator.begin_share_group(config.get_group_id())?;
             let group = self.find_or_make(config.get_group_id());
-            let number = group.join(config, kind)?;
+            let number = group.join(config, kind, wakeups)?;
             let member = ShareMember::new(group, number, kind, config.get_share_topic_order());
             if self.shared.coordinator.is_share_group(config.get_group_id()) {
                 return Ok(Arc::new(member)); // otherwise the group was deleted meanwhile

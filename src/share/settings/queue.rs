@@ -7,7 +7,7 @@
 use super::stored::{Known, Settings};
 use crate::config::ShareConsumerConfig;
 use crate::error::{ErrorKind, Result};
-use crate::share::group::MemberKind;
+use crate::share::group::{DeferredWakeups, MemberKind};
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::sync::Arc;
@@ -29,6 +29,7 @@ impl ShareGroups {
     /// The errors of [`join`](ShareGroups::join), and of reading or writing the settings. A full disk is only logged,
     /// because workers must be able to join in order to free space.
     pub(crate) fn join_queue(&self, name: &str, settings: Option<ShareConsumerConfig>) -> Result<Arc<ShareMember>> {
+        let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let _altering = self.shared.settings.altering.lock();
         let stored = self.shared.settings.of(&self.shared, name);
         let defaults = ShareConsumerConfig::new().group_id(name);
@@ -40,18 +41,18 @@ impl ShareGroups {
                 if self.shared.topics.get(name).is_err_and(|error| is_missing(error.kind())) {
                     in_use.unwrap_or(defaults)
                 } else if let Some(config) = in_use {
-                    return self.join_as(&config, MemberKind::Queue);
+                    return self.join_as(&config, MemberKind::Queue, &mut wakeups);
                 } else if let Some(config) = decode(name, &stored.clone()?)? {
                     config
                 } else if self.shared.coordinator.is_share_group(name) {
-                    return self.join_as(&defaults, MemberKind::UnconfiguredQueue);
+                    return self.join_as(&defaults, MemberKind::UnconfiguredQueue, &mut wakeups);
                 } else {
                     defaults
                 }
             }
         };
         config.check()?;
-        let member = self.join_as(&config, MemberKind::Queue)?;
+        let member = self.join_as(&config, MemberKind::Queue, &mut wakeups)?;
         match self.store_queue_settings(name, &config, stored) {
             Err(error) if error.is_retriable() => {
                 tracing::warn!(queue = name, "cannot store the queue's settings; they apply while it is open: {error}");
@@ -115,4 +116,53 @@ pub(in crate::share) fn decode(name: &str, stored: &Settings) -> Result<Option<S
     let own = stored.iter().filter(|(key, _)| *key != MARKER);
     let own = own.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
     Ok(Some(ShareConsumerConfig::from_properties(own)?.group_id(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::Future;
+    use std::pin::pin;
+    use std::task::{Context, Wake, Waker};
+
+    use super::*;
+    use crate::broker::Broker;
+    use crate::queue::QueueConfig;
+    use crate::sync::Mutex;
+
+    /// A waker that records, for each wake-up, whether the settings lock was held.
+    struct LockProbe {
+        groups: Arc<ShareGroups>,
+        was_locked: Mutex<Vec<bool>>,
+    }
+
+    impl Wake for LockProbe {
+        fn wake(self: Arc<Self>) {
+            self.was_locked.lock().push(self.groups.shared.settings.altering.try_lock().is_none());
+        }
+    }
+
+    /// A waker that opened a queue under that lock would deadlock.
+    #[test]
+    fn opening_a_queue_wakes_its_workers_without_holding_the_settings_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let queue = broker.queue("mails").unwrap();
+        for config in [None, Some(QueueConfig::new().max_attempts(9))] {
+            let groups = Arc::clone(&broker.engine().shares);
+            let probe = Arc::new(LockProbe { groups, was_locked: Mutex::default() });
+            let waker = Waker::from(Arc::clone(&probe));
+            let mut take = pin!(queue.take_async());
+            // The first poll may only yield, and wake the task itself.
+            for _ in 0..2 {
+                assert!(take.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            }
+            probe.was_locked.lock().clear();
+
+            match config {
+                None => broker.queue("mails").unwrap(),
+                Some(config) => broker.queue_with("mails", config).unwrap(),
+            };
+            assert_eq!(*probe.was_locked.lock(), [false]);
+        }
+    }
 }

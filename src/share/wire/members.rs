@@ -12,7 +12,7 @@ use super::settings::Timing;
 use crate::config::ServerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::group::Refusal;
-use crate::share::group::{MemberInfo, MemberKind};
+use crate::share::group::{DeferredWakeups, MemberInfo, MemberKind};
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::share::settings::rules::Rules;
@@ -179,10 +179,11 @@ impl RemoteMembers {
     /// Returns the member, adding it to its group if necessary, and applies the group's current settings.
     fn join(&self, beat: &Heartbeat) -> Result<(Arc<ShareMember>, Timing), Error> {
         let (config, timing) = self.groups.remote_config(&beat.name.group, self.timing)?;
+        let mut wakeups = DeferredWakeups::default();
         let member = match self.find(&beat.name) {
             // The last local member may have left.
-            Some(member) => member.group.follow(Rules::new(&config)).map(|()| member)?,
-            None => self.groups.join_as(&config.client_id(&beat.client_id), MemberKind::Remote)?,
+            Some(member) => member.group.follow(Rules::new(&config), &mut wakeups).map(|()| member)?,
+            None => self.groups.join_as(&config.client_id(&beat.client_id), MemberKind::Remote, &mut wakeups)?,
         };
         Ok((member, timing))
     }

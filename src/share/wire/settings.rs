@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::group::DeferredWakeups;
 use crate::share::groups::{ShareGroups, check_dead_letter_topic};
 use crate::share::settings::queue::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
 use crate::share::settings::rules::Rules;
@@ -73,6 +74,7 @@ impl ShareGroups {
         defaults: Timing,
         only_checks: bool,
     ) -> Result<()> {
+        let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let _altering = self.shared.settings.altering.lock();
         let mut stored = self.shared.settings.of(&self.shared, name)?;
         let usual = listed(&ShareConsumerConfig::new(), defaults);
@@ -113,7 +115,7 @@ impl ShareGroups {
             return Ok(());
         }
         self.store_within_limit(name, &stored)?;
-        self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config)))
+        self.find(name).map_or(Ok(()), |group| group.follow(Rules::new(&config), &mut wakeups))
     }
 
     /// Returns the settings for a remote member of a group. Settings inherited from local members are stored, because
