@@ -171,9 +171,18 @@ impl InFlight {
         })
     }
 
-    /// Returns whether the first record of a plan is still there to take. It may have been deleted, or accepted late.
+    /// Returns whether all records of a plan are still in the state in which the plan found them.
+    ///
+    /// The caller reads the records without the state lock. Meanwhile the first ones may have been deleted, and a handler
+    /// whose delivery had already ended may have [accepted](InFlight::reclaim) any of them.
     pub(in crate::share) fn is_current(&self, plan: &Plan) -> bool {
-        if plan.is_new() { plan.first == self.end } else { self.count_of_waiting(plan.first).is_some() }
+        let last = match plan.source {
+            Source::New => return plan.first == self.end,
+            Source::Free => self.free.find(plan.first).map(|(_, run)| run.last),
+            Source::Suspects => self.suspects.find(plan.first).map(|(_, run)| run.last),
+            Source::Retry | Source::Successor => self.ready.runs().find(plan.first).map(|(_, run)| run.last),
+        };
+        last.is_some_and(|last| plan.last <= last)
     }
 
     /// Returns a plan for reading a range of records without acquiring them.

@@ -606,3 +606,28 @@ fn random_operations_match_per_offset_model() {
         }
     }
 }
+
+/// A handler outlives the close of its workers, and accepts its record while another member is reading a run that
+/// contains it.
+#[test]
+fn late_accept_of_any_planned_record_invalidates_the_plan() {
+    let rules = Rules::new(&ShareConsumerConfig::new().group_id("g"));
+    let lock = Hold { member: 1, since: 0, until: 1000, has_handler: false };
+    for accepted in 0..3 {
+        let mut state = InFlight::new(0);
+        let plan = state.plan(&rules, true, true).unwrap();
+        let (part, count) = state.hold(&plan, &[(0, 2)], 3, None, lock).unwrap();
+        state.written(&Change::Begun { part, count, was_cut: false }, true);
+        let release = state.end_delivery(part, |_| Next::Free).unwrap();
+        state.written(&release, true);
+
+        let plan = state.plan(&rules, true, false).unwrap();
+        assert_eq!((plan.first, plan.last), (0, 2));
+        assert!(state.is_current(&plan));
+        assert!(state.reclaim(Part { first: accepted, last: accepted, len: 1, ..part }, count, 0));
+        assert!(!state.is_current(&plan), "offset {accepted} would be acquired twice");
+
+        let plan = state.plan(&rules, true, false).unwrap();
+        assert!(state.is_current(&plan) && !(plan.first..=plan.last).contains(&accepted));
+    }
+}
