@@ -99,7 +99,7 @@ fn clean(criterion: &mut Criterion) {
         fill(&template);
         let bytes = segments(&template).iter().map(|path| path.metadata().unwrap().len()).sum::<u64>() as f64;
         let retained = clean().1 / bytes;
-        assert!(retained < 0.5, "{stays}");
+        assert!(retained < 0.5, "{retained}");
         (bytes, retained)
     });
     let read_and_write = |syncs| {

@@ -87,7 +87,7 @@ fn count(path: &HotPath) -> f64 {
         .output()
         .expect("cannot run valgrind: install it");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}: {said}", path.name);
+    assert!(output.status.success(), "{}: {stderr}", path.name);
     let instructions: f64 =
         stderr.rsplit("Collected : ").next().unwrap().split_whitespace().next().unwrap().parse().unwrap();
     let operations: f64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();

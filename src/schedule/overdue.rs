@@ -64,7 +64,7 @@ struct SlotCounts {
     upcoming: BTreeMap<ScheduledId, Uuid>,
     due: HashMap<Uuid, TopicCounts>,
     cancelled: BTreeSet<ScheduledId>,
-    /// An entry that is counted as due was cancelled, so the slot must be counted again.
+    /// Whether an entry that is counted as due was cancelled, so that the slot must be counted again.
     is_stale: bool,
 }
 

@@ -215,7 +215,8 @@ impl ShareGroup {
         Ok(number)
     }
 
-    /// Makes an unconfigured queue handle a regular one. The defaults apply unless a local member has set other rules.
+    /// Converts a queue handle without known settings to a regular member. The default settings apply unless a local
+    /// member has set others.
     pub(super) fn configure_queue(&self, number: u32) -> Result<()> {
         let mut members = self.members.lock();
         let mut begun = Vec::new();

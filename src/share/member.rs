@@ -16,7 +16,8 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) number: u32,
     order: ShareTopicOrder,
-    /// Whether it is an unconfigured queue handle. Cleared by its first acquisition; a stale value repeats a harmless step.
+    /// Whether this member is a queue handle without known settings. Cleared by its first acquisition; a stale value
+    /// only repeats the configuration, which is harmless.
     is_unconfigured: AtomicBool,
     wanted: Mutex<Arc<Wanted>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.

@@ -4,7 +4,8 @@
 //! - [`topic`] creates and configures those topics.
 //! - [`handled`] tracks which dead letters were redriven or discarded.
 //!
-//! A record is archived only after its dead letter is durable, so a crash can duplicate a dead letter but cannot lose one.
+//! A record is archived only after its dead letter is durable, so a crash can duplicate a dead letter but cannot
+//! lose one.
 
 mod handled;
 pub(super) mod topic;

@@ -151,7 +151,7 @@ impl InFlight {
         self.free.iter().filter(|(_, free)| free.was_cut).map(|(first, free)| free.last - first + 1).sum()
     }
 
-    /// Returns the number of records below the end that wait for a time, for their key, or for a worker.
+    /// Returns the number of delayed, key-blocked and available records below the end offset.
     pub(super) fn waiting_count(&self) -> i64 {
         let runnable = self.free.len() + self.suspects.len() + self.ready.runs().len();
         runnable + self.waiting.len() + self.keys.blocked().len()
@@ -206,14 +206,14 @@ impl InFlight {
         self.end = self.end.max(last + 1);
     }
 
-    /// Returns the delivery count of a record that waits for a time or for a worker.
+    /// Returns the delivery count of a delayed or available record.
     fn count_of_waiting(&self, offset: Offset) -> Option<i16> {
         let free = self.free.find(offset).or_else(|| self.suspects.find(offset)).map(|(_, free)| free.count);
         free.or_else(|| self.ready.runs().find(offset).map(|(_, ready)| ready.count))
             .or_else(|| self.waiting.find(offset).map(|(_, waiting)| waiting.count))
     }
 
-    /// Removes the records in a range that wait for a time or for a worker.
+    /// Removes the delayed and the available records in a range of offsets.
     fn remove_waiting(&mut self, first: Offset, last: Offset) {
         self.free.take(first, last);
         self.suspects.take(first, last);
