@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use thalweg::{Broker, ConsumerConfig, OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
-use thalweg_fuzz::data_dir::{Place, read_topic};
+use thalweg_fuzz::data_dir::{TemplateDir, read_topic};
 
 fn main() {
     write(&Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"));
@@ -17,9 +17,9 @@ fn write(corpus: &Path) {
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(format!("seed-{name}")), bytes).unwrap();
     };
-    let place = engine();
-    let engine = place.files[Path::new("t-0").join(LOG).as_path()].clone();
-    let engine_offsets = place.files[Path::new("__consumer_offsets-0").join(LOG).as_path()].clone();
+    let template_dir = engine();
+    let engine = template_dir.files[Path::new("t-0").join(LOG).as_path()].clone();
+    let engine_offsets = template_dir.files[Path::new("__consumer_offsets-0").join(LOG).as_path()].clone();
     let kafka = |partition: &str| {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/kafka-4.2.1");
         fs::read(fixtures.join(partition).join(LOG)).unwrap()
@@ -43,11 +43,11 @@ fn write(corpus: &Path) {
         ("kafka-15", kafka("__consumer_offsets-15")),
         ("kafka-5", kafka("__consumer_offsets-5")),
     ] {
-        for (at, record) in keys_and_values(&place, &log).into_iter().enumerate() {
+        for (at, record) in keys_and_values(&template_dir, &log).into_iter().enumerate() {
             save("offsets", &format!("{name}-{at}"), &record);
         }
     }
-    let checkpoint = place.files[Path::new("t-0/thalweg-checkpoint")].clone();
+    let checkpoint = template_dir.files[Path::new("t-0/thalweg-checkpoint")].clone();
     for how in [0, 1] {
         let moved = String::from_utf8(checkpoint.clone())
             .unwrap()
@@ -82,8 +82,8 @@ fn write(corpus: &Path) {
 const LOG: &str = "00000000000000000000.log";
 
 /// Creates a directory with a topic and a group that has committed offsets for it.
-fn engine() -> Place {
-    Place::new(|broker: &Broker| {
+fn engine() -> TemplateDir {
+    TemplateDir::new(|broker: &Broker| {
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         for at in 0..6 {
@@ -105,11 +105,11 @@ fn engine() -> Place {
 }
 
 /// Returns the records of a log in the input format of the `offsets` target: key length, key, value.
-fn keys_and_values(place: &Place, log: &[u8]) -> Vec<Vec<u8>> {
-    let mut files = place.files.clone();
+fn keys_and_values(template_dir: &TemplateDir, log: &[u8]) -> Vec<Vec<u8>> {
+    let mut files = template_dir.files.clone();
     files.insert("log-0/00000000000000000000.log".into(), log.to_vec());
-    place.write(&files);
-    let broker = Broker::open(place.dir()).unwrap();
+    template_dir.write(&files);
+    let broker = Broker::open(template_dir.dir()).unwrap();
     let records = read_topic(&broker, "log").unwrap().remove(0);
     let joined = records.into_iter().map(|(_, key, value)| {
         let key = key.unwrap();
@@ -123,12 +123,12 @@ fn keys_and_values(place: &Place, log: &[u8]) -> Vec<Vec<u8>> {
 fn worked_examples() -> [(&'static str, Vec<u8>); 6] {
     let plain = hex(PLAIN);
     let records = &plain[61..];
-    let compressed = |batch_length: u8, crc: &str, codec: u8, before: &str, behind: &str| {
+    let compressed = |batch_length: u8, crc: &str, codec: u8, before: &str, after: &str| {
         let mut batch = plain[..61].to_vec();
         batch[11] = batch_length;
         batch[17..21].copy_from_slice(&hex(crc));
         batch[22] = codec;
-        [batch, hex(before), records.to_vec(), hex(behind)].concat()
+        [batch, hex(before), records.to_vec(), hex(after)].concat()
     };
     [
         ("plain", plain.clone()),

@@ -8,7 +8,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
-use crate::data_dir::{self, CLEAN_MARK, Log, Place};
+use crate::data_dir::{self, CLEAN_MARK, Log, TemplateDir};
 use crate::runner::input::Input;
 
 const TOPIC: &str = "t";
@@ -18,10 +18,10 @@ const RECORDS: i32 = 60;
 /// Checks that every record is found by offset and by timestamp, whatever an index file contains. The first byte
 /// selects the file, and the second whether it is replaced, truncated or patched with the rest.
 pub fn index(bytes: &[u8]) {
-    let store = &*STORE;
+    let store = &*INDEXED_LOG;
     let mut input = Input::new(bytes);
     let path = &store.indexes[input.below(store.indexes.len())];
-    let mut files = store.place.files.clone();
+    let mut files = store.template_dir.files.clone();
     let content = files.get_mut(path).unwrap();
     match input.below(3) {
         0 => *content = input.take(usize::MAX).to_vec(),
@@ -33,12 +33,12 @@ pub fn index(bytes: &[u8]) {
             content.splice(at..end, patch.iter().copied());
         }
     }
-    store.place.write(&files);
-    let broker = Broker::open(store.place.dir()).unwrap();
+    store.template_dir.write(&files);
+    let broker = Broker::open(store.template_dir.dir()).unwrap();
     assert!(broker.recovery().clean && broker.recovery().is_whole(), "{}", broker.recovery());
-    store.assert_whole(&broker);
+    store.assert_intact(&broker);
     broker.close().unwrap();
-    let _ = thalweg::verify(store.place.dir()).unwrap().to_string();
+    let _ = thalweg::verify(store.template_dir.dir()).unwrap().to_string();
 }
 
 /// Checks that no checkpoint content makes the engine return a record that was not sent, or truncate an intact one. The
@@ -48,22 +48,22 @@ pub fn checkpoint(bytes: &[u8]) {
     let Some((how, content)) = bytes.split_first() else { return };
     let text = String::from_utf8_lossy(content);
     let body = text.rsplit_once("crc32 ").map_or(&*text, |(body, _)| body);
-    let right = format!("{body}crc32 {:08x}\n", crc32(body.as_bytes()));
-    for content in [content, right.as_bytes()] {
+    let corrected = format!("{body}crc32 {:08x}\n", crc32(body.as_bytes()));
+    for content in [content, corrected.as_bytes()] {
         open_with_checkpoint(content, how % 2 == 0);
     }
 }
 
 fn open_with_checkpoint(content: &[u8], clean: bool) {
-    let store = &*STORE;
-    let mut files = store.place.files.clone();
+    let store = &*INDEXED_LOG;
+    let mut files = store.template_dir.files.clone();
     files.insert(CHECKPOINT.into(), content.to_vec());
     if !clean {
         files.remove(&PathBuf::from(CLEAN_MARK));
     }
-    store.place.write(&files);
+    store.template_dir.write(&files);
     for _ in 0..2 {
-        let broker = Broker::open(store.place.dir()).unwrap();
+        let broker = Broker::open(store.template_dir.dir()).unwrap();
         assert_eq!(broker.recovery().cut_bytes(), 0, "{}", broker.recovery());
         let (log, error) = data_dir::read_partition(&broker, &TopicPartition::new(TOPIC, 0));
         assert!(log.iter().all(|record| store.log.contains(record)), "records that were never sent");
@@ -72,19 +72,19 @@ fn open_with_checkpoint(content: &[u8], clean: bool) {
             assert!(store.log.ends_with(&log), "{} of {} records", log.len(), store.log.len());
         }
         broker.close().unwrap();
-        let _ = thalweg::verify(store.place.dir()).unwrap().to_string();
+        let _ = thalweg::verify(store.template_dir.dir()).unwrap().to_string();
     }
 }
 
-struct Store {
-    place: Place,
+struct IndexedLog {
+    template_dir: TemplateDir,
     /// The index files of the log.
     indexes: Vec<PathBuf>,
     log: Log,
 }
 
-impl Store {
-    fn assert_whole(&self, broker: &Broker) {
+impl IndexedLog {
+    fn assert_intact(&self, broker: &Broker) {
         let name = TopicPartition::new(TOPIC, 0);
         let (log, error) = data_dir::read_partition(broker, &name);
         assert_eq!((&log, error), (&self.log, None));
@@ -110,9 +110,9 @@ fn time_of(number: i32) -> Timestamp {
     1_700_000_000_000 + 2 * i64::from(number)
 }
 
-static STORE: LazyLock<Store> = LazyLock::new(|| {
+static INDEXED_LOG: LazyLock<IndexedLog> = LazyLock::new(|| {
     let mut log = Vec::new();
-    let place = Place::new(|broker| {
+    let template_dir = TemplateDir::new(|broker| {
         let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(2000);
         broker.create_topic(TOPIC, 1, config.index_interval_bytes(100).retention(None)).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -123,9 +123,9 @@ static STORE: LazyLock<Store> = LazyLock::new(|| {
         log = data_dir::read_topic(broker, TOPIC).unwrap().remove(0);
     });
     let is_index = |path: &&PathBuf| path.starts_with("t-0") && path.to_string_lossy().ends_with("index");
-    let indexes: Vec<_> = place.files.keys().filter(is_index).cloned().collect();
+    let indexes: Vec<_> = template_dir.files.keys().filter(is_index).cloned().collect();
     assert!(indexes.len() >= 6 && log.len() == RECORDS as usize);
-    Store { place, indexes, log }
+    IndexedLog { template_dir, indexes, log }
 });
 
 /// Computes CRC-32 as in zlib.

@@ -15,18 +15,18 @@ pub const CLEAN_MARK: &str = ".kafka_cleanshutdown";
 pub type Log = Vec<(Offset, Option<Vec<u8>>, Option<Vec<u8>>)>;
 
 /// A temporary data directory, with the template files that are restored for every input.
-pub struct Place {
+pub struct TemplateDir {
     directory: Directory,
     /// The files of the template.
     pub files: Files,
 }
 
-impl Place {
+impl TemplateDir {
     /// Creates the template by running `fill` on a new broker.
     pub fn new(fill: impl FnOnce(&Broker)) -> Self {
         let mut files = filled(fill);
         files.retain(|path, _| !path.to_string_lossy().starts_with("thalweg.reserve")); // their content is irrelevant
-        Place { files, directory: Directory::create() }
+        TemplateDir { files, directory: Directory::create() }
     }
 
     /// Returns the directory's path.
@@ -54,20 +54,20 @@ pub fn read_topic(broker: &Broker, topic: &str) -> Result<Vec<Log>, String> {
 /// Returns all readable records of a partition, and the first error. A batch that cannot be decoded is skipped, and a
 /// failed fetch ends the read.
 pub fn read_partition(broker: &Broker, name: &TopicPartition) -> (Log, Option<String>) {
-    let mut reading = Reading::default();
-    if let Err(error) = reading.read(broker, name) {
-        reading.first_error.get_or_insert(error.to_string());
+    let mut reader = PartitionReader::default();
+    if let Err(error) = reader.read(broker, name) {
+        reader.first_error.get_or_insert(error.to_string());
     }
-    (reading.log, reading.first_error)
+    (reader.log, reader.first_error)
 }
 
 #[derive(Default)]
-struct Reading {
+struct PartitionReader {
     log: Log,
     first_error: Option<String>,
 }
 
-impl Reading {
+impl PartitionReader {
     fn read(&mut self, broker: &Broker, name: &TopicPartition) -> thalweg::Result<()> {
         let partition = broker.partition(name)?;
         let (mut offset, end) = (partition.log_start()?, partition.high_watermark()?);

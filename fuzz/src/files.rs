@@ -10,7 +10,7 @@ use thalweg::{
     ProducerRecord, Result, TopicConfig, TopicPartition,
 };
 
-use crate::data_dir::{self, Files, Log, Place};
+use crate::data_dir::{self, Files, Log, TemplateDir};
 use crate::runner::input::Input;
 
 const TOPICS: [(&str, i32); 2] = [("left", 2), ("right", 1)];
@@ -18,7 +18,7 @@ const GROUP: &str = "readers";
 const COMMITTED: i64 = 3;
 
 /// Paths of files that the fuzzer may add to the directory.
-const STRANGERS: [&str; 10] = [
+const EXTRA_PATHS: [&str; 10] = [
     ".kafka_cleanshutdown",
     "left-0/00000000000000000001.log",
     "left-0/00000000000000000000.log.0.corrupt",
@@ -36,9 +36,9 @@ const STRANGERS: [&str; 10] = [
 pub fn files(bytes: &[u8]) {
     let template = &*TEMPLATE;
     let (files, touched) = template.damage(&mut Input::new(bytes));
-    template.place.write(&files);
+    template.template_dir.write(&files);
     for _ in 0..2 {
-        let broker = match Broker::open(template.place.dir()) {
+        let broker = match Broker::open(template.template_dir.dir()) {
             Ok(broker) => broker,
             Err(error) => {
                 assert!(touched.contains(&None), "{error}");
@@ -50,10 +50,10 @@ pub fn files(bytes: &[u8]) {
         // These calls may fail, but must not panic or hang.
         let _ = use_everything(&broker, &touched);
         let _ = broker.close();
-        let _ = thalweg::verify(template.place.dir()).map(|verification| verification.to_string());
+        let _ = thalweg::verify(template.template_dir.dir()).map(|verification| verification.to_string());
         for path in &template.paths {
             let options = DumpOptions::new().records(true);
-            let _ = thalweg::dump(template.place.dir().join(path), &options, &mut std::io::sink());
+            let _ = thalweg::dump(template.template_dir.dir().join(path), &options, &mut std::io::sink());
         }
     }
 }
@@ -84,7 +84,7 @@ fn group(broker: &Broker) -> Result<Consumer> {
 }
 
 struct Template {
-    place: Place,
+    template_dir: TemplateDir,
     /// The paths that can be edited: the template's files, and the extra paths.
     paths: Vec<PathBuf>,
     /// The records of each topic.
@@ -93,7 +93,7 @@ struct Template {
 
 static TEMPLATE: LazyLock<Template> = LazyLock::new(|| {
     let mut logs = Vec::new();
-    let place = Place::new(|broker| {
+    let template_dir = TemplateDir::new(|broker| {
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         for (name, partitions) in TOPICS {
             let config = TopicConfig::new().internal_segment_bytes(600).index_interval_bytes(64).retention(None);
@@ -110,24 +110,24 @@ static TEMPLATE: LazyLock<Template> = LazyLock::new(|| {
             consumer.commit_sync_offsets(&[(partition, OffsetAndMetadata::new(COMMITTED))]).unwrap();
         }
     });
-    let mut paths: Vec<_> = place.files.keys().cloned().chain(STRANGERS.map(PathBuf::from)).collect();
+    let mut paths: Vec<_> = template_dir.files.keys().cloned().chain(EXTRA_PATHS.map(PathBuf::from)).collect();
     paths.sort();
     paths.dedup();
-    Template { place, paths, logs }
+    Template { template_dir, paths, logs }
 });
 
 impl Template {
     /// Returns the files after the edits that `input` selects, and the affected topics. `None` stands for files outside
     /// all topics.
     fn damage(&self, input: &mut Input<'_>) -> (Files, BTreeSet<Option<String>>) {
-        let (mut files, mut touched) = (self.place.files.clone(), BTreeSet::new());
+        let (mut files, mut touched) = (self.template_dir.files.clone(), BTreeSet::new());
         for _ in 0..EDITS_MAX {
             if input.is_empty() {
                 break;
             }
             let path = &self.paths[input.below(self.paths.len())];
             let content = edit(files.get(path), input, |input| {
-                self.place.files.get(&self.paths[input.below(self.paths.len())]).cloned()
+                self.template_dir.files.get(&self.paths[input.below(self.paths.len())]).cloned()
             });
             touched.insert(topic_of(path));
             match content {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
-use crate::data_dir::{self, CLEAN_MARK, Place};
+use crate::data_dir::{self, CLEAN_MARK, TemplateDir};
 
 const TOPIC: &str = "t";
 const LOG: &str = "t-0/00000000000000000000.log";
@@ -15,25 +15,26 @@ const CHECKPOINT: &str = "t-0/thalweg-checkpoint";
 /// CRCs, which a fuzzer cannot guess.
 pub fn recover(bytes: &[u8]) {
     recover_log(bytes);
-    let right = with_right_checksums(bytes);
-    if right != bytes {
-        recover_log(&right);
+    let corrected = with_correct_checksums(bytes);
+    if corrected != bytes {
+        recover_log(&corrected);
     }
 }
 
 /// Checks that the log opens whatever it contains. Its readable records, and one appended afterward, must survive both
 /// a clean and an unclean restart.
 fn recover_log(bytes: &[u8]) {
-    let dir = PLACE.dir();
-    let mut files = PLACE.files.clone();
+    let dir = TEMPLATE_DIR.dir();
+    let mut files = TEMPLATE_DIR.files.clone();
     files.insert(LOG.into(), bytes.to_vec());
-    PLACE.write(&files);
+    TEMPLATE_DIR.write(&files);
 
     let broker = Broker::open(dir).unwrap();
     let recovery = broker.recovery();
     assert!(!recovery.clean && recovery.failed.is_empty(), "{recovery}");
-    let room = bytes.get(recovery.scanned_bytes() as usize..).expect("recovery should not scan more bytes than the file has");
-    assert!(room.iter().all(|byte| *byte == 0), "{recovery}");
+    let unscanned =
+        bytes.get(recovery.scanned_bytes() as usize..).expect("recovery should not scan more bytes than the file has");
+    assert!(unscanned.iter().all(|byte| *byte == 0), "{recovery}");
     assert!(recovery.cut_bytes() <= bytes.len() as u64);
     let partition = TopicPartition::new(TOPIC, 0);
     let (mut log, error) = data_dir::read_partition(&broker, &partition);
@@ -66,16 +67,16 @@ fn recover_log(bytes: &[u8]) {
 }
 
 /// Treats `bytes` as consecutive batches for as long as their lengths fit, and gives each a correct CRC-32C.
-fn with_right_checksums(bytes: &[u8]) -> Vec<u8> {
+fn with_correct_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let mut rest = bytes.as_mut_slice();
     while let Some(length) = rest.get(8..).and_then(|rest| rest.first_chunk()) {
         let size = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(usize::MAX).saturating_add(12);
-        let Some((batch, behind)) = rest.split_at_mut_checked(size) else { break };
+        let Some((batch, after)) = rest.split_at_mut_checked(size) else { break };
         if let Some((header, covered)) = batch.split_at_mut_checked(21) {
             header[17..].copy_from_slice(&crc32c(covered).to_be_bytes());
         }
-        rest = behind;
+        rest = after;
     }
     bytes
 }
@@ -87,12 +88,12 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// A directory with an empty topic, as left by an unclean shutdown.
-static PLACE: LazyLock<Place> = LazyLock::new(|| {
-    let mut place = Place::new(|broker| {
+static TEMPLATE_DIR: LazyLock<TemplateDir> = LazyLock::new(|| {
+    let mut template_dir = TemplateDir::new(|broker| {
         broker.create_topic(TOPIC, 1, TopicConfig::new()).unwrap();
     });
-    place.files.remove(Path::new(CLEAN_MARK)).unwrap();
-    place.files.remove(Path::new(CHECKPOINT)).unwrap();
-    assert!(place.files.contains_key(Path::new(LOG)));
-    place
+    template_dir.files.remove(Path::new(CLEAN_MARK)).unwrap();
+    template_dir.files.remove(Path::new(CHECKPOINT)).unwrap();
+    assert!(template_dir.files.contains_key(Path::new(LOG)));
+    template_dir
 });

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn every_input_of_the_corpus_passes() {
+fn every_corpus_input_passes_its_target() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     for (target, run) in thalweg_fuzz::TARGETS {
         let mut inputs: Vec<_> =
@@ -12,7 +12,7 @@ fn every_input_of_the_corpus_passes() {
         inputs.sort();
         assert!(!inputs.is_empty(), "{target}");
         for input in inputs {
-            eprintln!("{target}: {}", input.display()); // shown if it fails
+            eprintln!("{target}: {}", input.display()); // identifies the input if it fails
             run(&fs::read(&input).unwrap());
         }
         run(b"");

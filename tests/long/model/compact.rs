@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use thalweg::simulation::Survival;
 use thalweg::{Compression, Durability};
 
-use crate::runner::compact::script::{Op, Sent, Setup, decode};
-use crate::runner::compact::{Sabotage, run, run_sabotaged};
+use crate::runner::compact::script::{Op, RecordSpec, Setup, decode};
+use crate::runner::compact::{InjectedBug, run, run_with_injected_bug};
 
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..ProptestConfig::with_cases(cases()) })]
@@ -31,7 +31,7 @@ fn setup() -> Setup {
 }
 
 fn send(keys: &[u8], value: Option<usize>) -> Op {
-    Op::Send { records: keys.iter().map(|key| Sent { key: *key, value }).collect() }
+    Op::Send { records: keys.iter().map(|key| RecordSpec { key: *key, value }).collect() }
 }
 
 /// Returns a script that passes with a correct model and exercises every injected model bug.
@@ -43,9 +43,9 @@ fn script() -> Vec<Op> {
         filler(),
         filler(),
         Op::Compact,
-        Op::Pass { ms: 900 },
+        Op::AdvanceClock { ms: 900 },
         Op::Compact,
-        Op::Pass { ms: 200 },
+        Op::AdvanceClock { ms: 200 },
         Op::Compact,
         send(&[3], Some(10)),
         Op::Cut { back: 0, survival: Survival::Nothing, seed: 0 },
@@ -55,19 +55,22 @@ fn script() -> Vec<Op> {
 #[test]
 fn compaction_control_script_passes_with_correct_model() {
     for setup in [setup(), Setup { compression: Compression::Lz4, ..setup() }] {
-        run_sabotaged(&setup, &script(), Sabotage::Nothing);
+        run_with_injected_bug(&setup, &script(), InjectedBug::Nothing);
     }
 }
 
 #[test]
 fn every_injected_compaction_model_bug_is_detected() {
-    for sabotage in [
-        Sabotage::FirstStays,
-        Sabotage::AllStays,
-        Sabotage::TombstonesStay,
-        Sabotage::TombstonesGo,
-        Sabotage::LoseNothing,
+    for injected_bug in [
+        InjectedBug::KeepFirstRecord,
+        InjectedBug::KeepAllRecords,
+        InjectedBug::KeepTombstones,
+        InjectedBug::DropTombstonesEarly,
+        InjectedBug::CrashLosesNothing,
     ] {
-        assert!(catch_unwind(|| run_sabotaged(&setup(), &script(), sabotage)).is_err(), "{sabotage:?} was not detected");
+        assert!(
+            catch_unwind(|| run_with_injected_bug(&setup(), &script(), injected_bug)).is_err(),
+            "{injected_bug:?} was not detected"
+        );
     }
 }

@@ -10,13 +10,17 @@
 //! A failing script is printed. It does not capture the timing of background threads, so a failure that depends on them
 //! may need several runs to reproduce.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a failing test should panic at the failure and print its script")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "a failing test should panic at the failure and print its script"
+)]
 #![expect(unreachable_pub, reason = "the fuzz crate includes the runner")]
 
 mod compact;
 mod fetches;
+mod negative_controls;
 mod properties;
 mod regressions;
 mod runner;
-mod sabotage;
 mod soak;

@@ -6,7 +6,9 @@ use proptest::sample::select;
 use thalweg::ReadMode;
 
 use crate::runner::decode::choices;
-use crate::runner::op::{At, Behind, Loss, Op, PARTITIONS, Sent, Setup, Time, Wait};
+use crate::runner::op::{
+    AfterLoss, CrashDamage, Op, PARTITIONS, RecordSpec, RecordTime, ScriptOffset, SendWait, Setup,
+};
 use crate::runner::run;
 
 proptest! {
@@ -60,7 +62,7 @@ fn setup() -> impl Strategy<Value = Setup> {
 
 fn op() -> impl Strategy<Value = Op> {
     let bytes_max = || prop_oneof![Just(0), 1..600usize, Just(100_000)];
-    let wait = select(vec![Wait::Each, Wait::Flush, Wait::Nothing]);
+    let wait = select(vec![SendWait::Each, SendWait::Flush, SendWait::Nothing]);
     prop_oneof![
         8 => (vec(sent(), 1..16), wait).prop_map(|(records, wait)| Op::Send { records, wait }),
         1 => Just(Op::Flush),
@@ -84,16 +86,16 @@ fn partition() -> impl Strategy<Value = usize> {
     0..PARTITIONS
 }
 
-fn at() -> impl Strategy<Value = At> {
-    prop_oneof![20 => 0..300u16, 1 => 0xfffe..=u16::MAX].prop_map(At)
+fn at() -> impl Strategy<Value = ScriptOffset> {
+    prop_oneof![20 => 0..300u16, 1 => 0xfffe..=u16::MAX].prop_map(ScriptOffset)
 }
 
-fn sent() -> impl Strategy<Value = Sent> {
+fn sent() -> impl Strategy<Value = RecordSpec> {
     let value = prop_oneof![8 => 0..60usize, 2 => 0..300usize, 1 => 200..1200usize];
     let headers = prop_oneof![4 => Just(0), 1 => 0..5usize];
     let ms = || prop_oneof![2 => select(&choices::TIME_MS[..]), 1 => any::<u16>()];
-    let time = prop_oneof![4 => ms().prop_map(Time::Past), 1 => ms().prop_map(Time::Future)];
-    (partition(), 0..8usize, value, headers, time).prop_map(|(partition, key, value, headers, time)| Sent {
+    let time = prop_oneof![4 => ms().prop_map(RecordTime::Past), 1 => ms().prop_map(RecordTime::Future)];
+    (partition(), 0..8usize, value, headers, time).prop_map(|(partition, key, value, headers, time)| RecordSpec {
         partition,
         key,
         value,
@@ -102,13 +104,13 @@ fn sent() -> impl Strategy<Value = Sent> {
     })
 }
 
-fn loss() -> impl Strategy<Value = Loss> {
-    let behind = select(vec![Behind::Nothing, Behind::Zeros, Behind::Segments]);
+fn loss() -> impl Strategy<Value = CrashDamage> {
+    let after_loss = select(vec![AfterLoss::Nothing, AfterLoss::Zeros, AfterLoss::Segments]);
     prop_oneof![
-        1 => Just(Loss::Nothing),
-        2 => (partition(), vec(any::<u8>(), 0..200)).prop_map(|(partition, bytes)| Loss::Torn { partition, bytes }),
-        1 => (partition(), 0..30usize).prop_map(|(partition, count)| Loss::Unremoved { partition, count }),
-        4 => (partition(), 0..1500usize, behind)
-            .prop_map(|(partition, missing, behind)| Loss::Cut { partition, missing, behind }),
+        1 => Just(CrashDamage::Nothing),
+        2 => (partition(), vec(any::<u8>(), 0..200)).prop_map(|(partition, bytes)| CrashDamage::Torn { partition, bytes }),
+        1 => (partition(), 0..30usize).prop_map(|(partition, count)| CrashDamage::Unremoved { partition, count }),
+        4 => (partition(), 0..1500usize, after_loss)
+            .prop_map(|(partition, missing, after_loss)| CrashDamage::Cut { partition, missing, after_loss }),
     ]
 }

@@ -6,7 +6,7 @@ use thalweg::simulation::Survival;
 use thalweg::{Broker, Compression, Durability, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::runner::compact;
-use crate::runner::compact::script::{Op, Sent, Setup};
+use crate::runner::compact::script::{Op, RecordSpec, Setup};
 use crate::runner::directory::Directory;
 use crate::runner::op::{FUTURE, PAST};
 
@@ -47,9 +47,10 @@ fn flushed_records_are_visible() {
 /// The first open deletes the empty file of the next segment, and the second power cut brings it back.
 #[test]
 fn log_recovers_when_active_segment_precedes_the_checkpointed_one() {
-    let deleted = |keys: &[u8]| Op::Send { records: keys.iter().map(|key| Sent { key: *key, value: None }).collect() };
-    let mut third = vec![Sent { key: 0, value: None }; 6];
-    third[1] = Sent { key: 1, value: Some(0) };
+    let deleted =
+        |keys: &[u8]| Op::Send { records: keys.iter().map(|key| RecordSpec { key: *key, value: None }).collect() };
+    let mut third = vec![RecordSpec { key: 0, value: None }; 6];
+    third[1] = RecordSpec { key: 1, value: Some(0) };
     let cut = |back, seed| Op::Cut { back, survival: Survival::Some, seed };
     let ops = [
         deleted(&[0; 3]),
@@ -60,7 +61,7 @@ fn log_recovers_when_active_segment_precedes_the_checkpointed_one() {
         Op::Send { records: third },
         Op::Compact,
         deleted(&[0; 5]),
-        Op::Send { records: vec![Sent { key: 0, value: None }, Sent { key: 0, value: Some(10) }] },
+        Op::Send { records: vec![RecordSpec { key: 0, value: None }, RecordSpec { key: 0, value: Some(10) }] },
         Op::Compact,
         cut(42, 101),
         deleted(&[0]),

@@ -32,19 +32,19 @@ fn long_random_scripts_match_the_model() {
 }
 
 fn run_seed(seed: u64) {
-    let shown = Shown(seed);
+    let seed_printer = SeedPrinter(seed);
     let mut random = Random(seed);
     let len = random.next() % 3000;
     let bytes: Vec<_> = (0..len).map(|_| random.next() as u8).collect();
     let (setup, ops) = decode(&bytes, OPS_MAX);
     run(&setup, &ops);
-    drop(shown);
+    drop(seed_printer);
 }
 
 /// Prints the seed if the test panics.
-struct Shown(u64);
+struct SeedPrinter(u64);
 
-impl Drop for Shown {
+impl Drop for SeedPrinter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("rerun this script with {SEED}={}", self.0);

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use thalweg::OnCorruption;
 
-use crate::content::Content;
-use crate::inspect::{Case, OUTCOMES, Outcome};
-use crate::mutation::{Extent, Mutation, mutations};
+use crate::content::DirectoryContent;
+use crate::inspect::{MutationCase, OUTCOMES, Outcome};
+use crate::mutation::{Coverage, Mutation, mutations};
 
 /// The time after which a case counts as hung. It is far more than any case needs.
-const HANG: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Number of worker threads.
 const WORKERS: usize = 2;
 
 /// Outcome counts, by kind of mutation and kind of file.
 #[derive(Default)]
-pub(crate) struct Table(BTreeMap<(&'static str, String), BTreeMap<Outcome, usize>>);
+pub(crate) struct OutcomeTable(BTreeMap<(&'static str, String), BTreeMap<Outcome, usize>>);
 
-impl Table {
+impl OutcomeTable {
     pub(crate) fn count(&self, outcome: Outcome) -> usize {
         self.0.values().filter_map(|row| row.get(&outcome)).sum()
     }
@@ -33,7 +33,7 @@ impl Table {
         self.0.values().flat_map(BTreeMap::values).sum()
     }
 
-    pub(crate) fn add(&mut self, other: Table) {
+    pub(crate) fn add(&mut self, other: OutcomeTable) {
         for (key, row) in other.0 {
             for (outcome, count) in row {
                 *self.0.entry(key.clone()).or_default().entry(outcome).or_default() += count;
@@ -68,14 +68,14 @@ fn kind(path: &Path) -> String {
     }
 }
 
-struct Job {
-    content: Arc<Content>,
+struct MutationJob {
+    content: Arc<DirectoryContent>,
     path: PathBuf,
     mutation: Mutation,
 }
 
 /// Returns the mutation cases for one directory.
-fn jobs(content: &Arc<Content>, extent: Extent, salt: usize) -> Vec<Job> {
+fn jobs(content: &Arc<DirectoryContent>, coverage: Coverage, salt: usize) -> Vec<MutationJob> {
     let files = &content.files.0;
     let others = |path: &Path| -> Vec<Vec<u8>> {
         // A segment from another partition would be undetectable, so swap in only segments from the same directory.
@@ -85,16 +85,16 @@ fn jobs(content: &Arc<Content>, extent: Extent, salt: usize) -> Vec<Job> {
     };
     let mut jobs = Vec::new();
     for (number, (path, good)) in files.iter().enumerate() {
-        for mutation in mutations(good, &others(path), extent, salt + number) {
-            jobs.push(Job { content: Arc::clone(content), path: path.clone(), mutation });
+        for mutation in mutations(good, &others(path), coverage, salt + number) {
+            jobs.push(MutationJob { content: Arc::clone(content), path: path.clone(), mutation });
         }
     }
-    match extent {
-        Extent::Sampled(count) => {
+    match coverage {
+        Coverage::Sampled(count) => {
             let step = (jobs.len() / count).max(1);
             let all_of_one = content.name == "closed" && content.on_corruption == OnCorruption::Fail;
-            let is_tried = |(at, job): &(usize, Job)| {
-                (at + salt).is_multiple_of(step) || all_of_one && job.mutation.is_of_the_whole_file()
+            let is_tried = |(at, job): &(usize, MutationJob)| {
+                (at + salt).is_multiple_of(step) || all_of_one && job.mutation.is_content_independent()
             };
             jobs.into_iter().enumerate().filter(is_tried).map(|(_, job)| job).collect()
         }
@@ -103,9 +103,9 @@ fn jobs(content: &Arc<Content>, extent: Extent, salt: usize) -> Vec<Job> {
 }
 
 /// Runs the selected mutations of a directory. Returns the outcome counts and the failures.
-pub(crate) fn run(content: Content, extent: Extent, salt: usize) -> (Table, Vec<String>) {
+pub(crate) fn run(content: DirectoryContent, coverage: Coverage, salt: usize) -> (OutcomeTable, Vec<String>) {
     let content = Arc::new(content);
-    let jobs = Arc::new(jobs(&content, extent, salt));
+    let jobs = Arc::new(jobs(&content, coverage, salt));
     let panics = watch_panics();
     let (sender, receiver) = mpsc::channel();
     let next = Arc::new(AtomicUsize::new(0));
@@ -126,10 +126,10 @@ pub(crate) fn run(content: Content, extent: Extent, salt: usize) -> (Table, Vec<
         });
     }
     drop(sender);
-    let (mut table, mut failures) = (Table::default(), Vec::new());
+    let (mut table, mut failures) = (OutcomeTable::default(), Vec::new());
     let mut done = 0;
     loop {
-        match receiver.recv_timeout(HANG) {
+        match receiver.recv_timeout(HANG_TIMEOUT) {
             Ok((key, outcome, failed)) => {
                 done += 1;
                 *table.0.entry(key).or_default().entry(outcome).or_default() += 1;
@@ -149,33 +149,33 @@ pub(crate) fn run(content: Content, extent: Extent, salt: usize) -> (Table, Vec<
     (table, failures)
 }
 
-impl Job {
+impl MutationJob {
     fn name(&self) -> String {
-        let Content { name, on_corruption, .. } = &*self.content;
+        let DirectoryContent { name, on_corruption, .. } = &*self.content;
         format!("{name}, on.corruption={on_corruption:?}, {}: {}", self.path.display(), self.mutation)
     }
 }
 
-type Tried = ((&'static str, String), Outcome, Vec<String>);
+type CaseResult = ((&'static str, String), Outcome, Vec<String>);
 
-fn try_one(dir: &Path, job: &Job) -> Tried {
-    let Job { content, path, mutation } = job;
-    content.files.lay_out(dir);
+fn try_one(dir: &Path, job: &MutationJob) -> CaseResult {
+    let MutationJob { content, path, mutation } = job;
+    content.files.write_to(dir);
     let key = (mutation.kind(), kind(path));
     if !mutation.apply(&dir.join(path), &content.files.0[path]) {
         return (key, Outcome::Harmless, Vec::new());
     }
-    let takes_away = matches!(
+    let removes_data = matches!(
         mutation,
         Mutation::Missing | Mutation::Empty | Mutation::Truncated(_) | Mutation::Directory | Mutation::Other(_)
     );
     let is_log = kind(path) == ".log";
-    let unvouched = content.vouches_for_nothing && takes_away && is_log;
+    let loss_undetectable = content.lacks_checkpoint && removes_data && is_log;
     let has_gaps = !content.files.0.contains_key(&path.with_file_name("thalweg-checkpoint"));
-    let moved = has_gaps
+    let base_offset_changed = has_gaps
         && is_log
         && matches!(mutation, Mutation::Flipped(bit) if in_base_offset(&content.files.0[path], bit / 8));
-    let mut case = Case::new(dir, content, (unvouched, moved));
+    let mut case = MutationCase::new(dir, content, loss_undetectable, base_offset_changed);
     let outcome = case.run();
     let failures = case.failures.iter().map(|failure| format!("{}: {failure}", job.name()));
     (key, outcome, failures.collect())

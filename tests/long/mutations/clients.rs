@@ -6,19 +6,19 @@ use std::time::Duration;
 use thalweg::{Broker, ErrorKind, Offset, ProducerConfig, ProducerRecord, RecoveryReport, TopicPartition};
 
 use crate::content::{Row, Rows, consumer};
-use crate::inspect::{Case, Outcome};
+use crate::inspect::{MutationCase, Outcome};
 
-impl Case<'_> {
+impl MutationCase<'_> {
     /// Checks that each committed offset is one that the group really committed, and that polls return the records that
     /// were sent.
-    pub(crate) fn consume(&mut self, broker: &Broker, whole: &BTreeSet<TopicPartition>, report: &RecoveryReport) {
+    pub(crate) fn consume(&mut self, broker: &Broker, intact: &BTreeSet<TopicPartition>, report: &RecoveryReport) {
         if self.committed.is_empty() {
             return;
         }
         let names: Vec<_> = self.committed.keys().cloned().collect();
         let mut consumer = match consumer(broker) {
             Ok(consumer) => consumer,
-            Err(error) => return self.place("consumer", &error),
+            Err(error) => return self.check_error_location("consumer", &error),
         };
         match consumer.committed(&names) {
             Ok(committed) => {
@@ -27,15 +27,15 @@ impl Case<'_> {
                 }
             }
             Err(error) => {
-                self.place("committed", &error);
-                self.note(Outcome::FoundByReading);
+                self.check_error_location("committed", &error);
+                self.record_outcome(Outcome::FoundByReading);
             }
         }
-        let there: Vec<_> = names.into_iter().filter(|name| broker.partition(name).is_ok()).collect();
-        if let Err(error) = consumer.assign(&there) {
-            return self.place("assign", &error);
+        let available: Vec<_> = names.into_iter().filter(|name| broker.partition(name).is_ok()).collect();
+        if let Err(error) = consumer.assign(&available) {
+            return self.check_error_location("assign", &error);
         }
-        self.poll_everything(&mut consumer, whole);
+        self.poll_everything(&mut consumer, intact);
     }
 
     fn check_committed(
@@ -50,7 +50,7 @@ impl Case<'_> {
         let changed = |partition: &TopicPartition| {
             let mut all = report.partitions.iter().filter(|recovery| recovery.partition == *partition);
             all.any(|recovery| recovery.cut.is_some() || recovery.moved_start.is_some())
-                || self.excused.contains_key(partition) && self.worst == Outcome::Cut
+                || self.reported_lost.contains_key(partition) && self.worst == Outcome::Truncated
                 || report.failed.iter().any(|error| error.partition() == Some(partition))
         };
         let end = broker.partition(name).and_then(|partition| partition.log_end());
@@ -59,14 +59,15 @@ impl Case<'_> {
         let is_latest = got == commits.last().copied();
         let is_older = changed(&offsets) && got.is_none_or(|got| commits.contains(&got));
         let gone = !report.failed.is_empty() && got.is_none();
-        self.check(self.unvouched || self.moved || is_latest || is_older || clamped || gone, || {
-            format!("{name}: committed {got:?} of {commits:?}")
-        });
-        let behind = matches!((got, end), (Some(got), Ok(end)) if end < got);
-        self.check(!behind, || format!("{name}: the committed offset {got:?} is beyond the log end"));
+        self.check(
+            self.loss_undetectable || self.base_offset_changed || is_latest || is_older || clamped || gone,
+            || format!("{name}: committed {got:?} of {commits:?}"),
+        );
+        let is_beyond_end = matches!((got, end), (Some(got), Ok(end)) if end < got);
+        self.check(!is_beyond_end, || format!("{name}: the committed offset {got:?} is beyond the log end"));
     }
 
-    fn poll_everything(&mut self, consumer: &mut thalweg::Consumer, whole: &BTreeSet<TopicPartition>) {
+    fn poll_everything(&mut self, consumer: &mut thalweg::Consumer, intact: &BTreeSet<TopicPartition>) {
         let mut polled = BTreeMap::<TopicPartition, Rows>::new();
         let mut idle = 0;
         let mut failed = false;
@@ -81,7 +82,7 @@ impl Case<'_> {
                     }
                 }
                 Err(error) => {
-                    self.place("poll", &error);
+                    self.check_error_location("poll", &error);
                     failed = true;
                 }
             }
@@ -95,12 +96,13 @@ impl Case<'_> {
             let wrong = rows.iter().find(|(offset, row)| all.get(offset) != Some(row)).map(|(offset, _)| *offset);
             let first = rows.keys().next().copied().unwrap_or(0);
             let complete = rows.len() == all.range(first..).count();
-            self.check(wrong.is_none() || self.moved, || {
+            self.check(wrong.is_none() || self.base_offset_changed, || {
                 format!("{name}: a consumer gets a wrong record at {wrong:?}")
             });
-            self.check(complete || failed || self.unvouched || self.moved || !whole.contains(&name), || {
-                format!("{name}: the consumer skips records")
-            });
+            self.check(
+                complete || failed || self.loss_undetectable || self.base_offset_changed || !intact.contains(&name),
+                || format!("{name}: the consumer skips records"),
+            );
         }
     }
 
@@ -116,17 +118,22 @@ impl Case<'_> {
         });
         match sent {
             Ok(sent) => {
-                self.check(sent.offset == end, || format!("{name}: the record was appended at offset {} instead of {end}", sent.offset));
+                self.check(sent.offset == end, || {
+                    format!("{name}: the record was appended at offset {} instead of {end}", sent.offset)
+                });
                 let (key, value) = (Some(b"k".to_vec()), Some(value.into_bytes()));
                 let row = Row { key, value, headers: Vec::new(), timestamp: 5_000_000 + end };
                 self.rows.get_mut(name).unwrap().insert(sent.offset, row);
-                self.excused.entry(name.clone()).or_default().remove(&sent.offset);
+                self.reported_lost.entry(name.clone()).or_default().remove(&sent.offset);
             }
             Err(error) => {
-                self.place("append", &error);
-                let told = report.partitions.iter().any(|found| found.partition == *name && found.damage.is_some());
-                let in_the_way = matches!(error.kind(), ErrorKind::Io { .. });
-                self.check(told || !report.is_whole() || in_the_way, || format!("{name}: an append fails unexpectedly: {error}"));
+                self.check_error_location("append", &error);
+                let is_reported =
+                    report.partitions.iter().any(|found| found.partition == *name && found.damage.is_some());
+                let is_io_error = matches!(error.kind(), ErrorKind::Io { .. });
+                self.check(is_reported || !report.is_whole() || is_io_error, || {
+                    format!("{name}: an append fails unexpectedly: {error}")
+                });
             }
         }
     }
@@ -139,9 +146,9 @@ impl Case<'_> {
             match committed {
                 Ok(()) => self.committed.get_mut(&name).unwrap().push(end),
                 Err(error) => {
-                    self.place("commit", &error);
-                    let refused = !report.is_whole() || self.worst != Outcome::Harmless;
-                    self.check(refused, || format!("a commit fails unexpectedly: {error}"));
+                    self.check_error_location("commit", &error);
+                    let is_expected = !report.is_whole() || self.worst != Outcome::Harmless;
+                    self.check(is_expected, || format!("a commit fails unexpectedly: {error}"));
                 }
             }
         }

@@ -41,12 +41,12 @@ pub(crate) type Rows = BTreeMap<Offset, Row>;
 
 /// The files of a data directory, and the records and commits that it should contain.
 #[derive(Clone)]
-pub(crate) struct Content {
+pub(crate) struct DirectoryContent {
     pub(crate) name: &'static str,
     pub(crate) on_corruption: OnCorruption,
     /// Whether no checkpoint records where the logs ended, because the checkpoints are missing or date from before any
     /// append.
-    pub(crate) vouches_for_nothing: bool,
+    pub(crate) lacks_checkpoint: bool,
     pub(crate) files: Files,
     pub(crate) rows: BTreeMap<TopicPartition, Rows>,
     /// The offsets that the group committed for each partition, in order.
@@ -99,7 +99,7 @@ fn send(broker: &Broker, topic: &str, batches: &[usize]) -> Rows {
 
 /// Builds a cleanly closed directory with two topics and a group. Also returns its files from before any append, for
 /// their checkpoints.
-fn closed(dir: &Path, on_corruption: OnCorruption) -> (Content, Files) {
+fn closed(dir: &Path, on_corruption: OnCorruption) -> (DirectoryContent, Files) {
     let open = || Broker::open(dir).unwrap();
     let broker = open();
     let config = || TopicConfig::new().durability(Durability::Os).retention(None).on_corruption(on_corruption);
@@ -125,22 +125,22 @@ fn closed(dir: &Path, on_corruption: OnCorruption) -> (Content, Files) {
     drop(committing);
     broker.close().unwrap();
     let files = Files::read(dir);
-    (Content { name: "closed", on_corruption, vouches_for_nothing: false, files, rows, committed }, first)
+    (DirectoryContent { name: "closed", on_corruption, lacks_checkpoint: false, files, rows, committed }, first)
 }
 
 /// Returns directories written by this engine, for each way of shutting down and each `on.corruption` policy.
-pub(crate) fn own() -> Vec<Content> {
+pub(crate) fn engine_directories() -> Vec<DirectoryContent> {
     let mut all = Vec::new();
     for on_corruption in [OnCorruption::Fail, OnCorruption::Truncate, OnCorruption::Quarantine] {
         let dir = tempfile::tempdir().unwrap();
         let (closed, first) = closed(dir.path(), on_corruption);
-        let mut killed = Content { name: "killed", ..closed.clone() };
+        let mut killed = DirectoryContent { name: "killed", ..closed.clone() };
         killed.files.0.remove(Path::new(CLEAN_MARK)).unwrap();
-        let mut with_first = Content { name: "first checkpoint", vouches_for_nothing: true, ..killed.clone() };
+        let mut with_first = DirectoryContent { name: "first checkpoint", lacks_checkpoint: true, ..killed.clone() };
         for (path, content) in with_first.files.0.iter_mut().filter(|(path, _)| path.ends_with(CHECKPOINT)) {
             content.clone_from(&first.0[path]);
         }
-        let mut without = Content { name: "no checkpoint", vouches_for_nothing: true, ..killed.clone() };
+        let mut without = DirectoryContent { name: "no checkpoint", lacks_checkpoint: true, ..killed.clone() };
         without.files.0.retain(|path, _| !path.ends_with(CHECKPOINT));
         all.extend([closed, killed, with_first, without]);
     }
@@ -149,7 +149,7 @@ pub(crate) fn own() -> Vec<Content> {
 
 /// Returns a directory of partitions that Kafka wrote. The expected records are those read before any mutation; other
 /// tests check that they are correct.
-pub(crate) fn kafkas() -> Content {
+pub(crate) fn kafka_directory() -> DirectoryContent {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/kafka-4.2.1");
     let mut files = Files::default();
     files.0.insert("meta.properties".into(), b"version=1\nnode.id=1\n".to_vec());
@@ -159,7 +159,7 @@ pub(crate) fn kafkas() -> Content {
         }
     }
     let dir = tempfile::tempdir().unwrap();
-    files.lay_out(dir.path());
+    files.write_to(dir.path());
     let broker = Broker::open(dir.path()).unwrap();
     let mut rows = BTreeMap::new();
     for topic in broker.topics() {
@@ -171,5 +171,5 @@ pub(crate) fn kafkas() -> Content {
         }
     }
     let on_corruption = OnCorruption::Fail;
-    Content { name: "Kafka's", on_corruption, vouches_for_nothing: true, files, rows, committed: BTreeMap::new() }
+    DirectoryContent { name: "Kafka's", on_corruption, lacks_checkpoint: true, files, rows, committed: BTreeMap::new() }
 }

@@ -28,7 +28,7 @@ impl Files {
     }
 
     /// Replaces the content of `dir` with these files.
-    pub(crate) fn lay_out(&self, dir: &Path) {
+    pub(crate) fn write_to(&self, dir: &Path) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() { fs::remove_dir_all(path).unwrap() } else { fs::remove_file(path).unwrap() }

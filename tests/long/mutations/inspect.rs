@@ -8,20 +8,20 @@ use thalweg::{Broker, DumpOptions, ErrorKind, FetchOptions, Offset, OffsetSpec, 
 use thalweg::{RecoveryReport, Severity, TopicPartition, dump, verify};
 
 use crate::batches::compare_batches;
-use crate::content::{Content, Row, Rows};
+use crate::content::{DirectoryContent, Row, Rows};
 use crate::files::Files;
 
 /// The effect of a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
     /// All records are intact, but `verify` reported a problem.
-    Whole,
+    IntactWithWarning,
     /// The log was truncated at its end or its start.
-    Cut,
+    Truncated,
     /// A partition is readable except for the damaged part, and rejects appends.
     Damaged,
     /// A partition, a topic or the directory fails to open.
-    Refused,
+    OpenFailed,
     /// Opening succeeded, but a read reported the damage.
     FoundByReading,
     /// The mutation went unnoticed, and no record is missing.
@@ -29,44 +29,49 @@ pub(crate) enum Outcome {
 }
 
 pub(crate) const OUTCOMES: [(Outcome, &str); 6] = [
-    (Outcome::Whole, "whole"),
-    (Outcome::Cut, "cut"),
+    (Outcome::IntactWithWarning, "whole"),
+    (Outcome::Truncated, "cut"),
     (Outcome::Damaged, "damaged"),
-    (Outcome::Refused, "refused"),
+    (Outcome::OpenFailed, "refused"),
     (Outcome::FoundByReading, "when read"),
     (Outcome::Harmless, "harmless"),
 ];
 
 /// A test case: one directory with one mutation.
-pub(crate) struct Case<'a> {
+pub(crate) struct MutationCase<'a> {
     dir: &'a Path,
     /// The expected records, including those that the test has appended.
     pub(crate) rows: BTreeMap<TopicPartition, Rows>,
     pub(crate) committed: BTreeMap<TopicPartition, Vec<Offset>>,
     /// The offsets that recovery reported as lost.
-    pub(crate) excused: BTreeMap<TopicPartition, BTreeSet<Offset>>,
+    pub(crate) reported_lost: BTreeMap<TopicPartition, BTreeSet<Offset>>,
     /// The offsets that were read successfully, and must therefore stay readable.
     read: BTreeMap<TopicPartition, BTreeSet<Offset>>,
     pub(crate) worst: Outcome,
     /// Whether the mutation removed data that no checkpoint covers, so that the loss cannot be detected.
-    pub(crate) unvouched: bool,
+    pub(crate) loss_undetectable: bool,
     /// Whether the mutation changed a base offset in a log that may have gaps. If no batch follows, nothing contradicts
     /// the new offset.
-    pub(crate) moved: bool,
+    pub(crate) base_offset_changed: bool,
     pub(crate) failures: Vec<String>,
 }
 
-impl<'a> Case<'a> {
-    pub(crate) fn new(dir: &'a Path, content: &'a Content, (unvouched, moved): (bool, bool)) -> Self {
-        Case {
+impl<'a> MutationCase<'a> {
+    pub(crate) fn new(
+        dir: &'a Path,
+        content: &'a DirectoryContent,
+        loss_undetectable: bool,
+        base_offset_changed: bool,
+    ) -> Self {
+        MutationCase {
             dir,
             rows: content.rows.clone(),
             committed: content.committed.clone(),
-            excused: BTreeMap::new(),
+            reported_lost: BTreeMap::new(),
             read: BTreeMap::new(),
             worst: Outcome::Harmless,
-            unvouched,
-            moved,
+            loss_undetectable,
+            base_offset_changed,
             failures: Vec::new(),
         }
     }
@@ -78,29 +83,29 @@ impl<'a> Case<'a> {
         let before = Files::read(self.dir);
         self.session(&before);
         if let Err(error) = verify(self.dir) {
-            self.place("verify", &error);
+            self.check_error_location("verify", &error);
         }
         let outcome = self.worst;
         self.session(&Files::read(self.dir));
         let seen = verified.as_ref().map_or(Some(Severity::Error), |found| found.worst()) >= Some(Severity::Warning);
         match outcome {
-            Outcome::Harmless if seen => Outcome::Whole,
+            Outcome::Harmless if seen => Outcome::IntactWithWarning,
             Outcome::Harmless => Outcome::Harmless,
             outcome => {
-                self.check(seen || self.unvouched, || "verify reported no problem".to_owned());
+                self.check(seen || self.loss_undetectable, || "verify reported no problem".to_owned());
                 outcome
             }
         }
     }
 
-    pub(crate) fn check(&mut self, holds: bool, failure: impl FnOnce() -> String) {
-        if !holds && self.failures.len() < 5 {
+    pub(crate) fn check(&mut self, is_ok: bool, failure: impl FnOnce() -> String) {
+        if !is_ok && self.failures.len() < 5 {
             self.failures.push(failure());
         }
     }
 
     /// Checks that an error names its file and, for a corrupt record, the file position.
-    pub(crate) fn place(&mut self, what: &str, error: &thalweg::Error) {
+    pub(crate) fn check_error_location(&mut self, what: &str, error: &thalweg::Error) {
         let has_pos = !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) || error.file_pos().is_some();
         let has_file = error.file().is_some() || matches!(error.kind(), ErrorKind::NotADataDirectory { .. });
         self.check(has_file && has_pos, || format!("{what}: the error does not name the file or position: {error}"));
@@ -125,84 +130,84 @@ impl<'a> Case<'a> {
         let broker = match Broker::open(self.dir) {
             Ok(broker) => broker,
             Err(error) => {
-                self.place("open", &error);
-                self.note(Outcome::Refused);
+                self.check_error_location("open", &error);
+                self.record_outcome(Outcome::OpenFailed);
                 return;
             }
         };
         let report = broker.recovery().clone();
-        self.note_report(&report);
+        self.record_report(&report);
         let partitions: Vec<_> = self.rows.keys().cloned().collect();
-        let mut whole = BTreeSet::new();
+        let mut intact = BTreeSet::new();
         for name in &partitions {
-            if self.look_at(&broker, name, &report) {
-                whole.insert(name.clone());
+            if self.check_partition(&broker, name, &report) {
+                intact.insert(name.clone());
             }
         }
-        self.consume(&broker, &whole, &report);
+        self.consume(&broker, &intact, &report);
         for name in &partitions {
             self.append(&broker, name, &report);
         }
         self.commit(&broker, &report);
         if let Err(error) = broker.close() {
-            self.place("close", &error);
+            self.check_error_location("close", &error);
         }
         self.check_unchanged(before, &report);
     }
 
-    pub(crate) fn note(&mut self, outcome: Outcome) {
+    pub(crate) fn record_outcome(&mut self, outcome: Outcome) {
         let rank = |outcome: Outcome| match outcome {
-            Outcome::Harmless | Outcome::Whole => 0,
+            Outcome::Harmless | Outcome::IntactWithWarning => 0,
             Outcome::FoundByReading => 1,
-            Outcome::Cut => 2,
+            Outcome::Truncated => 2,
             Outcome::Damaged => 3,
-            Outcome::Refused => 4,
+            Outcome::OpenFailed => 4,
         };
         if rank(self.worst) < rank(outcome) {
             self.worst = outcome;
         }
     }
 
-    fn note_report(&mut self, report: &RecoveryReport) {
+    fn record_report(&mut self, report: &RecoveryReport) {
         for error in &report.failed {
-            self.place("not opened", error);
-            self.note(Outcome::Refused);
+            self.check_error_location("not opened", error);
+            self.record_outcome(Outcome::OpenFailed);
         }
         for PartitionRecovery { partition, cut, moved_start, damage, .. } in &report.partitions {
             if let Some(error) = damage {
-                self.place("damage", error);
-                self.note(Outcome::Damaged);
+                self.check_error_location("damage", error);
+                self.record_outcome(Outcome::Damaged);
             }
             if cut.is_some() || moved_start.is_some() {
-                self.note(Outcome::Cut);
+                self.record_outcome(Outcome::Truncated);
             }
-            let excused = self.excused.entry(partition.clone()).or_default();
+            let reported_lost = self.reported_lost.entry(partition.clone()).or_default();
             let offsets = self.rows.get(partition).into_iter().flat_map(|rows| rows.keys().copied());
             let is_lost = |offset: &Offset| {
                 cut.as_ref().is_some_and(|cut| cut.log_end <= *offset)
                     || moved_start.is_some_and(|(_, to)| *offset < to)
             };
-            excused.extend(offsets.filter(is_lost));
+            reported_lost.extend(offsets.filter(is_lost));
         }
     }
 
     /// Reads a partition by offset and by timestamp. Returns whether all its records are present.
-    fn look_at(&mut self, broker: &Broker, name: &TopicPartition, report: &RecoveryReport) -> bool {
+    fn check_partition(&mut self, broker: &Broker, name: &TopicPartition, report: &RecoveryReport) -> bool {
         let partition = match broker.partition(name).and_then(|partition| partition.log_end().map(|_| partition)) {
             Ok(partition) => partition,
             Err(error) => {
-                let told = !report.failed.is_empty() || !report.ignored.is_empty();
-                self.check(told, || format!("{name} is missing, but recovery reported nothing: {error}"));
-                self.note(Outcome::Refused);
+                let is_reported = !report.failed.is_empty() || !report.ignored.is_empty();
+                self.check(is_reported, || format!("{name} is missing, but recovery reported nothing: {error}"));
+                self.record_outcome(Outcome::OpenFailed);
                 return false;
             }
         };
         let (found, errors) = self.fetch_everything(name, &partition);
-        let excused = self.excused.get(name).cloned().unwrap_or_default();
+        let reported_lost = self.reported_lost.get(name).cloned().unwrap_or_default();
         let expected: BTreeSet<_> = self.rows[name].keys().copied().collect();
         let lost: Vec<_> = expected.iter().filter(|offset| !found.contains(offset)).collect();
-        let silent: Vec<_> = lost.iter().filter(|at| !errors.contains(at) && !excused.contains(at)).collect();
-        self.check(self.unvouched || self.moved || silent.is_empty(), || {
+        let silent: Vec<_> = lost.iter().filter(|at| !errors.contains(at) && !reported_lost.contains(at)).collect();
+        self.check(self.loss_undetectable || self.base_offset_changed || silent.is_empty(), || {
             format!("{name}: offsets {silent:?} are missing without an error")
         });
         let before = self.read.entry(name.clone()).or_default();
@@ -237,18 +242,20 @@ impl<'a> Case<'a> {
                         self.check(offset < next, || format!("{name}: a fetch at offset {offset} makes no progress"));
                         let rows: Rows = records.iter().map(|record| (record.offset(), Row::of(&record))).collect();
                         let expected = self.rows[name].range(offset..next.max(offset));
-                        let expected =
-                            expected.filter(|(at, _)| !self.unvouched || self.moved || rows.contains_key(at));
+                        let expected = expected.filter(|(at, _)| {
+                            !self.loss_undetectable || self.base_offset_changed || rows.contains_key(at)
+                        });
                         let expected: Rows = expected.map(|(at, row)| (*at, row.clone())).collect();
-                        let moved = self.moved && rows.values().all(|row| self.rows[name].values().any(|at| at == row));
-                        self.check(rows == expected || moved, || {
+                        let base_offset_changed = self.base_offset_changed
+                            && rows.values().all(|row| self.rows[name].values().any(|at| at == row));
+                        self.check(rows == expected || base_offset_changed, || {
                             format!("{name}: a fetch of {max_bytes} at {offset} gives {rows:?}, not {expected:?}")
                         });
                         found.extend(rows.keys());
                     }
                     Err(error) => {
-                        self.place("fetch", &error);
-                        self.note(Outcome::FoundByReading);
+                        self.check_error_location("fetch", &error);
+                        self.record_outcome(Outcome::FoundByReading);
                         errors.insert(offset);
                     }
                 }
@@ -259,17 +266,17 @@ impl<'a> Case<'a> {
 
     /// Checks lookups by timestamp. Each must find the first readable record at or after the time, or fail if some
     /// records are unreadable.
-    fn list_by_time(&mut self, name: &TopicPartition, partition: &Partition, found: &BTreeSet<Offset>, whole: bool) {
+    fn list_by_time(&mut self, name: &TopicPartition, partition: &Partition, found: &BTreeSet<Offset>, intact: bool) {
         let rows: Vec<_> = self.rows[name].iter().filter(|(offset, _)| found.contains(offset)).collect();
         let rows: Vec<_> = rows.into_iter().map(|(offset, row)| (*offset, row.timestamp)).collect();
         let times: BTreeSet<_> = rows.iter().flat_map(|(_, time)| [time - 1, *time, time + 1]).collect();
         for time in times {
             let expected = rows.iter().find(|(_, other)| time <= *other).map(|(offset, _)| *offset);
-            self.check_listed(name, partition, OffsetSpec::Timestamp(time), expected, whole);
+            self.check_listed(name, partition, OffsetSpec::Timestamp(time), expected, intact);
         }
         let largest = rows.iter().map(|(_, time)| *time).max();
         let expected = rows.iter().find(|(_, time)| Some(*time) == largest).map(|(offset, _)| *offset);
-        self.check_listed(name, partition, OffsetSpec::MaxTimestamp, expected, whole);
+        self.check_listed(name, partition, OffsetSpec::MaxTimestamp, expected, intact);
     }
 
     fn check_listed(
@@ -278,25 +285,25 @@ impl<'a> Case<'a> {
         partition: &Partition,
         spec: OffsetSpec,
         expected: Option<Offset>,
-        whole: bool,
+        intact: bool,
     ) {
         match partition.list_offset(spec) {
             Ok(listed) => {
                 let listed = listed.map(|listed| listed.offset);
                 // After a batch with a corrupt size, a timestamp lookup can find records that a fetch cannot.
-                let is_all = self.best(name, spec) == listed;
-                let holds = listed == expected || is_all || self.moved || self.unvouched;
-                self.check(holds, || format!("{name}: {spec:?} is at {listed:?}, not {expected:?}"));
+                let is_all = self.expected_if_intact(name, spec) == listed;
+                let is_ok = listed == expected || is_all || self.base_offset_changed || self.loss_undetectable;
+                self.check(is_ok, || format!("{name}: {spec:?} is at {listed:?}, not {expected:?}"));
             }
             Err(error) => {
-                self.check(!whole, || format!("{name}: {spec:?}: {error}"));
-                self.place("list offset", &error);
+                self.check(!intact, || format!("{name}: {spec:?}: {error}"));
+                self.check_error_location("list offset", &error);
             }
         }
     }
 
     /// Returns the expected lookup result if all records were readable.
-    fn best(&self, name: &TopicPartition, spec: OffsetSpec) -> Option<Offset> {
+    fn expected_if_intact(&self, name: &TopicPartition, spec: OffsetSpec) -> Option<Offset> {
         let rows = &self.rows[name];
         let time = match spec {
             OffsetSpec::Timestamp(time) => time,

@@ -19,9 +19,9 @@ mod files;
 mod inspect;
 mod mutation;
 
-use campaign::{Table, run};
+use campaign::{OutcomeTable, run};
 use inspect::Outcome;
-use mutation::{Extent, is_root};
+use mutation::{Coverage, is_root};
 use thalweg::OnCorruption;
 
 /// Defends D6.
@@ -31,15 +31,15 @@ fn corrupting_any_file_never_yields_a_wrong_record() {
     if is_root() {
         println!("skipped the permission mutations, because this user can read every file");
     }
-    let (mut sum, mut failures) = (Table::default(), Vec::new());
-    for (number, content) in content::own().into_iter().chain([content::kafkas()]).enumerate() {
+    let (mut sum, mut failures) = (OutcomeTable::default(), Vec::new());
+    for (number, content) in content::engine_directories().into_iter().chain([content::kafka_directory()]).enumerate() {
         let title = format!("{}, on.corruption={:?}", content.name, content.on_corruption);
-        let extent = match content.on_corruption {
-            _ if !all => Extent::Sampled(45),
-            OnCorruption::Fail => Extent::Full,
-            _ => Extent::Bytes,
+        let coverage = match content.on_corruption {
+            _ if !all => Coverage::Sampled(45),
+            OnCorruption::Fail => Coverage::Full,
+            _ => Coverage::Bytes,
         };
-        let (table, failed) = run(content, extent, number);
+        let (table, failed) = run(content, coverage, number);
         if all {
             table.print(&title);
             println!("{} failures: {:#?}", failed.len(), failed.iter().take(10).collect::<Vec<_>>());
@@ -49,7 +49,9 @@ fn corrupting_any_file_never_yields_a_wrong_record() {
     }
     sum.print("all directories");
     assert!(failures.is_empty(), "{} failures: {:#?}", failures.len(), failures.iter().take(20).collect::<Vec<_>>());
-    for outcome in [Outcome::Cut, Outcome::Damaged, Outcome::Refused, Outcome::FoundByReading, Outcome::Harmless] {
+    for outcome in
+        [Outcome::Truncated, Outcome::Damaged, Outcome::OpenFailed, Outcome::FoundByReading, Outcome::Harmless]
+    {
         assert!(sum.count(outcome) > 5, "outcome {outcome:?} is too rare: the mutations do not exercise it");
     }
 }

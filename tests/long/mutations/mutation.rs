@@ -45,7 +45,7 @@ impl Mutation {
     }
 
     /// Returns whether the mutation is independent of the file's content.
-    pub(crate) fn is_of_the_whole_file(&self) -> bool {
+    pub(crate) fn is_content_independent(&self) -> bool {
         matches!(self, Mutation::Missing | Mutation::Empty | Mutation::Directory | Mutation::NoPermission)
     }
 
@@ -62,7 +62,7 @@ impl Mutation {
                 return true;
             }
             Mutation::NoPermission => {
-                return forbid(path);
+                return remove_permissions(path);
             }
             changed => changed.bytes(good),
         };
@@ -112,7 +112,7 @@ fn fill(bytes: &mut [u8], seed: u64) {
 
 /// How many of the mutations of a file are tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Extent {
+pub(crate) enum Coverage {
     /// Flips every bit, and tries every truncation length.
     Full,
     /// Flips one bit of every byte, and tries every truncation length.
@@ -123,7 +123,7 @@ pub(crate) enum Extent {
 
 /// Returns the mutations of a file with content `good`. `others` are the files of the same kind, and `salt` varies the
 /// sampled positions.
-pub(crate) fn mutations(good: &[u8], others: &[Vec<u8>], extent: Extent, salt: usize) -> Vec<Mutation> {
+pub(crate) fn mutations(good: &[u8], others: &[Vec<u8>], coverage: Coverage, salt: usize) -> Vec<Mutation> {
     let len = good.len();
     let mut all = vec![Mutation::Missing, Mutation::Empty, Mutation::Directory];
     if !is_root() {
@@ -135,15 +135,15 @@ pub(crate) fn mutations(good: &[u8], others: &[Vec<u8>], extent: Extent, salt: u
         [1, 4, 17, 61, 100, 200, len].into_iter().filter(|tail| (1..=len).contains(tail)).map(Mutation::ZeroTail),
     );
     all.extend([1, 61, 5000].map(Mutation::Grown));
-    let seeds = if extent == Extent::Full { 40 } else { 3 };
+    let seeds = if coverage == Coverage::Full { 40 } else { 3 };
     for seed in 0..seeds {
         let at = (seed * 7919 + salt) % len.max(1);
         all.push(Mutation::Random(0, len, seed as u64));
         all.push(Mutation::Random(at, (at + 16).min(len), seed as u64));
         all.push(Mutation::Appended(1 + seed * 37, seed as u64));
     }
-    let bits = (0..len * 8).filter(|bit| match extent {
-        Extent::Full => true,
+    let bits = (0..len * 8).filter(|bit| match coverage {
+        Coverage::Full => true,
         _ => bit % 8 == (bit / 8 + salt) % 8,
     });
     all.extend(bits.map(Mutation::Flipped));
@@ -155,12 +155,12 @@ pub(crate) fn is_root() -> bool {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x");
     fs::write(&path, "x").unwrap();
-    !forbid(&path) || fs::read(path).is_ok()
+    !remove_permissions(&path) || fs::read(path).is_ok()
 }
 
 /// Removes all permissions from a file. Returns false on platforms without Unix permissions.
 #[cfg(unix)]
-fn forbid(path: &Path) -> bool {
+fn remove_permissions(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
 
     fs::set_permissions(path, fs::Permissions::from_mode(0o0)).unwrap();
@@ -168,6 +168,6 @@ fn forbid(path: &Path) -> bool {
 }
 
 #[cfg(not(unix))]
-fn forbid(_path: &Path) -> bool {
+fn remove_permissions(_path: &Path) -> bool {
     false
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Consumer, ConsumerConfig, Offset, OffsetAndMetadata};
 
-use super::op::{At, PARTITIONS};
-use super::run::{GROUP, Run, TOPIC, name};
+use super::op::{PARTITIONS, ScriptOffset};
+use super::run::{GROUP, ScriptRun, TOPIC, name};
 
 const POLL_RECORDS_MAX: usize = 5;
 
-impl Run {
+impl ScriptRun {
     fn consumer(&mut self) -> &mut Consumer {
         self.consumer.get_or_insert_with(|| {
             let config = ConsumerConfig::new()
@@ -36,18 +36,25 @@ impl Run {
         assert!(polled.len() <= POLL_RECORDS_MAX);
         let before: Vec<_> = (0..PARTITIONS).map(|number| self.next(number)).collect();
         let bounds: Vec<_> = self.logs.iter().map(|log| log.start..log.end()).collect();
-        let is_in = |number: usize| bounds[number].start <= before[number] && before[number] <= bounds[number].end;
-        let is_behind = |number: usize| bounds[number].contains(&before[number]);
+        let is_in_range =
+            |number: usize| bounds[number].start <= before[number] && before[number] <= bounds[number].end;
+        let has_lag = |number: usize| bounds[number].contains(&before[number]);
         if polled.is_empty() {
-            assert!(!(0..PARTITIONS).any(is_behind), "the poll is empty although records are available at positions {before:?}");
+            assert!(
+                !(0..PARTITIONS).any(has_lag),
+                "the poll is empty although records are available at positions {before:?}"
+            );
         } else {
-            assert!((0..PARTITIONS).any(|number| is_behind(number) || before[number] < bounds[number].start));
+            assert!((0..PARTITIONS).any(|number| has_lag(number) || before[number] < bounds[number].start));
         }
         let mut after: Vec<_> = (0..PARTITIONS).map(|number| self.position(number)).collect();
         for (partition, records) in polled.partitions() {
             let number = partition.partition() as usize;
             let first = records.iter().next().unwrap().offset();
-            assert!(first == before[number] || (!is_in(number) && first == bounds[number].start), "{first} {before:?}");
+            assert!(
+                first == before[number] || (!is_in_range(number) && first == bounds[number].start),
+                "{first} {before:?}"
+            );
             self.compare_records(number, first, records);
             assert_eq!(after[number], records.next_offset());
             after[number] = before[number];
@@ -56,7 +63,7 @@ impl Run {
         for (number, after) in after.into_iter().enumerate() {
             let has_records = polled.partitions().any(|(partition, _)| partition == &name(number));
             if !has_records {
-                let is_reset = !is_in(number) && after == bounds[number].start;
+                let is_reset = !is_in_range(number) && after == bounds[number].start;
                 assert!(after == before[number] || is_reset, "{number}: {after} {before:?}");
                 self.positions[number] = Some(after);
             }
@@ -77,7 +84,7 @@ impl Run {
         }
     }
 
-    pub(super) fn commit_offset(&mut self, number: usize, at: At, metadata_len: usize) {
+    pub(super) fn commit_offset(&mut self, number: usize, at: ScriptOffset, metadata_len: usize) {
         let log = &self.logs[number];
         let offset = at.offset(log.start, log.end());
         let committed = OffsetAndMetadata::new(offset).with_metadata("m".repeat(metadata_len));
@@ -99,7 +106,7 @@ impl Run {
         assert_eq!(offsets, self.committed);
     }
 
-    pub(super) fn seek(&mut self, number: usize, at: At) {
+    pub(super) fn seek(&mut self, number: usize, at: ScriptOffset) {
         let log = &self.logs[number];
         let offset = at.offset(log.start, log.end());
         let sought = self.consumer().seek(&name(number), offset);

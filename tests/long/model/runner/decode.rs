@@ -3,7 +3,7 @@
 use thalweg::{Durability, ReadMode};
 
 use super::input::Input;
-use super::op::{At, Behind, Loss, Op, PARTITIONS, Sent, Setup, Time, Wait};
+use super::op::{AfterLoss, CrashDamage, Op, PARTITIONS, RecordSpec, RecordTime, ScriptOffset, SendWait, Setup};
 
 /// The values from which a setup is chosen.
 pub mod choices {
@@ -74,47 +74,47 @@ fn partition(input: &mut Input<'_>) -> usize {
 }
 
 /// Decodes an offset: one byte normally, and two bytes to reach the extreme values.
-fn at(input: &mut Input<'_>) -> At {
+fn at(input: &mut Input<'_>) -> ScriptOffset {
     match input.byte() {
-        0xff => At(0xff00 | u16::from(input.byte())),
-        at => At(at.into()),
+        0xff => ScriptOffset(0xff00 | u16::from(input.byte())),
+        at => ScriptOffset(at.into()),
     }
 }
 
 fn send(input: &mut Input<'_>, count_max: usize) -> Op {
-    let wait = [Wait::Each, Wait::Flush, Wait::Nothing][input.below(3)];
+    let wait = [SendWait::Each, SendWait::Flush, SendWait::Nothing][input.below(3)];
     let count = 1 + input.below(count_max);
     let records = (0..count).map(|_| sent(input)).collect();
     Op::Send { records, wait }
 }
 
-fn sent(input: &mut Input<'_>) -> Sent {
+fn sent(input: &mut Input<'_>) -> RecordSpec {
     // One byte encodes three small numbers, so that the fuzzer has fewer bytes to explore.
     let small = input.byte();
     let value = usize::from(input.byte());
     let (from, ms) = (input.byte(), input.byte());
     let ms =
         if from % 2 == 0 { choices::TIME_MS[usize::from(ms) % choices::TIME_MS.len()] } else { u16::from(ms) << 8 };
-    Sent {
+    RecordSpec {
         partition: usize::from(small) % PARTITIONS,
         key: usize::from(small >> 1) % 8,
         value: if value < 200 { value } else { (value - 200) * 20 },
         headers: usize::from(small >> 4).saturating_sub(10),
-        time: if from < 0xc0 { Time::Past(ms) } else { Time::Future(ms) },
+        time: if from < 0xc0 { RecordTime::Past(ms) } else { RecordTime::Future(ms) },
     }
 }
 
-fn loss(input: &mut Input<'_>) -> Loss {
-    let behind = match input.below(6) {
-        0 => return Loss::Nothing,
+fn loss(input: &mut Input<'_>) -> CrashDamage {
+    let after_loss = match input.below(6) {
+        0 => return CrashDamage::Nothing,
         1 => {
             let (partition, count) = (partition(input), input.byte());
-            return Loss::Torn { partition, bytes: input.take(count.into()).to_vec() };
+            return CrashDamage::Torn { partition, bytes: input.take(count.into()).to_vec() };
         }
-        2 => return Loss::Unremoved { partition: partition(input), count: input.byte().into() },
-        3 => Behind::Nothing,
-        4 => Behind::Zeros,
-        _ => Behind::Segments,
+        2 => return CrashDamage::Unremoved { partition: partition(input), count: input.byte().into() },
+        3 => AfterLoss::Nothing,
+        4 => AfterLoss::Zeros,
+        _ => AfterLoss::Segments,
     };
-    Loss::Cut { partition: partition(input), missing: usize::from(input.u16()) % 2000, behind }
+    CrashDamage::Cut { partition: partition(input), missing: usize::from(input.u16()) % 2000, after_loss }
 }

@@ -19,7 +19,7 @@ impl Directory {
     pub fn create() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let dir = memory().join(format!("{PREFIX}{}-{number}", std::process::id()));
+        let dir = temp_root().join(format!("{PREFIX}{}-{number}", std::process::id()));
         let _ = fs::remove_dir_all(&dir); // left by an earlier process with the same id
         fs::create_dir(&dir).unwrap();
         Directory(dir)
@@ -83,10 +83,10 @@ fn keep_one_offsets_partition(dir: &Path) {
 
 /// Returns `/dev/shm` if it exists, or else the system's temporary directory. Also deletes the directories of exited
 /// processes, because a fuzzer exits without cleaning up.
-fn memory() -> PathBuf {
-    let memory = Path::new("/dev/shm");
-    let memory = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-    for entry in fs::read_dir(&memory).into_iter().flatten().flatten() {
+fn temp_root() -> PathBuf {
+    let temp_root = Path::new("/dev/shm");
+    let temp_root = if temp_root.is_dir() { temp_root.to_owned() } else { std::env::temp_dir() };
+    for entry in fs::read_dir(&temp_root).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
         let has_ended = |pid| Path::new("/proc/self").exists() && !Path::new(&format!("/proc/{pid}")).exists();
@@ -94,7 +94,7 @@ fn memory() -> PathBuf {
             let _ = fs::remove_dir_all(entry.path()); // another process may have removed it first
         }
     }
-    memory
+    temp_root
 }
 
 const PREFIX: &str = "thalweg-script-";

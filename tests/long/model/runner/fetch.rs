@@ -3,18 +3,18 @@
 use thalweg::{FetchOptions, Offset};
 
 use super::batches::compare_batches;
-use super::log::Answer;
-use super::op::At;
-use super::run::Run;
+use super::log::ExpectedFetch;
+use super::op::ScriptOffset;
+use super::run::ScriptRun;
 
-impl Run {
+impl ScriptRun {
     /// Fetches with the given byte limit, and then with two boundary limits: exactly the size returned, and one byte
     /// less.
-    pub(super) fn fetch(&self, number: usize, at: At, bytes_max: usize) {
+    pub(super) fn fetch(&self, number: usize, at: ScriptOffset, bytes_max: usize) {
         let log = &self.logs[number];
         let offset = at.offset(log.start, log.end());
-        let Some(answer) = self.fetch_at(number, offset, bytes_max) else { return };
-        for bytes_max in [answer.len, answer.len.saturating_sub(1)] {
+        let Some(result) = self.fetch_at(number, offset, bytes_max) else { return };
+        for bytes_max in [result.len, result.len.saturating_sub(1)] {
             self.fetch_at(number, offset, bytes_max);
         }
     }
@@ -24,7 +24,7 @@ impl Run {
         let log = &self.logs[number];
         let mut offset = log.start;
         while offset < log.end() {
-            let next = self.fetch_at(number, offset, bytes_max).map_or(offset, |answer| answer.next_offset);
+            let next = self.fetch_at(number, offset, bytes_max).map_or(offset, |result| result.next_offset);
             assert!(offset < next, "a fetch should return the first batch regardless of the byte limit");
             offset = next;
         }
@@ -32,7 +32,7 @@ impl Run {
     }
 
     /// Fetches and compares with the model. Returns the expected result, or `None` if the fetch was expected to fail.
-    fn fetch_at(&self, number: usize, offset: Offset, bytes_max: usize) -> Option<Answer> {
+    fn fetch_at(&self, number: usize, offset: Offset, bytes_max: usize) -> Option<ExpectedFetch> {
         let log = &self.logs[number];
         let fetched = self.partition(number).fetch(offset, &FetchOptions::new().max_bytes(bytes_max));
         let expected = match log.fetch(offset, bytes_max) {

@@ -2,14 +2,14 @@
 
 use thalweg::{ErrorKind, Offset, Timestamp};
 
-use super::op::{Sabotage, Setup};
+use super::op::{InjectedBug, Setup};
 use super::record::{Batch, OpenBatch, Record};
 
 /// The model of a partition, including the records that its producer has buffered.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub setup: Setup,
-    pub sabotage: Sabotage,
+    pub injected_bug: InjectedBug,
     /// The log start offset.
     pub start: Offset,
     /// The segments. There is at least one, and the last one is active.
@@ -48,17 +48,17 @@ impl Segment {
 
 /// The expected result of a fetch.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ExpectedFetch {
     /// Total size of the batches in bytes.
     pub len: usize,
     pub next_offset: Offset,
 }
 
 impl Log {
-    pub fn new(setup: &Setup, sabotage: Sabotage) -> Self {
+    pub fn new(setup: &Setup, injected_bug: InjectedBug) -> Self {
         Log {
             setup: setup.clone(),
-            sabotage,
+            injected_bug,
             start: 0,
             segments: vec![Segment { base: 0, batches: Vec::new() }],
             synced: 0,
@@ -106,9 +106,9 @@ impl Log {
         }
         self.segments.last_mut().unwrap().batches.push(batch);
         self.records.extend(records);
-        match self.sabotage {
-            Sabotage::ForgetRecord => drop(self.records.pop()),
-            Sabotage::ChangeRecord => self.records.last_mut().unwrap().value = Some(b"changed".to_vec()),
+        match self.injected_bug {
+            InjectedBug::ForgetRecord => drop(self.records.pop()),
+            InjectedBug::ChangeRecord => self.records.last_mut().unwrap().value = Some(b"changed".to_vec()),
             _ => {}
         }
     }
@@ -119,21 +119,21 @@ impl Log {
         let Some(first) = active.batches.first() else { return false };
         let full = active.size() + batch.size > self.setup.segment_bytes;
         let waited = batch.max_timestamp - first.max_timestamp;
-        (full && self.sabotage != Sabotage::NeverRoll) || waited > self.setup.segment_ms as Timestamp
+        (full && self.injected_bug != InjectedBug::NeverRoll) || waited > self.setup.segment_ms as Timestamp
     }
 
     /// Returns the expected fetch result: whole batches from the one that contains `offset`, up to `bytes_max` but at
     /// least one.
-    pub fn fetch(&self, offset: Offset, bytes_max: usize) -> Result<Answer, ErrorKind> {
+    pub fn fetch(&self, offset: Offset, bytes_max: usize) -> Result<ExpectedFetch, ErrorKind> {
         self.check_offset(offset, self.start)?;
-        let mut answer = Answer { len: 0, next_offset: offset };
+        let mut result = ExpectedFetch { len: 0, next_offset: offset };
         for batch in self.batches().filter(|batch| offset < batch.end) {
-            if answer.len > 0 && answer.len + batch.size > bytes_max {
+            if result.len > 0 && result.len + batch.size > bytes_max {
                 break;
             }
-            answer = Answer { len: answer.len + batch.size, next_offset: batch.end };
+            result = ExpectedFetch { len: result.len + batch.size, next_offset: batch.end };
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Fails with `OffsetOutOfRange` unless `offset` is in `from..=end`.

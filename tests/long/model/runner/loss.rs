@@ -6,7 +6,7 @@ use thalweg::Offset;
 
 use super::directory::{CHECKPOINT, Files};
 use super::log::Log;
-use super::op::{Behind, Sabotage};
+use super::op::{AfterLoss, InjectedBug};
 
 /// The values in a partition's checkpoint file.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +38,12 @@ impl Log {
         content.truncate(segment.size());
         content.extend_from_slice(&torn);
         content.resize(len, 0);
-        self.cut_of(content, segment.size())
+        self.truncated_len(content, segment.size())
     }
 
     /// Returns how many bytes recovery reports as truncated from a file whose batches end at `end`. Preallocated zeros
     /// do not count.
-    fn cut_of(&self, content: &[u8], end: usize) -> usize {
+    fn truncated_len(&self, content: &[u8], end: usize) -> usize {
         let zeros = content[end..].iter().rev().take_while(|byte| **byte == 0).count();
         match end + zeros == content.len() {
             true => 0,
@@ -53,7 +53,7 @@ impl Log {
 
     /// Restores the files of the last `count` removed segments, except the index files of the first, which are deleted
     /// earlier. The model is unchanged, because opening the log deletes everything below its start again.
-    pub fn bring_back(&self, partition: &Path, files: &mut Files, before: &Files, count: usize) {
+    pub fn restore_removed_segments(&self, partition: &Path, files: &mut Files, before: &Files, count: usize) {
         let kept_count = self.removed.len() - count % (self.removed.len() + 1);
         for (number, segment) in self.removed[kept_count..].iter().enumerate() {
             let log = log_path(partition, segment.base);
@@ -70,28 +70,28 @@ impl Log {
         }
     }
 
-    /// Removes the last `missing` bytes of the log, but none that belong to records below `promised`. The model keeps
+    /// Removes the last `missing` bytes of the log, but none that belong to records below `durable_end`. The model keeps
     /// the complete batches before the first missing byte. Returns the number of bytes that recovery should truncate.
     pub fn lose(
         &mut self,
         partition: &Path,
         files: &mut Files,
-        promised: Offset,
+        durable_end: Offset,
         missing: usize,
-        behind: Behind,
+        after_loss: AfterLoss,
     ) -> usize {
-        let promised_len: usize = self.batches().filter(|batch| batch.base < promised).map(|batch| batch.size).sum();
-        let at = self.size().saturating_sub(missing).max(promised_len);
-        let (number, file_pos) = self.place_of(at);
+        let durable_len: usize = self.batches().filter(|batch| batch.base < durable_end).map(|batch| batch.size).sum();
+        let at = self.size().saturating_sub(missing).max(durable_len);
+        let (number, file_pos) = self.locate_byte(at);
         let path = |base: Offset| log_path(partition, base);
         let next_bases: Vec<_> = self.segments[number + 1..].iter().map(|segment| segment.base).collect();
-        if behind != Behind::Segments {
+        if after_loss != AfterLoss::Segments {
             next_bases.iter().for_each(|base| remove_segment(files, path(*base)));
         }
 
         let content = files.get_mut(&path(self.segments[number].base)).unwrap();
-        let whole_len = match behind {
-            Behind::Zeros => zero(content, file_pos),
+        let whole_len = match after_loss {
+            AfterLoss::Zeros => zero(content, file_pos),
             _ => {
                 content.truncate(file_pos);
                 file_pos
@@ -99,19 +99,19 @@ impl Log {
         };
         let is_empty = content.is_empty();
         let mut cut_len = 0;
-        if behind == Behind::Segments {
-            cut_len += next_bases.iter().map(|base| self.cut_of(&files[&path(*base)], 0)).sum::<usize>();
+        if after_loss == AfterLoss::Segments {
+            cut_len += next_bases.iter().map(|base| self.truncated_len(&files[&path(*base)], 0)).sum::<usize>();
         }
         let kept_len = self.keep(number, whole_len);
         let content = &files[&path(self.segments[number].base)];
-        let is_hole = behind == Behind::Segments && next_bases.first().is_some_and(|next| self.end() < *next);
+        let is_hole = after_loss == AfterLoss::Segments && next_bases.first().is_some_and(|next| self.end() < *next);
         cut_len += match is_hole && content[kept_len..].iter().all(|byte| *byte == 0) {
             true => content.len() - kept_len, // these zeros are a hole, not preallocation
-            false => self.cut_of(content, kept_len),
+            false => self.truncated_len(content, kept_len),
         };
         // An empty file between others is not part of the log. An empty last file may also never have been created.
-        let never_arrived = behind == Behind::Nothing && at.is_multiple_of(2);
-        if is_empty && number > 0 && (never_arrived || (behind == Behind::Segments && !next_bases.is_empty())) {
+        let never_arrived = after_loss == AfterLoss::Nothing && at.is_multiple_of(2);
+        if is_empty && number > 0 && (never_arrived || (after_loss == AfterLoss::Segments && !next_bases.is_empty())) {
             let segment = self.segments.pop().unwrap();
             if never_arrived {
                 remove_segment(files, path(segment.base));
@@ -124,7 +124,7 @@ impl Log {
     }
 
     /// Returns the segment index and file position of byte `at` of the log.
-    fn place_of(&self, at: usize) -> (usize, usize) {
+    fn locate_byte(&self, at: usize) -> (usize, usize) {
         let mut file_pos = at;
         for (number, segment) in self.segments.iter().enumerate() {
             if file_pos < segment.size() || number + 1 == self.segments.len() {
@@ -149,7 +149,7 @@ impl Log {
         let count = segment.batches.iter().take_while(is_whole).count();
         segment.batches.truncate(count);
         let end = segment.end() as usize;
-        if self.sabotage != Sabotage::LoseNothing {
+        if self.injected_bug != InjectedBug::CrashLosesNothing {
             self.records.truncate(end);
         }
         kept_len

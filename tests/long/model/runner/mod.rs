@@ -38,4 +38,4 @@ mod reopen;
 mod retention;
 mod run;
 
-pub use run::{run, run_sabotaged};
+pub use run::{run, run_with_injected_bug};

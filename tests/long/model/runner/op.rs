@@ -55,15 +55,15 @@ impl Setup {
 #[derive(Clone, Debug)]
 pub enum Op {
     /// Sends records in order.
-    Send { records: Vec<Sent>, wait: Wait },
+    Send { records: Vec<RecordSpec>, wait: SendWait },
     /// Flushes the producer.
     Flush,
     /// Fetches once.
-    Fetch { partition: usize, offset: At, bytes_max: usize },
+    Fetch { partition: usize, offset: ScriptOffset, bytes_max: usize },
     /// Fetches from the log start to the end, with the same byte limit each time.
     FetchAll { partition: usize, bytes_max: usize },
     /// Deletes the records below an offset.
-    Delete { partition: usize, before: At },
+    Delete { partition: usize, before: ScriptOffset },
     /// Runs a retention check.
     Retain,
     /// Polls once, as a member of the group.
@@ -71,31 +71,31 @@ pub enum Op {
     /// Commits the consumer's positions.
     Commit,
     /// Commits an offset.
-    CommitOffset { partition: usize, offset: At, metadata_len: usize },
+    CommitOffset { partition: usize, offset: ScriptOffset, metadata_len: usize },
     /// Sets the consumer's position.
-    Seek { partition: usize, offset: At },
+    Seek { partition: usize, offset: ScriptOffset },
     /// Closes the consumer or drops it.
     EndConsumer { close: bool },
     /// Closes the broker and opens it again.
     Reopen,
     /// Simulates a process kill or a power loss, and reopens the broker.
-    Crash { loss: Loss },
+    Crash { loss: CrashDamage },
 }
 
 /// A record to send. `key` and `value` are the length plus one, and 0 means null. If both are null, the record gets an
 /// empty key.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct RecordSpec {
     pub partition: usize,
     pub key: usize,
     pub value: usize,
     pub headers: usize,
-    pub time: Time,
+    pub time: RecordTime,
 }
 
 /// How a send operation waits for its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum SendWait {
     /// Waits for each acknowledgement before sending the next record.
     Each,
     /// Flushes after the last record.
@@ -106,7 +106,7 @@ pub enum Wait {
 
 /// The timestamp of a record.
 #[derive(Clone, Copy, Debug)]
-pub enum Time {
+pub enum RecordTime {
     /// Milliseconds after [`PAST`].
     Past(u16),
     /// Milliseconds after [`FUTURE`].
@@ -119,11 +119,11 @@ pub const PAST: Timestamp = 1_700_000_000_000;
 /// A timestamp in 2096.
 pub const FUTURE: Timestamp = 4_000_000_000_000;
 
-impl Time {
+impl RecordTime {
     pub fn timestamp(self) -> Timestamp {
         match self {
-            Time::Past(ms) => PAST + Timestamp::from(ms),
-            Time::Future(ms) => FUTURE + Timestamp::from(ms),
+            RecordTime::Past(ms) => PAST + Timestamp::from(ms),
+            RecordTime::Future(ms) => FUTURE + Timestamp::from(ms),
         }
     }
 }
@@ -131,9 +131,9 @@ impl Time {
 /// An offset relative to the log's current bounds. It counts from 2 below the log start, and wraps after 2 beyond the
 /// log end. The two largest values stand for `Offset::MIN` and `Offset::MAX`.
 #[derive(Clone, Copy, Debug)]
-pub struct At(pub u16);
+pub struct ScriptOffset(pub u16);
 
-impl At {
+impl ScriptOffset {
     pub fn offset(self, log_start: Offset, log_end: Offset) -> Offset {
         match self.0 {
             u16::MAX => Offset::MAX,
@@ -145,7 +145,7 @@ impl At {
 
 /// The damage that a crash does to data without a durability guarantee.
 #[derive(Clone, Debug)]
-pub enum Loss {
+pub enum CrashDamage {
     /// The process was killed, and nothing was lost.
     Nothing,
     /// The process was killed during a write, of which these bytes arrived. They are altered so that they cannot be a
@@ -156,12 +156,12 @@ pub enum Loss {
     Unremoved { partition: usize, count: usize },
     /// A power loss drops the last `missing` bytes of a partition, counted across segments, but only those not
     /// guaranteed to be durable. That boundary depends on the background thread's progress.
-    Cut { partition: usize, missing: usize, behind: Behind },
+    Cut { partition: usize, missing: usize, after_loss: AfterLoss },
 }
 
 /// What a power loss leaves after the point where bytes are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behind {
+pub enum AfterLoss {
     /// The file ends there, and later segments are gone.
     Nothing,
     /// The file keeps its length and is filled with zeros.
@@ -172,7 +172,7 @@ pub enum Behind {
 
 /// A bug that is injected into the model, to show that the runner detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sabotage {
+pub enum InjectedBug {
     Nothing,
     /// The last record sent is forgotten.
     ForgetRecord,
@@ -185,7 +185,7 @@ pub enum Sabotage {
     /// Nothing expires.
     NeverExpire,
     /// A crash loses no records.
-    LoseNothing,
+    CrashLosesNothing,
     /// Committed offsets are forgotten on reopen.
     ForgetCommits,
 }

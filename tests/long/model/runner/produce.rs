@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use thalweg::{Ack, Durability, ErrorKind, Offset, Producer, ProducerConfig, ProducerRecord};
 
-use super::op::{Sent, Wait};
+use super::op::{RecordSpec, SendWait};
 use super::record::{HEADER_LEN, Record};
-use super::run::{Run, TOPIC, name};
+use super::run::{ScriptRun, TOPIC, name};
 
-impl Run {
+impl ScriptRun {
     fn producer(&mut self) -> &Producer {
         self.producer.get_or_insert_with(|| {
             // Use a very long linger time, so that the model can predict which records share a batch.
@@ -17,15 +17,15 @@ impl Run {
         })
     }
 
-    pub(super) fn send(&mut self, records: &[Sent], wait: Wait) {
+    pub(super) fn send(&mut self, records: &[RecordSpec], wait: SendWait) {
         for sent in records {
             self.sent += 1;
             self.send_one(sent.partition, Record::new(sent, self.sent));
-            if wait == Wait::Each {
+            if wait == SendWait::Each {
                 self.wait_for_last();
             }
         }
-        if wait == Wait::Flush {
+        if wait == SendWait::Flush {
             self.flush();
         }
     }
@@ -75,7 +75,7 @@ impl Run {
     }
 
     /// Waits for all outstanding acknowledgements.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn await_acks(&mut self) {
         if !self.acks.is_empty() {
             self.flush();
         }

@@ -2,7 +2,7 @@
 
 use thalweg::{Offset, Timestamp};
 
-use super::op::Sent;
+use super::op::RecordSpec;
 
 /// A record as it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub const HEADER_LEN: usize = 61;
 
 impl Record {
     /// Creates record `number` of a script. Its value starts with as much of the number as fits.
-    pub fn new(sent: &Sent, number: u64) -> Self {
+    pub fn new(sent: &RecordSpec, number: u64) -> Self {
         let value = sent.value.checked_sub(1).map(|len| {
             let mut value = number.to_be_bytes().to_vec();
             value.resize(len, b'v');

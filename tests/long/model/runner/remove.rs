@@ -1,11 +1,11 @@
 //! The deletion and retention operations of a script.
 
 use super::directory;
-use super::op::At;
-use super::run::{Run, partition_dir};
+use super::op::ScriptOffset;
+use super::run::{ScriptRun, partition_dir};
 
-impl Run {
-    pub(super) fn delete(&mut self, number: usize, at: At) {
+impl ScriptRun {
+    pub(super) fn delete(&mut self, number: usize, at: ScriptOffset) {
         self.keep_files();
         let log = &mut self.logs[number];
         let before = at.offset(log.start, log.end());

@@ -4,11 +4,11 @@ use thalweg::{Durability, Offset};
 
 use super::directory::{self, Files};
 use super::loss::Checkpoint;
-use super::op::{Loss, PARTITIONS, Sabotage};
+use super::op::{CrashDamage, InjectedBug, PARTITIONS};
 use super::record::OpenBatch;
-use super::run::{Run, partition_dir};
+use super::run::{ScriptRun, partition_dir};
 
-impl Run {
+impl ScriptRun {
     pub(super) fn reopen(&mut self) {
         self.end();
         for log in &mut self.logs {
@@ -23,7 +23,7 @@ impl Run {
         self.compare_everything();
     }
 
-    pub(super) fn crash(&mut self, loss: &Loss) {
+    pub(super) fn crash(&mut self, loss: &CrashDamage) {
         // In mode `Fsync`, all visible records must survive the crash.
         let visible: Vec<_> = (0..PARTITIONS).map(|number| self.visible(number)).collect();
         let mut files = directory::read(self.directory.dir());
@@ -58,7 +58,7 @@ impl Run {
 
     /// Applies the crash damage to the files and to the model. Returns the number of bytes that recovery should
     /// truncate.
-    fn lose(&mut self, loss: &Loss, files: &mut Files, visible: &[Offset]) -> usize {
+    fn lose(&mut self, loss: &CrashDamage, files: &mut Files, visible: &[Offset]) -> usize {
         for (number, log) in self.logs.iter_mut().enumerate() {
             log.open = OpenBatch::new();
             let Checkpoint { recovery_point, log_start } = Checkpoint::of(&partition_dir(number), files);
@@ -69,19 +69,26 @@ impl Run {
             log.synced = recovery_point.max(log.synced);
         }
         match loss {
-            Loss::Nothing => 0,
-            Loss::Torn { partition, bytes } => self.logs[*partition].tear(&partition_dir(*partition), files, bytes),
-            Loss::Unremoved { partition, count } => {
-                self.logs[*partition].bring_back(&partition_dir(*partition), files, &self.files_before, *count);
+            CrashDamage::Nothing => 0,
+            CrashDamage::Torn { partition, bytes } => {
+                self.logs[*partition].tear(&partition_dir(*partition), files, bytes)
+            }
+            CrashDamage::Unremoved { partition, count } => {
+                self.logs[*partition].restore_removed_segments(
+                    &partition_dir(*partition),
+                    files,
+                    &self.files_before,
+                    *count,
+                );
                 0
             }
-            Loss::Cut { partition, missing, behind } => {
+            CrashDamage::Cut { partition, missing, after_loss } => {
                 let checkpoint = Checkpoint::of(&partition_dir(*partition), files);
-                let mut promised = checkpoint.recovery_point.max(checkpoint.log_start);
+                let mut durable_end = checkpoint.recovery_point.max(checkpoint.log_start);
                 if self.setup.durability == Durability::Fsync {
-                    promised = promised.max(visible[*partition]);
+                    durable_end = durable_end.max(visible[*partition]);
                 }
-                self.logs[*partition].lose(&partition_dir(*partition), files, promised, *missing, *behind)
+                self.logs[*partition].lose(&partition_dir(*partition), files, durable_end, *missing, *after_loss)
             }
         }
     }
@@ -98,7 +105,7 @@ impl Run {
     }
 
     fn compare_everything(&mut self) {
-        if self.sabotage == Sabotage::ForgetCommits {
+        if self.injected_bug == InjectedBug::ForgetCommits {
             self.committed = Default::default();
         }
         for number in 0..PARTITIONS {

@@ -3,14 +3,14 @@
 use thalweg::{ErrorKind, Offset};
 
 use super::log::{Log, Segment};
-use super::op::{FUTURE, Sabotage};
+use super::op::{FUTURE, InjectedBug};
 
 impl Log {
     /// Deletes the records below `before` and returns the log start.
     pub fn delete(&mut self, before: Offset) -> Result<Offset, ErrorKind> {
         self.check_offset(before, 0)?;
         self.start = self.start.max(before);
-        if self.sabotage == Sabotage::ShiftStart {
+        if self.injected_bug == InjectedBug::ShiftStart {
             self.start = (self.start + 1).min(self.end());
         }
         self.remove_below_start();
@@ -24,13 +24,13 @@ impl Log {
         let over_size = self.count_over_size();
         let count = over_size + self.count_expired(over_size);
         if 0 < count && count == self.segments.len() {
-            self.leave_active();
+            self.roll();
         }
         self.start = self.start.max(self.segments[count].base);
         self.remove_below_start();
     }
 
-    fn leave_active(&mut self) {
+    fn roll(&mut self) {
         self.segments.push(Segment { base: self.end(), batches: Vec::new() });
     }
 
@@ -38,7 +38,7 @@ impl Log {
     /// segment.
     fn remove_below_start(&mut self) {
         if self.end() <= self.start && self.segments.last().is_some_and(|active| !active.batches.is_empty()) {
-            self.leave_active();
+            self.roll();
         }
         self.finish_removal();
     }
@@ -54,16 +54,16 @@ impl Log {
     fn count_over_size(&self) -> usize {
         let Some(limit) = self.setup.retention_bytes else { return 0 };
         let mut size = self.size() as u64;
-        let goes = |segment: &&Segment| {
+        let is_deletable = |segment: &&Segment| {
             size -= segment.size() as u64;
             limit <= size && !segment.batches.is_empty()
         };
-        self.segments.iter().take_while(goes).count()
+        self.segments.iter().take_while(is_deletable).count()
     }
 
     /// Returns how many consecutive segments, starting at index `from`, have only records older than `retention.ms`.
     fn count_expired(&self, from: usize) -> usize {
-        if !self.setup.day_of_retention || self.sabotage == Sabotage::NeverExpire {
+        if !self.setup.day_of_retention || self.injected_bug == InjectedBug::NeverExpire {
             return 0;
         }
         let expired = |segment: &&Segment| segment.max_timestamp().is_some_and(|timestamp| timestamp < FUTURE);

@@ -9,7 +9,7 @@ use thalweg::{
 
 use super::directory::{self, Directory, Files};
 use super::log::Log;
-use super::op::{Op, PARTITIONS, Sabotage, Setup};
+use super::op::{InjectedBug, Op, PARTITIONS, Setup};
 use super::record::Record;
 
 pub(super) const TOPIC: &str = "t";
@@ -21,13 +21,13 @@ pub(super) const GROUP: &str = "g";
 ///
 /// If the engine's results differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
-    run_sabotaged(setup, ops, Sabotage::Nothing);
+    run_with_injected_bug(setup, ops, InjectedBug::Nothing);
 }
 
 /// Like [`run`], but with a bug injected into the model.
-pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
-    let mut script = Script { setup, ops, done: 0 };
-    let mut run = Run::new(setup, sabotage);
+pub fn run_with_injected_bug(setup: &Setup, ops: &[Op], injected_bug: InjectedBug) {
+    let mut script = ScriptPrinter { setup, ops, done: 0 };
+    let mut run = ScriptRun::new(setup, injected_bug);
     for op in ops {
         run.step(op);
         script.done += 1;
@@ -37,25 +37,25 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
 }
 
 /// Prints the script and its progress if the test panics.
-struct Script<'a> {
+struct ScriptPrinter<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
     done: usize,
 }
 
-impl Drop for Script<'_> {
+impl Drop for ScriptPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let Script { setup, ops, done } = self;
+            let ScriptPrinter { setup, ops, done } = self;
             eprintln!("after {done} of {} ops: {setup:?} {ops:?}", ops.len());
         }
     }
 }
 
 /// The state of a running script: the engine and its model.
-pub(super) struct Run {
+pub(super) struct ScriptRun {
     pub(super) setup: Setup,
-    pub(super) sabotage: Sabotage,
+    pub(super) injected_bug: InjectedBug,
     /// `None` only while the broker is being reopened.
     pub(super) broker: Option<Broker>,
     pub(super) producer: Option<Producer>,
@@ -76,21 +76,21 @@ pub(super) struct Run {
     pub(super) sent: u64,
 }
 
-impl Run {
-    fn new(setup: &Setup, sabotage: Sabotage) -> Self {
+impl ScriptRun {
+    fn new(setup: &Setup, injected_bug: InjectedBug) -> Self {
         let directory = Directory::create();
         directory.write(&TEMPLATE);
         let broker = setup.open(directory.dir());
         broker.create_topic(TOPIC, PARTITIONS as i32, setup.topic_config()).unwrap();
-        Run {
+        ScriptRun {
             setup: setup.clone(),
-            sabotage,
+            injected_bug,
             broker: Some(broker),
             producer: None,
             consumer: None,
             directory,
             files_before: Files::new(),
-            logs: vec![Log::new(setup, sabotage); PARTITIONS],
+            logs: vec![Log::new(setup, injected_bug); PARTITIONS],
             committed: Default::default(),
             positions: Default::default(),
             acks: Vec::new(),
@@ -101,7 +101,7 @@ impl Run {
 
     fn step(&mut self, op: &Op) {
         if !matches!(op, Op::Send { .. } | Op::Crash { .. }) {
-            self.settle();
+            self.await_acks();
         }
         if !matches!(op, Op::Crash { .. }) {
             self.files_before.clear();
@@ -151,13 +151,13 @@ impl Run {
     }
 
     /// Checks the segment files and their lengths. If `allow_preallocation` is set, files may have a preallocated tail.
-    pub(super) fn compare_files(&self, number: usize, room: bool) {
+    pub(super) fn compare_files(&self, number: usize, allow_preallocation: bool) {
         let mut files = self.segment_files(number);
         let expected: Vec<_> =
             self.logs[number].segments.iter().map(|segment| (segment.base, segment.size() as u64)).collect();
-        for ((_, len), (_, size)) in files.iter_mut().zip(&expected).filter(|_| room) {
-            let is_room = *len <= (self.setup.segment_bytes as u64).max(*size);
-            *len = if is_room { (*len).min(*size) } else { *len };
+        for ((_, len), (_, size)) in files.iter_mut().zip(&expected).filter(|_| allow_preallocation) {
+            let is_preallocated = *len <= (self.setup.segment_bytes as u64).max(*size);
+            *len = if is_preallocated { (*len).min(*size) } else { *len };
         }
         assert_eq!(files, expected, "{number}: segments and their lengths");
     }

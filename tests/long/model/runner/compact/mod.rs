@@ -15,5 +15,5 @@ mod model;
 mod run;
 pub mod script;
 
-pub use model::Sabotage;
-pub use run::{run, run_sabotaged};
+pub use model::InjectedBug;
+pub use run::{run, run_with_injected_bug};

@@ -12,8 +12,8 @@ use thalweg::{
 };
 
 use super::super::directory::Directory;
-use super::model::{Model, RETENTION_MS, Record, Sabotage};
-use super::script::{Op, Sent, Setup};
+use super::model::{InjectedBug, Model, RETENTION_MS, Record};
+use super::script::{Op, RecordSpec, Setup};
 
 /// Runs the operations in order, in a fresh directory.
 ///
@@ -21,13 +21,13 @@ use super::script::{Op, Sent, Setup};
 ///
 /// If the engine's records differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
-    run_sabotaged(setup, ops, Sabotage::Nothing);
+    run_with_injected_bug(setup, ops, InjectedBug::Nothing);
 }
 
 /// Like [`run`], but with a bug injected into the model.
-pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
-    let mut script = Script { setup, ops, done: 0 };
-    let mut run = Run::new(*setup, sabotage);
+pub fn run_with_injected_bug(setup: &Setup, ops: &[Op], injected_bug: InjectedBug) {
+    let mut script = ScriptPrinter { setup, ops, done: 0 };
+    let mut run = ScriptRun::new(*setup, injected_bug);
     for op in ops.iter().chain([&Op::Compact, &Op::Reopen]) {
         run.step(op);
         script.done += 1;
@@ -35,22 +35,22 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
 }
 
 /// Prints the script and its progress if the test panics.
-struct Script<'a> {
+struct ScriptPrinter<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
     done: usize,
 }
 
-impl Drop for Script<'_> {
+impl Drop for ScriptPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let Script { setup, ops, done } = self;
+            let ScriptPrinter { setup, ops, done } = self;
             eprintln!("after {done} of {} ops: {setup:?} {ops:?}", ops.len());
         }
     }
 }
 
-struct Run {
+struct ScriptRun {
     setup: Setup,
     model: Model,
     /// Dropped before the broker.
@@ -66,10 +66,10 @@ struct Run {
     before: (usize, Model),
 }
 
-impl Run {
-    fn new(setup: Setup, sabotage: Sabotage) -> Self {
-        let (directory, model) = (Directory::create(), Model::new(sabotage));
-        let mut run = Run {
+impl ScriptRun {
+    fn new(setup: Setup, injected_bug: InjectedBug) -> Self {
+        let (directory, model) = (Directory::create(), Model::new(injected_bug));
+        let mut run = ScriptRun {
             setup,
             before: (0, model.clone()),
             model,
@@ -118,7 +118,7 @@ impl Run {
             Op::Send { records } => self.send(records),
             Op::Compact => self.compact(true),
             Op::CompactInBackground => self.compact(false),
-            Op::Pass { ms } => self.disk.clock().advance(Duration::from_millis(*ms)),
+            Op::AdvanceClock { ms } => self.disk.clock().advance(Duration::from_millis(*ms)),
             Op::Delete { before } if self.setup.deletes => {
                 let before = (self.model.start + *before as Offset).min(self.model.end());
                 self.model.start = self.partition().delete_records(before).unwrap();
@@ -150,10 +150,10 @@ impl Run {
             Op::Cut { back, survival, seed } => return self.cut(*back, *survival, *seed),
         }
         self.before = before;
-        self.look(Some(reader));
+        self.check_reads(Some(reader));
     }
 
-    fn send(&mut self, records: &[Sent]) {
+    fn send(&mut self, records: &[RecordSpec]) {
         let records = records.iter().enumerate().map(|(at, sent)| {
             let value =
                 sent.value.map(|len| [format!("{} ", self.model.sent.len() + at).into_bytes(), vec![7; len]].concat());
@@ -189,7 +189,7 @@ impl Run {
         self.broker().compact_now().unwrap();
         self.model.durable = self.model.durable.max(end);
         let found = self.read(self.model.start);
-        self.model.end_compaction(end, (now, self.disk.clock().timestamp()), &found);
+        self.model.end_compaction(end, now, self.disk.clock().timestamp(), &found);
     }
 
     fn kill(&mut self) {
@@ -213,15 +213,15 @@ impl Run {
         self.disk.clock().advance(Duration::from_millis(passed as u64));
         self.open();
         let partition = self.partition();
-        let found = (partition.log_start().unwrap(), partition.log_end().unwrap());
-        let promised = if at == now { self.model.clone() } else { self.before.1.clone() };
-        self.model.cut(&promised, found);
+        let (start, end) = (partition.log_start().unwrap(), partition.log_end().unwrap());
+        let guaranteed = if at == now { self.model.clone() } else { self.before.1.clone() };
+        self.model.cut(&guaranteed, start, end);
         self.before = (self.disk.operations(), self.model.clone());
-        self.look(None);
+        self.check_reads(None);
     }
 
     /// Checks what a new reader sees, and what `reader` sees if it continues from its earlier fetch.
-    fn look(&self, reader: Option<Fetched>) {
+    fn check_reads(&self, reader: Option<Fetched>) {
         let partition = self.partition();
         assert_eq!(
             (partition.log_start().unwrap(), partition.log_end().unwrap()),
@@ -231,7 +231,7 @@ impl Run {
         self.model.check(self.model.start, &self.read(self.model.start), now);
         if let Some(reader) = reader {
             let mut seen = BTreeSet::new();
-            let next = self.note(&reader, &mut seen).max(self.model.start);
+            let next = self.collect_offsets(&reader, &mut seen).max(self.model.start);
             seen.extend(self.read(next));
             // The reader may have seen a key's old value but missed its expired tombstone, so check only from `next`
             // onward.
@@ -245,7 +245,7 @@ impl Run {
         let end = partition.high_watermark().unwrap();
         while next < end {
             let fetched = partition.fetch(next, &FetchOptions::new().max_bytes(1000)).unwrap();
-            let after = self.note(&fetched, &mut found);
+            let after = self.collect_offsets(&fetched, &mut found);
             assert!(next < after, "a fetch at offset {next} made no progress before the end offset {end}");
             next = after;
         }
@@ -253,7 +253,7 @@ impl Run {
     }
 
     /// Checks the fetched records against those sent, and adds their offsets to `found`. Returns the next offset.
-    fn note(&self, fetched: &Fetched, found: &mut BTreeSet<Offset>) -> Offset {
+    fn collect_offsets(&self, fetched: &Fetched, found: &mut BTreeSet<Offset>) -> Offset {
         let records = fetched.decode(true).unwrap();
         for record in records.iter() {
             let offset = record.offset();

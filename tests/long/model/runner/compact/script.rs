@@ -20,13 +20,13 @@ pub struct Setup {
 #[derive(Clone, Debug)]
 pub enum Op {
     /// Sends records as one batch, unless they are too large for a segment.
-    Send { records: Vec<Sent> },
+    Send { records: Vec<RecordSpec> },
     /// Compacts everything that is eligible.
     Compact,
     /// Runs one pass of the background cleaner.
     CompactInBackground,
     /// Advances the clock.
-    Pass { ms: u64 },
+    AdvanceClock { ms: u64 },
     /// Deletes the records before an offset, counted from the log start, if the policy allows it.
     Delete { before: usize },
     /// Runs a retention check.
@@ -43,7 +43,7 @@ pub enum Op {
 
 /// A record to send.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct RecordSpec {
     pub key: u8,
     /// Length of the value in bytes. `None` sends a tombstone.
     pub value: Option<usize>,
@@ -74,7 +74,7 @@ fn op(input: &mut Input<'_>) -> Op {
         }
         10..=13 => Op::Compact,
         14 => Op::CompactInBackground,
-        15 | 16 => Op::Pass { ms: 100 * u64::from(input.byte() % 16) },
+        15 | 16 => Op::AdvanceClock { ms: 100 * u64::from(input.byte() % 16) },
         17 => Op::Delete { before: input.byte().into() },
         18 => Op::Retain,
         19 => Op::Flush,
@@ -89,7 +89,7 @@ fn op(input: &mut Input<'_>) -> Op {
 }
 
 /// Decodes a record's key and value length from one byte.
-fn sent(byte: u8) -> Sent {
+fn sent(byte: u8) -> RecordSpec {
     let value = [None, Some(0), Some(10), Some(20), Some(60), Some(100), Some(150), None][usize::from(byte >> 5)];
-    Sent { key: byte % 32 % 10, value }
+    RecordSpec { key: byte % 32 % 10, value }
 }

@@ -21,4 +21,4 @@ mod run;
 pub mod script;
 mod wait;
 
-pub use run::{run, run_sabotaged};
+pub use run::{run, run_with_injected_bug};

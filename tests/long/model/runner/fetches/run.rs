@@ -13,10 +13,10 @@ use thalweg::{
 use super::super::batches::compare_batches;
 use super::super::directory::Directory;
 use super::batch::{TIMESTAMP, encode, value};
-use super::model::{Answer, Model};
-use super::prepare::lay;
-use super::script::{Limits, Op, PARTITIONS, Place, Sabotage, Setup};
-use super::wait::{Waiting, options};
+use super::model::{ExpectedFetch, Model};
+use super::prepare::write_initial_log;
+use super::script::{FetchPosition, InjectedBug, Limits, Op, PARTITIONS, Setup};
+use super::wait::{PendingFetch, options};
 
 /// Runs the operations in order, in a fresh directory. Finally closes the broker while fetches may still be waiting.
 ///
@@ -24,13 +24,13 @@ use super::wait::{Waiting, options};
 ///
 /// If the engine's results differ from the model's. The script is printed in that case.
 pub fn run(setup: &Setup, ops: &[Op]) {
-    run_sabotaged(setup, ops, Sabotage::Nothing);
+    run_with_injected_bug(setup, ops, InjectedBug::Nothing);
 }
 
 /// Like [`run`], but with a bug injected into the model.
-pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
-    let mut script = Script { setup, ops, done: 0 };
-    let mut run = Run::new(setup, sabotage);
+pub fn run_with_injected_bug(setup: &Setup, ops: &[Op], injected_bug: InjectedBug) {
+    let mut script = ScriptPrinter { setup, ops, done: 0 };
+    let mut run = ScriptRun::new(setup, injected_bug);
     for op in ops {
         run.step(op);
         script.done += 1;
@@ -43,16 +43,16 @@ pub fn run_sabotaged(setup: &Setup, ops: &[Op], sabotage: Sabotage) {
 const EVERYTHING: Limits = Limits { min: 1, max: 1 << 20, partition_max: 1 << 20, committed: false };
 
 /// Prints the script and its progress if the test panics.
-struct Script<'a> {
+struct ScriptPrinter<'a> {
     setup: &'a Setup,
     ops: &'a [Op],
     done: usize,
 }
 
-impl Drop for Script<'_> {
+impl Drop for ScriptPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let Script { setup, ops, done } = self;
+            let ScriptPrinter { setup, ops, done } = self;
             eprintln!("after {done} of {} ops: {setup:?} {ops:?}", ops.len());
         }
     }
@@ -66,10 +66,10 @@ pub fn topic_config(setup: &Setup) -> TopicConfig {
         .retention(None)
 }
 
-struct Run {
+struct ScriptRun {
     model: Model,
     /// The pending fetches. Like the producers, they are dropped before the broker.
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingFetch>,
     /// The first producer writes each record as its own batch. The second batches records until it is flushed.
     producers: Option<[Producer; 2]>,
     broker: Option<Broker>,
@@ -82,14 +82,14 @@ struct Run {
 }
 
 /// Maximum size in bytes of a batch with several records.
-const TOGETHER_MAX: usize = 4096;
+const BATCH_SIZE_MAX: usize = 4096;
 
-impl Run {
-    fn new(setup: &Setup, sabotage: Sabotage) -> Self {
+impl ScriptRun {
+    fn new(setup: &Setup, injected_bug: InjectedBug) -> Self {
         let directory = Directory::create();
-        let mut model = Model::new(setup, sabotage);
-        lay(directory.dir(), &mut model);
-        let mut run = Run {
+        let mut model = Model::new(setup, injected_bug);
+        write_initial_log(directory.dir(), &mut model);
+        let mut run = ScriptRun {
             model,
             waiting: Vec::new(),
             producers: None,
@@ -100,7 +100,7 @@ impl Run {
             now: 0,
         };
         run.open();
-        if setup.laid.is_empty() {
+        if setup.initial.is_empty() {
             run.broker().create_topic("t", PARTITIONS as i32, topic_config(setup)).unwrap();
         }
         run
@@ -115,7 +115,7 @@ impl Run {
         assert!(recovery.failed.is_empty() && recovery.cut_bytes() == 0, "{recovery}");
         let producer = |linger| {
             broker
-                .producer(ProducerConfig::new().enable_idempotence(false).linger(linger).batch_size(TOGETHER_MAX))
+                .producer(ProducerConfig::new().enable_idempotence(false).linger(linger).batch_size(BATCH_SIZE_MAX))
                 .unwrap()
         };
         self.producers = Some([producer(Duration::ZERO), producer(Duration::from_secs(3600))]);
@@ -129,11 +129,11 @@ impl Run {
                 Background::of(self.broker()).flush();
                 (0..PARTITIONS).for_each(|number| self.model.sync(number));
             }
-            Op::Fetch { place, limits } => self.fetch(place, limits),
-            Op::FetchMany { places, limits } => self.fetch_many(places, limits),
+            Op::Fetch { position, limits } => self.fetch(position, limits),
+            Op::FetchMany { fetch_positions, limits } => self.fetch_many(fetch_positions, limits),
             Op::Drain { partition, limits } => self.drain(*partition, limits),
-            Op::Delete { place } => self.delete(place),
-            Op::Wait { places, limits, time } => self.wait(places, limits, *time),
+            Op::Delete { position } => self.delete(position),
+            Op::Wait { fetch_positions, limits, time } => self.wait(fetch_positions, limits, *time),
             Op::Poll => self.waiting.iter_mut().for_each(|waiting| {
                 // No fetch may be ready here, because ready ones were completed after the previous step.
                 assert!(waiting.poll().is_pending(), "a fetch became ready without being woken");
@@ -143,14 +143,14 @@ impl Run {
                     self.waiting.swap_remove(index % self.waiting.len());
                 }
             }
-            Op::Pass { ms } => {
+            Op::AdvanceClock { ms } => {
                 self.now += ms;
                 self.disk.clock().advance(Duration::from_millis(*ms));
                 Background::of(self.broker()).run_timers();
             }
             Op::Reopen => self.reopen(),
         }
-        self.settle();
+        self.check_pending_fetches();
         self.compare_bounds();
     }
 
@@ -162,19 +162,19 @@ impl Run {
         self.broker().partition(&name(number)).unwrap()
     }
 
-    fn places(&self, places: &[Place]) -> Vec<(usize, Offset)> {
-        let offset = |place: &Place| {
-            let log = &self.model.logs[place.partition];
-            (place.partition, place.at.offset(log.start, log.end()))
+    fn fetch_positions(&self, fetch_positions: &[FetchPosition]) -> Vec<(usize, Offset)> {
+        let offset = |position: &FetchPosition| {
+            let log = &self.model.logs[position.partition];
+            (position.partition, position.at.offset(log.start, log.end()))
         };
-        places.iter().map(offset).collect()
+        fetch_positions.iter().map(offset).collect()
     }
 
     fn append(&mut self, number: usize, count: usize, len: usize, together: bool) {
         let len = len.min(self.model.setup.segment_bytes - 100);
         let mut values: Vec<_> = (0..count).map(|at| value(self.sent + at, len)).collect();
         self.sent += count;
-        let limit = TOGETHER_MAX.min(self.model.setup.segment_bytes);
+        let limit = BATCH_SIZE_MAX.min(self.model.setup.segment_bytes);
         while together && limit < encode(0, values.len() as Offset, 0, &values).len() {
             values.pop();
         }
@@ -193,9 +193,9 @@ impl Run {
         }
     }
 
-    fn fetch(&self, place: &Place, limits: &Limits) {
-        let places = self.places(std::slice::from_ref(place));
-        let (number, offset) = places[0];
+    fn fetch(&self, position: &FetchPosition, limits: &Limits) {
+        let fetch_positions = self.fetch_positions(std::slice::from_ref(position));
+        let (number, offset) = fetch_positions[0];
         // Fetch with the given limits, and then with exactly the returned size and one byte less.
         let len = self.fetch_at(number, offset, limits);
         for max in len.into_iter().flat_map(|len| [len, len.saturating_sub(1)]) {
@@ -206,32 +206,35 @@ impl Run {
 
     /// Fetches and compares with the model. Returns the number of bytes, unless the fetch was expected to fail.
     fn fetch_at(&self, number: usize, offset: Offset, limits: &Limits) -> Option<usize> {
-        let mut look = self.model.look(&[(number, offset)], limits);
-        let answer = look.answers.remove(0);
-        let len = answer.as_ref().ok().map(|answer| answer.bytes.len());
-        compare(self.partition(number).fetch(offset, &options(limits)), answer);
+        let mut attempt = self.model.attempt(&[(number, offset)], limits);
+        let result = attempt.results.remove(0);
+        let len = result.as_ref().ok().map(|result| result.bytes.len());
+        compare(self.partition(number).fetch(offset, &options(limits)), result);
         len
     }
 
-    fn fetch_many(&self, places: &[Place], limits: &Limits) {
-        let mut places = self.places(places);
+    fn fetch_many(&self, fetch_positions: &[FetchPosition], limits: &Limits) {
+        let mut fetch_positions = self.fetch_positions(fetch_positions);
         let mut fetcher = Fetcher::new(options(limits));
-        for (number, offset) in &places {
+        for (number, offset) in &fetch_positions {
             fetcher.add(self.partition(*number), *offset).unwrap();
         }
         for _ in 0..3 {
-            let look = self.model.look(&places, limits);
-            let gave: Vec<_> = look
-                .answers
+            let attempt = self.model.attempt(&fetch_positions, limits);
+            let returned_data: Vec<_> = attempt
+                .results
                 .iter()
-                .map(|answer| !answer.as_ref().is_ok_and(|answer| answer.bytes.is_empty()))
+                .map(|result| !result.as_ref().is_ok_and(|result| result.bytes.is_empty()))
                 .collect();
-            compare_all(fetcher.fetch(), look.answers);
-            if self.model.sabotage != Sabotage::NoTurns {
-                let (served, kept) = places.iter().zip(gave).partition::<Vec<_>, _>(|(_, gave)| *gave);
-                places = kept.into_iter().chain(served).map(|(place, _)| *place).collect();
+            compare_all(fetcher.fetch(), attempt.results);
+            if self.model.injected_bug != InjectedBug::NoRotation {
+                let (served, kept) = fetch_positions
+                    .iter()
+                    .zip(returned_data)
+                    .partition::<Vec<_>, _>(|(_, returned_data)| *returned_data);
+                fetch_positions = kept.into_iter().chain(served).map(|(position, _)| *position).collect();
             }
-            let expected: Vec<_> = places.iter().map(|(number, offset)| (name(*number), *offset)).collect();
+            let expected: Vec<_> = fetch_positions.iter().map(|(number, offset)| (name(*number), *offset)).collect();
             let positions: Vec<_> =
                 fetcher.positions().map(|(partition, offset)| (partition.clone(), offset)).collect();
             assert_eq!(positions, expected, "the order of the next fetch");
@@ -247,33 +250,36 @@ impl Run {
             let fetched = self.partition(number).fetch(offset, &options(limits)).unwrap();
             assert!(offset < fetched.next_offset(), "a fetch should return the first batch regardless of the limits");
             fetched.slices().for_each(|slice| bytes.extend_from_slice(&slice));
-            compare(Ok(fetched.clone()), self.model.look(&[(number, offset)], limits).answers.remove(0));
+            compare(Ok(fetched.clone()), self.model.attempt(&[(number, offset)], limits).results.remove(0));
             offset = fetched.next_offset();
         }
         let batches = log.batches.iter().filter(|batch| log.start < batch.end && batch.end <= log.visible);
-        assert!(bytes.iter().eq(batches.flat_map(|batch| &batch.bytes)), "partition {number}: the fetched bytes should equal the appended bytes");
+        assert!(
+            bytes.iter().eq(batches.flat_map(|batch| &batch.bytes)),
+            "partition {number}: the fetched bytes should equal the appended bytes"
+        );
     }
 
-    fn delete(&mut self, place: &Place) {
-        let (number, before) = self.places(std::slice::from_ref(place))[0];
+    fn delete(&mut self, position: &FetchPosition) {
+        let (number, before) = self.fetch_positions(std::slice::from_ref(position))[0];
         let deleted = self.partition(number).delete_records(before);
         let expected = self.model.delete(number, before);
         assert_eq!(deleted.as_ref().map_err(|error| error.kind()), expected.as_ref());
     }
 
-    fn wait(&mut self, places: &[Place], limits: &Limits, time: Option<u64>) {
-        let places = self.places(places);
-        let partitions = places.iter().map(|(number, _)| self.partition(*number)).collect();
+    fn wait(&mut self, fetch_positions: &[FetchPosition], limits: &Limits, time: Option<u64>) {
+        let fetch_positions = self.fetch_positions(fetch_positions);
+        let partitions = fetch_positions.iter().map(|(number, _)| self.partition(*number)).collect();
         let until = time.map(|ms| self.now + ms);
-        let mut waiting = Waiting::new(places, partitions, limits, (time, until));
-        let look = self.model.look(&waiting.places, limits);
+        let mut waiting = PendingFetch::new(fetch_positions, partitions, limits, time, until);
+        let attempt = self.model.attempt(&waiting.fetch_positions, limits);
         match waiting.poll() {
-            Poll::Ready(answers) => {
-                assert!(look.is_enough || time == Some(0), "the fetch returned although it should have waited");
-                compare_all(answers, look.answers);
+            Poll::Ready(results) => {
+                assert!(attempt.is_enough || time == Some(0), "the fetch returned although it should have waited");
+                compare_all(results, attempt.results);
             }
             Poll::Pending => {
-                assert!(!look.is_enough, "the fetch waits although enough data is available");
+                assert!(!attempt.is_enough, "the fetch waits although enough data is available");
                 self.waiting.push(waiting);
             }
         }
@@ -281,15 +287,23 @@ impl Run {
 
     /// Checks that the pending fetches with enough data or an expired timeout are ready. The others must stay pending,
     /// even if they were woken.
-    fn settle(&mut self) {
+    fn check_pending_fetches(&mut self) {
         let (model, now) = (&self.model, self.now);
         self.waiting.retain_mut(|waiting| {
-            let look = model.look(&waiting.places, &waiting.limits);
-            let is_over = waiting.until.is_some_and(|until| until <= now) && model.sabotage != Sabotage::NoTime;
-            if look.is_news || is_over || (look.is_enough && waiting.is_woken()) {
-                assert!(waiting.is_woken(), "the fetch was not woken: {:?} {:?}", waiting.places, waiting.limits);
-                let Poll::Ready(answers) = waiting.poll() else { panic!("the fetch still waits although it should be ready") };
-                compare_all(answers, look.answers);
+            let attempt = model.attempt(&waiting.fetch_positions, &waiting.limits);
+            let is_timed_out =
+                waiting.until.is_some_and(|until| until <= now) && model.injected_bug != InjectedBug::NoTime;
+            if attempt.must_wake || is_timed_out || (attempt.is_enough && waiting.is_woken()) {
+                assert!(
+                    waiting.is_woken(),
+                    "the fetch was not woken: {:?} {:?}",
+                    waiting.fetch_positions,
+                    waiting.limits
+                );
+                let Poll::Ready(results) = waiting.poll() else {
+                    panic!("the fetch still waits although it should be ready")
+                };
+                compare_all(results, attempt.results);
                 return false;
             }
             assert!(!waiting.is_woken() || waiting.poll().is_pending(), "the fetch was ready too early");
@@ -305,18 +319,23 @@ impl Run {
         (0..PARTITIONS).for_each(|number| self.model.sync(number));
         for mut waiting in std::mem::take(&mut self.waiting) {
             assert!(waiting.is_woken(), "closing the broker did not wake the fetch");
-            let Poll::Ready(answers) = waiting.poll() else { panic!("the fetch still waits after the broker was closed") };
+            let Poll::Ready(results) = waiting.poll() else {
+                panic!("the fetch still waits after the broker was closed")
+            };
             if cfg!(any(not(unix), thalweg_portable)) {
                 continue; // without maps nothing can be read after a close
             }
-            let look = self.model.look(&waiting.places, &waiting.limits);
-            for (answer, expected) in answers.into_iter().zip(look.answers) {
-                match answer {
+            let attempt = self.model.attempt(&waiting.fetch_positions, &waiting.limits);
+            for (result, expected) in results.into_iter().zip(attempt.results) {
+                match result {
                     Err(error) if error.kind() == &ErrorKind::Closed => {
-                        let is_empty = expected.is_ok_and(|answer| answer.bytes.is_empty());
-                        assert!(is_empty && !look.is_enough, "the fetch failed with Closed although data was available");
+                        let is_empty = expected.is_ok_and(|result| result.bytes.is_empty());
+                        assert!(
+                            is_empty && !attempt.is_enough,
+                            "the fetch failed with Closed although data was available"
+                        );
                     }
-                    answer => compare(answer, expected),
+                    result => compare(result, expected),
                 }
             }
         }
@@ -337,12 +356,12 @@ fn name(number: usize) -> TopicPartition {
     TopicPartition::new("t", number as i32)
 }
 
-fn compare_all(answers: Vec<thalweg::Result<Fetched>>, expected: Vec<Result<Answer, ErrorKind>>) {
-    assert_eq!(answers.len(), expected.len());
-    answers.into_iter().zip(expected).for_each(|(answer, expected)| compare(answer, expected));
+fn compare_all(results: Vec<thalweg::Result<Fetched>>, expected: Vec<Result<ExpectedFetch, ErrorKind>>) {
+    assert_eq!(results.len(), expected.len());
+    results.into_iter().zip(expected).for_each(|(result, expected)| compare(result, expected));
 }
 
-fn compare(fetched: thalweg::Result<Fetched>, expected: Result<Answer, ErrorKind>) {
+fn compare(fetched: thalweg::Result<Fetched>, expected: Result<ExpectedFetch, ErrorKind>) {
     let (fetched, expected) = match (fetched, expected) {
         (Ok(fetched), Ok(expected)) => (fetched, expected),
         (Err(error), Err(expected)) => return assert_eq!(error.kind(), &expected),
@@ -351,7 +370,11 @@ fn compare(fetched: thalweg::Result<Fetched>, expected: Result<Answer, ErrorKind
     let bytes: Vec<u8> = fetched.slices().flat_map(|slice| slice.to_vec()).collect();
     assert_eq!((fetched.len(), fetched.is_empty()), (bytes.len(), bytes.is_empty()));
     assert_eq!(bytes.len(), expected.bytes.len());
-    assert!(expected.next_offset.contains(&fetched.next_offset()), "got {fetched:?}, expected {:?}", expected.next_offset);
+    assert!(
+        expected.next_offset.contains(&fetched.next_offset()),
+        "got {fetched:?}, expected {:?}",
+        expected.next_offset
+    );
     assert!(bytes == expected.bytes, "the fetched bytes differ from the model's");
     assert_eq!((fetched.log_start(), fetched.high_watermark()), (expected.start, expected.visible));
     compare_batches(&fetched);
@@ -359,6 +382,10 @@ fn compare(fetched: thalweg::Result<Fetched>, expected: Result<Answer, ErrorKind
     let found: Vec<_> =
         records.iter().map(|record| (record.offset(), record.value().unwrap_or_default().to_vec())).collect();
     assert_eq!(found, expected.records);
-    assert!(expected.next_offset.contains(&records.next_offset()), "got {records:?}, expected {:?}", expected.next_offset);
+    assert!(
+        expected.next_offset.contains(&records.next_offset()),
+        "got {records:?}, expected {:?}",
+        expected.next_offset
+    );
     assert!(records.iter().all(|record| record.timestamp() == TIMESTAMP && record.key().is_none()));
 }

@@ -1,7 +1,7 @@
 //! Fetch scripts as plain data, and their decoding from arbitrary bytes.
 
 use super::super::input::Input;
-use super::super::op::At;
+use super::super::op::ScriptOffset;
 
 /// Number of partitions of the topic that scripts work with.
 pub const PARTITIONS: usize = 3;
@@ -20,12 +20,12 @@ pub struct Setup {
     /// `fetch.max.bytes` of the broker.
     pub broker_max: usize,
     /// The initial batches of the first partition.
-    pub laid: Vec<Laid>,
+    pub initial: Vec<InitialBatch>,
 }
 
 /// A batch that exists before the script starts. It can have offset gaps, as compaction leaves them.
 #[derive(Clone, Copy, Debug)]
-pub struct Laid {
+pub struct InitialBatch {
     /// Number of offsets missing before the batch.
     pub gap: i64,
     /// Whether a new segment starts before the gap.
@@ -44,30 +44,30 @@ pub enum Op {
     /// Syncs what was appended.
     Sync,
     /// Fetches from one partition, once.
-    Fetch { place: Place, limits: Limits },
+    Fetch { position: FetchPosition, limits: Limits },
     /// Fetches from several partitions three times. Partitions that returned data move to the end of the order.
-    FetchMany { places: Vec<Place>, limits: Limits },
+    FetchMany { fetch_positions: Vec<FetchPosition>, limits: Limits },
     /// Fetches from the log start to the end.
     Drain { partition: usize, limits: Limits },
     /// Deletes the records below an offset.
-    Delete { place: Place },
+    Delete { position: FetchPosition },
     /// Starts a waiting fetch on one or several partitions.
-    Wait { places: Vec<Place>, limits: Limits, time: Option<u64> },
+    Wait { fetch_positions: Vec<FetchPosition>, limits: Limits, time: Option<u64> },
     /// Polls all pending fetches.
     Poll,
     /// Drops one pending fetch.
     Drop { index: usize },
     /// Advances the clock.
-    Pass { ms: u64 },
+    AdvanceClock { ms: u64 },
     /// Closes the broker and opens it again.
     Reopen,
 }
 
 /// A partition, and an offset in it.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct FetchPosition {
     pub partition: usize,
-    pub at: At,
+    pub at: ScriptOffset,
 }
 
 /// The size limits and isolation level of a fetch.
@@ -81,7 +81,7 @@ pub struct Limits {
 
 /// A bug that is injected into the model, to show that the runner detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sabotage {
+pub enum InjectedBug {
     Nothing,
     /// Every partition returns at least one batch, however large.
     GuaranteeForAll,
@@ -96,17 +96,17 @@ pub enum Sabotage {
     /// A batch that exceeds the limit is returned in part.
     CutBatches,
     /// The `fetch.cross.segments` setting is inverted.
-    OtherSegments,
+    InvertCrossSegments,
     /// Unsynced records are visible.
-    SeeAll,
+    UnsyncedVisible,
     /// One byte less than the minimum ends a wait.
-    OneLess,
+    MinBytesOneLess,
     /// One byte more than the minimum is needed to end a wait.
-    OneMore,
+    MinBytesOneMore,
     /// A fetch keeps waiting although it has reached its byte limit.
     WaitForMax,
     /// The minimum must be reached within a single partition.
-    EachAlone,
+    MinPerPartition,
     /// An error does not end the wait.
     ErrorsWait,
     /// A deletion does not move the log start.
@@ -114,7 +114,7 @@ pub enum Sabotage {
     /// A timeout does not end a wait.
     NoTime,
     /// Partitions that returned data do not move to the end of the order.
-    NoTurns,
+    NoRotation,
     /// Batches have the leader epoch -1.
     NoEpoch,
     /// Offset gaps between batches are ignored.
@@ -134,7 +134,7 @@ pub mod choices {
 
 /// The time unit of scripts in milliseconds. It is larger than the total drift of the simulated clock, which advances
 /// on every read.
-const TIME: u64 = 100_000;
+const TIME_UNIT_MS: u64 = 100_000;
 
 /// Decodes a script. The first bytes select the setup, and the remaining bytes up to `ops_max` operations.
 pub fn decode(bytes: &[u8], ops_max: usize) -> (Setup, Vec<Op>) {
@@ -159,13 +159,13 @@ fn setup(input: &mut Input<'_>) -> Setup {
         fsync: flags & 1 != 0,
         cross_segments: flags & 2 == 0,
         broker_max: choices::BROKER_MAX[usize::from(flags >> 2) & 1],
-        laid: (0..input.below(8)).map(|_| laid(input)).collect(),
+        initial: (0..input.below(8)).map(|_| initial(input)).collect(),
     }
 }
 
-fn laid(input: &mut Input<'_>) -> Laid {
+fn initial(input: &mut Input<'_>) -> InitialBatch {
     let (small, value) = (input.byte(), input.byte());
-    Laid {
+    InitialBatch {
         gap: i64::from(small & 3) * i64::from(small >> 2 & 1) * 2,
         new_segment: small >> 3 & 3 == 3,
         count: 1 + usize::from(small >> 5 & 3),
@@ -178,17 +178,17 @@ fn op(input: &mut Input<'_>) -> Op {
     match input.below(20) {
         0..=4 => append(input),
         5 => Op::Sync,
-        6 | 7 => Op::Fetch { place: place(input), limits: limits(input) },
-        8 | 9 => Op::FetchMany { places: places(input), limits: limits(input) },
+        6 | 7 => Op::Fetch { position: position(input), limits: limits(input) },
+        8 | 9 => Op::FetchMany { fetch_positions: fetch_positions(input), limits: limits(input) },
         10 => Op::Drain { partition: input.below(PARTITIONS), limits: limits(input) },
-        11 => Op::Delete { place: place(input) },
+        11 => Op::Delete { position: position(input) },
         12..=15 => {
-            let (places, limits, time) = (places(input), limits(input), input.byte());
-            Op::Wait { places, limits, time: (time % 3 == 2).then_some(u64::from(time) * TIME) }
+            let (fetch_positions, limits, time) = (fetch_positions(input), limits(input), input.byte());
+            Op::Wait { fetch_positions, limits, time: (time % 3 == 2).then_some(u64::from(time) * TIME_UNIT_MS) }
         }
         16 => Op::Poll,
         17 => Op::Drop { index: input.byte().into() },
-        18 => Op::Pass { ms: u64::from(input.byte()) * 2 * TIME },
+        18 => Op::AdvanceClock { ms: u64::from(input.byte()) * 2 * TIME_UNIT_MS },
         _ => Op::Reopen,
     }
 }
@@ -203,25 +203,25 @@ fn append(input: &mut Input<'_>) -> Op {
     }
 }
 
-fn place(input: &mut Input<'_>) -> Place {
+fn position(input: &mut Input<'_>) -> FetchPosition {
     let partition = input.below(PARTITIONS);
     let at = match input.byte() {
         0xff => 0xff00 | u16::from(input.byte()),
         at => at.into(),
     };
-    Place { partition, at: At(at) }
+    FetchPosition { partition, at: ScriptOffset(at) }
 }
 
 /// Decodes positions in one or more distinct partitions, in any order.
-fn places(input: &mut Input<'_>) -> Vec<Place> {
-    let mut places: Vec<Place> = Vec::new();
+fn fetch_positions(input: &mut Input<'_>) -> Vec<FetchPosition> {
+    let mut fetch_positions: Vec<FetchPosition> = Vec::new();
     for _ in 0..=input.below(PARTITIONS) {
-        let place = place(input);
-        if !places.iter().any(|known| known.partition == place.partition) {
-            places.push(place);
+        let position = position(input);
+        if !fetch_positions.iter().any(|known| known.partition == position.partition) {
+            fetch_positions.push(position);
         }
     }
-    places
+    fetch_positions
 }
 
 fn limits(input: &mut Input<'_>) -> Limits {

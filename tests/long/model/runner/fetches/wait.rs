@@ -11,24 +11,24 @@ use thalweg::{FetchOptions, Fetched, Fetcher, Offset, Partition};
 
 use super::script::Limits;
 
-type Answers = Vec<thalweg::Result<Fetched>>;
+type FetchResults = Vec<thalweg::Result<Fetched>>;
 
 /// A fetch that is waiting for data.
-pub struct Waiting {
-    pub places: Vec<(usize, Offset)>,
+pub struct PendingFetch {
+    pub fetch_positions: Vec<(usize, Offset)>,
     pub limits: Limits,
     /// The deadline in milliseconds of script time.
     pub until: Option<u64>,
-    future: Pin<Box<dyn Future<Output = Answers>>>,
-    wakes: Arc<Wakes>,
+    future: Pin<Box<dyn Future<Output = FetchResults>>>,
+    wakes: Arc<WakeCounter>,
     /// The number of wake-ups at the time of the last poll.
     seen: usize,
 }
 
 #[derive(Default)]
-struct Wakes(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Wakes {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::AcqRel);
     }
@@ -43,17 +43,18 @@ pub fn options(limits: &Limits) -> FetchOptions {
         .isolation_level(if limits.committed { ReadCommitted } else { ReadUncommitted })
 }
 
-impl Waiting {
+impl PendingFetch {
     /// Starts a fetch with a timeout of `time` milliseconds. `until` is the resulting deadline in script time.
     pub fn new(
-        places: Vec<(usize, Offset)>,
+        fetch_positions: Vec<(usize, Offset)>,
         partitions: Vec<Arc<Partition>>,
         limits: &Limits,
-        (time, until): (Option<u64>, Option<u64>),
+        time: Option<u64>,
+        until: Option<u64>,
     ) -> Self {
         let options = options(limits).max_wait(time.map_or(Duration::MAX, Duration::from_millis));
-        let offsets: Vec<_> = places.iter().map(|(_, offset)| *offset).collect();
-        let future: Pin<Box<dyn Future<Output = Answers>>> = match &partitions[..] {
+        let offsets: Vec<_> = fetch_positions.iter().map(|(_, offset)| *offset).collect();
+        let future: Pin<Box<dyn Future<Output = FetchResults>>> = match &partitions[..] {
             [partition] => {
                 let fetch = partition.fetch_async(offsets[0], &options);
                 Box::pin(async move { vec![fetch.await] })
@@ -66,14 +67,14 @@ impl Waiting {
                 Box::pin(async move { fetcher.fetch_async().await })
             }
         };
-        Waiting { places, limits: *limits, until, future, wakes: Arc::default(), seen: 0 }
+        PendingFetch { fetch_positions, limits: *limits, until, future, wakes: Arc::default(), seen: 0 }
     }
 
     pub fn is_woken(&self) -> bool {
         self.seen < self.wakes.0.load(Ordering::Acquire)
     }
 
-    pub fn poll(&mut self) -> Poll<Answers> {
+    pub fn poll(&mut self) -> Poll<FetchResults> {
         self.seen = self.wakes.0.load(Ordering::Acquire);
         self.future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&self.wakes))))
     }
