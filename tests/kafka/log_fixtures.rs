@@ -324,7 +324,7 @@ fn kafka_checkpoints_are_trusted_unless_corrupt() {
     fs::write(dir.path().join("log-start-offset-checkpoint"), "0\n2\norders 0 2\n").unwrap();
     let broker = Broker::open(dir.path()).unwrap();
     assert!(
-        broker.recovery().to_string().contains("log-start-offset-checkpoint: it has 1 entries"),
+        broker.recovery().to_string().contains("log-start-offset-checkpoint: the file has 1 entries"),
         "{}",
         broker.recovery()
     );

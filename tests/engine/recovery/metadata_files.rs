@@ -74,7 +74,7 @@ fn damaged_checkpoint_without_copy_is_reported() {
     fs::remove_file(&copy).unwrap();
     SPOIL[0].1(&file);
     let broker = store.open();
-    assert!(broker.recovery().to_string().contains("deleted records may reappear"), "{}", broker.recovery());
+    assert!(broker.recovery().to_string().contains("deleted records may be back"), "{}", broker.recovery());
     assert_eq!(all_values(&broker).len(), 20);
 }
 

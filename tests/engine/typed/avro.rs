@@ -199,7 +199,7 @@ fn registry_prefix_is_used_only_when_configured() {
     prefixed("\"int\"", &[(7, "\"string\"")]).unwrap_err();
     let taken =
         typed::Producer::<str, str>::checked(producer(&broker), StringSerializer, avro("\"string\"").with_prefix(258));
-    assert!(std::error::Error::source(&taken.unwrap_err()).unwrap().to_string().contains("taken"));
+    assert!(std::error::Error::source(&taken.unwrap_err()).unwrap().to_string().contains("already used"));
 }
 
 #[test]
